@@ -133,6 +133,7 @@ def read_all(bootstrap: str, topic: str) -> tuple[list[tuple[bytes, bytes]], flo
             "group.id": "reader",
             "log_level": 0,
             "enable.partition.eof": True,
+            "fetch.queue.backoff.ms": 5,
         }
     )
     records: list[tuple[bytes, bytes]] = []

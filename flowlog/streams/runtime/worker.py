@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
 from typing import Any, Final
 
@@ -97,8 +98,7 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 
 DEFAULT_STATE_DIR: Final = Path("flowlog-state")
 COMMIT_INTERVAL_MS: Final = 100
-COMMIT_SHARE: Final = 0.1  # commits take at most this share of the time
-COMMIT_PAUSE_MAX_S: Final = 1.0  # one that had to wait for a broker says nothing about the next
+BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits catch up sooner
 DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
 IDLE_CHECK_S: Final = 0.2
@@ -106,7 +106,7 @@ SETTLE_S: Final = (
     0.05  # messages of several topics that were written together come within this time
 )
 IDLE_AFTER_MS: Final = 1_000  # a task with nothing to read does not hold up those behind it
-BUSY_RECORDS: Final = 1_000  # so many at once: the tasks are behind, and a restore makes way
+JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
 WORK_S: Final = 0.5  # then the group is asked whether anything has changed
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
@@ -139,7 +139,7 @@ class Worker:
             http: HOST:PORT to answer questions at; port 0 for a free one, PORT+ for that one or the
                 next that is free; nowhere if None.
             client_config: librdkafka properties over the worker's own.
-            commit_interval_ms: at least so long between commits; longer where commits are slow.
+            commit_interval_ms: the time between commits; a second at least while there is a backlog.
             standbys: keep copies of the tables that come here when another worker dies.
             open_store: makes stores; RocksDB under `state_dir` if None.
             state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
@@ -163,11 +163,13 @@ class Worker:
         self._keeps_standbys = standbys
         self._standbys: Standbys | None = None
         self._commit_interval_s = commit_interval_ms / 1000
+        has_joins = any(len(part.sources) > 1 for part in self._topology.sub_topologies)
+        self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
         self._stop = threading.Event()
         self._counts: dict[str, int] = {}
         self._address = ""
         self._last_step_s = time.monotonic()
-        self._next_commit_s = 0.0
+        self._last_commit_s = -inf
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
@@ -329,10 +331,11 @@ class Worker:
             running = self._tasks.running.values()
             waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
         polled = self._reader.poll(
-            0.0 if waiting else self._poll_wait_s(), limit=BATCH_RECORDS if waiting < 1000 else 1
+            0.0 if waiting else self._poll_wait_s(),
+            limit=self._poll_records if waiting < BATCH_RECORDS else 1,
         )
-        waiting += sum(map(len, polled.batches.values()))
-        self._restorer.has_busy_tasks = waiting >= BUSY_RECORDS
+        is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
+        self._restorer.has_busy_tasks = is_behind
         try:
             if self._restart_reason is not None:
                 reason, self._restart_reason = self._restart_reason, None
@@ -345,7 +348,7 @@ class Worker:
             self._give(self._guard.admit(polled, self._has_task))
             self._work()
             self._check_idle()
-            self._maybe_commit()
+            self._maybe_commit(is_behind=is_behind)
         except (CommitRefusedError, TableMovingError) as error:
             self._roll_back(error)
 
@@ -361,7 +364,8 @@ class Worker:
         tasks = self._tasks.running.values()
         wait_s = SETTLE_S if any(task.inputs.is_settling for task in tasks) else IDLE_POLL_S
         if any(task.is_dirty for task in tasks):
-            return min(wait_s, max(0.0, self._next_commit_s - time.monotonic()))
+            commit_s = self._last_commit_s + self._commit_interval_s
+            return min(wait_s, max(0.0, commit_s - time.monotonic()))
         return wait_s
 
     def _give(self, polled: Polled) -> None:
@@ -480,9 +484,10 @@ class Worker:
 
     # Commits
 
-    def _maybe_commit(self) -> None:
+    def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
-        is_due = time.monotonic() >= self._next_commit_s
+        interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
+        is_due = time.monotonic() >= self._last_commit_s + interval_s
         if is_due or sum(task.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
             self._commit()
 
@@ -519,9 +524,7 @@ class Worker:
             return False
         for task in tasks:
             task.written()
-        took_s = time.monotonic() - started_s
-        pause_s = min(took_s / COMMIT_SHARE, COMMIT_PAUSE_MAX_S)
-        self._next_commit_s = time.monotonic() + max(self._commit_interval_s, pause_s)
+        self._last_commit_s = time.monotonic()
         self._trimmer.maybe_trim(tasks)
         if released:
             self._note_changelog_ends([task for task in tasks if task.id in released])

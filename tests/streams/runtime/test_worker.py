@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, Polled
+from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.sandbox import Message, Sandbox
-from flowlog.streams.runtime.worker import IDLE_POLL_S, Worker
+from flowlog.streams.runtime.worker import IDLE_POLL_S, JOIN_BATCH_RECORDS, Worker
 from flowlog.streams.state.store import StorePosition
 
 
@@ -120,5 +120,23 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
     for _ in range(2):
         worker._step()
     assert task.inputs.waiting("left") == 2_000, "right may still have something earlier"
-    assert polls[1] == (IDLE_POLL_S, BATCH_RECORDS)
+    assert polls[1] == (IDLE_POLL_S, JOIN_BATCH_RECORDS)
     sandbox.close()
+
+
+@pytest.mark.parametrize(
+    ("since_s", "is_behind", "is_due"),
+    [(0.05, False, False), (0.2, False, True), (0.9, True, False), (1.1, True, True)],
+)
+def test_commits_are_further_apart_only_while_there_is_a_backlog(
+    monkeypatch: pytest.MonkeyPatch, since_s: float, is_behind: bool, is_due: bool
+) -> None:
+    worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
+    commits: list[None] = []
+    worker._tasks = SimpleNamespace(running={})
+    worker._commit = lambda: commits.append(None)
+    worker._last_commit_s = 0.0
+    clock = SimpleNamespace(monotonic=lambda: since_s)
+    monkeypatch.setattr("flowlog.streams.runtime.worker.time", clock)
+    worker._maybe_commit(is_behind=is_behind)
+    assert bool(commits) == is_due

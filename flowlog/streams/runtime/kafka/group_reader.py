@@ -25,7 +25,7 @@ from .group_protocol import GroupProtocol
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
-BATCH_RECORDS: Final = 10_000
+BATCH_RECORDS: Final = 1_000  # larger batches fall out of the processor's cache between two steps
 COMMITTED_TIMEOUT_S: Final = 10.0
 RETRY_PAUSE_S: Final = 0.2
 GIVE_BACK_S: Final = 10.0
@@ -40,9 +40,9 @@ _SETTINGS: Final = {
     "isolation.level": "read_committed",
     "enable.partition.eof": True,  # says that a task need not wait for more
     "max.poll.interval.ms": 300_000,
-    "queued.min.messages": 100_000,
+    "queued.min.messages": 50_000,
     "queued.max.messages.kbytes": 65_536,
-    "fetch.message.max.bytes": 4 << 20,
+    "fetch.message.max.bytes": 1 << 20,
     "fetch.wait.max.ms": 100,
     "fetch.error.backoff.ms": 100,
     "fetch.queue.backoff.ms": 5,  # else a full queue is followed by a second of nothing

@@ -97,6 +97,7 @@ _SETTINGS: Final = {
     "partitioner": "murmur2_random",  # as Java's, so that joins find their partners
     "delivery.report.only.error": True,
     "linger.ms": 5,
+    "batch.num.messages": 4_000,  # they are still in the processor's cache when they are sent
     "queue.buffering.max.messages": 2_000_000,
     "queue.buffering.max.kbytes": 256 << 10,
     "sticky.partitioning.linger.ms": 10,
@@ -106,6 +107,9 @@ _SETTINGS: Final = {
 TRANSACTION_TIMEOUT_MS: Final = 60_000
 """For how long a function may work on one batch; a dead worker's transaction is ended earlier, by
 the worker that takes its tasks over."""
+TRANSACTION_LINGER_MS: Final = 2_000
+"""Nobody reads a record before the commit, which sends what is left. With a short linger,
+librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
 _ANY_PARTITION: Final = -1
 _CALL_S: Final = 5.0
 START_WAIT_S: Final = 30.0
@@ -554,6 +558,7 @@ def _transactional_producer(
         "transactional.id": transactional_id,
         "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
         "message.timeout.ms": TRANSACTION_TIMEOUT_MS,
+        "linger.ms": TRANSACTION_LINGER_MS,
         **own,
     }
     producer = Producer(settings.librdkafka(own))

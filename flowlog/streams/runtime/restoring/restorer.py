@@ -37,8 +37,8 @@ RESTORE_SETTINGS: Final = {
     "auto.offset.reset": "earliest",
     "enable.partition.eof": True,
     "isolation.level": "read_committed",
-    "queued.min.messages": 200_000,
-    "fetch.message.max.bytes": 4 << 20,
+    "queued.min.messages": 100_000,
+    "fetch.message.max.bytes": 1 << 20,
     "fetch.wait.max.ms": 50,
     "fetch.queue.backoff.ms": 5,
 }

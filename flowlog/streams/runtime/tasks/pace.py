@@ -11,7 +11,7 @@ from typing import Final
 from .task import TaskId
 
 FIRST: Final = 100
-MOST: Final = 10_000
+MOST: Final = 2_000
 MOMENT_S: Final = 0.1
 SLOW_S: Final = 1.0
 FILLED_MAX_S: Final = 60.0
