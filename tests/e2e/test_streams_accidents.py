@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import Counter
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from confluent_kafka import Producer
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
@@ -20,7 +22,9 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.topics import prepare_topics
 from flowlog.streams.runtime.kafka import sender
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.kafka.positions import committed_positions
+from flowlog.streams.runtime.restoring import restorer
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
@@ -119,6 +123,32 @@ def test_state_of_another_cluster_is_not_trusted(bootstrap: str, name: str, tmp_
         with RunningWorker(app, other.bootstrap, tmp_path / "state") as running:
             send_numbers(other.bootstrap, name, [10, 20])
             running.wait_until(lambda: running.table("sums") == {"k": 30}, "summed there")
+
+
+def test_a_restore_reads_what_was_committed_behind_an_open_transaction(
+    bootstrap: str, name: str, tmp_path: Path
+) -> None:
+    """A stale worker wrote to the changelog and died. Readers stop there until it is aborted."""
+    stale = Producer({"bootstrap.servers": bootstrap, "transactional.id": f"{name}-stale"})
+    stale.init_transactions(30)
+    with RunningWorker(sums(name, is_behind_by=False), bootstrap, tmp_path / "first") as running:
+        stale.begin_transaction()
+        stale.produce(f"{name}-sums-changelog", "99", key="k", partition=partition_of(b"k", 2))
+        assert stale.flush(30) == 0
+        send_numbers(bootstrap, name, [1, 2])
+        running.wait_until(lambda: running.table("sums") == {"k": 3}, "summed")
+
+    def abort_once_it_waits(record: logging.LogRecord) -> bool:
+        if "open transaction" in record.msg:
+            stale.abort_transaction(30)
+        return True
+
+    restorer.log.addFilter(abort_once_it_waits)
+    try:
+        with RunningWorker(sums(name, is_behind_by=False), bootstrap, tmp_path / "new") as running:
+            assert running.table("sums") == {"k": 3}
+    finally:
+        restorer.log.removeFilter(abort_once_it_waits)
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])

@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby, pairwise
-from operator import methodcaller
 from queue import Empty, SimpleQueue
 from typing import Any, Final
 
@@ -42,8 +41,6 @@ RESTORE_SETTINGS: Final = {
     "fetch.wait.max.ms": 50,
     "fetch.queue.backoff.ms": 5,
 }
-
-_error_of = methodcaller("error")
 
 
 def is_passing(error: ClientError) -> bool:
@@ -230,10 +227,9 @@ class _Running:
 
     def apply(self, messages: list[Any]) -> None:
         """Take messages of the changelog, the last of which may say that there are no more."""
-        records = messages
-        if any(map(_error_of, messages)):
-            self._note_errors(messages)
-            records = [message for message in messages if message.error() is None]
+        records = [message for message in messages if message.error() is None]
+        if len(records) < len(messages):
+            self._note_events([message for message in messages if message.error() is not None])
         if records:
             self._at = max(self._at, records[-1].offset() + 1)
             if self._at > self._end:
@@ -251,11 +247,18 @@ class _Running:
         self._restoring.finish(self._end)
         self._item.store.end_load()
 
-    def _note_errors(self, messages: Sequence[Any]) -> None:
-        for error in filter(None, map(_error_of, messages)):
-            if error.name() != "_PARTITION_EOF":
-                raise RuntimeError(f"restore of {self._item.changelog}: {error.str()}")
-            self._at = max(self._at, self._end)  # holes of compaction at the end
+    def _note_events(self, events: Sequence[Any]) -> None:
+        """The end that the client reports is the last stable offset: committed rows may follow."""
+        for event in events:
+            if event.error().name() != "_PARTITION_EOF":
+                raise RuntimeError(f"restore of {self._item.changelog}: {event.error().str()}")
+            self._at = max(self._at, event.offset())  # past markers and compacted records
+        if not self.is_done():
+            log.warning(
+                "restore of %s waits for an open transaction at offset %d; see flowlog txn list",
+                self._item.changelog,
+                self._at,
+            )
 
 
 def are_in_order(keys: Sequence[bytes | None]) -> bool:
