@@ -113,15 +113,13 @@ class Fuser(CodeWriter):
             if topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
                 cursor = self._decode(cursor)
             self._source_time(cursor, clock, topic, condition="leads and " * is_repartition)
+            self._line("headers = message.headers()")
             if has_times:
-                self._line("headers = message.headers()")
                 self._late_at = "late_at"
                 self._line("late_at = stream_time")
                 self._open("if headers:")
                 self._line("late_at, headers = time_in(headers, stream_time)")
                 self._close()
-            else:  # Most steps do not need them.
-                cursor = replace(cursor, headers="message.headers()")
             self._children(source, cursor)
         self._end_of_record("message")
         if self._has_marks and not is_repartition:

@@ -107,7 +107,7 @@ _SETTINGS: Final = {
 TRANSACTION_TIMEOUT_MS: Final = 60_000
 """For how long a function may work on one batch; a dead worker's transaction is ended earlier, by
 the worker that takes its tasks over."""
-TRANSACTION_LINGER_MS: Final = 2_000
+TRANSACTION_LINGER_MS: Final = 500
 """Nobody reads a record before the commit, which sends what is left. With a short linger,
 librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
 _ANY_PARTITION: Final = -1
