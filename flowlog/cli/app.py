@@ -81,7 +81,7 @@ def describe_command(app: str) -> None:
         for member in members
     ]
     inputs = _input_rows(cluster, name, topology)
-    document = {
+    document: dict[str, Any] = {
         "app": name,
         "workers": workers,
         "lag": sum(row["lag"] for row in inputs),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
@@ -35,7 +34,7 @@ from .decorators import (
     add_aggregation,
     add_count,
 )
-from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within
+from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .stream import StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
@@ -301,6 +300,7 @@ class App:
         init: Callable[[], Any] | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
+        emit: EmitOption = "update",
         on_error: OnError | None = None,
         partitions: int | None = None,
     ) -> TableDecorator[K2, V]: ...
@@ -312,6 +312,7 @@ class App:
         init: Callable[[], Any] | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
+        emit: EmitOption = "update",
         on_error: OnError | None = None,
     ) -> TableDecorator[K, V]: ...
     @overload
@@ -353,6 +354,7 @@ class App:
         by: Callable[[V], K2 | None],
         key: type[K2] | None = None,
         ttl: Duration | None = None,
+        emit: EmitOption = "update",
         on_error: OnError | None = None,
         partitions: int | None = None,
     ) -> Table[K2, R]: ...
@@ -363,6 +365,8 @@ class App:
         *,
         agg: Aggregation[R],
         name: str,
+        ttl: Duration | None = None,
+        emit: EmitOption = "update",
         on_error: OnError | None = None,
     ) -> Table[K, R]: ...
     def table(
@@ -397,8 +401,8 @@ class App:
                 the table comes back at once and needs a name.
             emit: hand on every changed window once per commit ("update"), each window once when it
                 closes ("close"), changed windows at most so often (`fl.every("1s")`), or every
-                single change (`fl.changes()`).
-            late: the topic for records of closed windows; they are counted and dropped unless
+                single change (`fl.changes()`). Without a window: "update" or `fl.every`.
+            late: the topic for records of closed windows; they are dropped with a warning unless
                 given.
             idle_close: close all windows of a partition after so long without a record.
             ttl: forget keys whose last change is longer ago than this, in stream time, as "7d".
@@ -529,6 +533,10 @@ class App:
         right: Table[K, W],
         *,
         how: Literal["inner"] = "inner",
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -540,6 +548,10 @@ class App:
         right: Table[K, W],
         *,
         how: Literal["left"],
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -622,6 +634,7 @@ class App:
         fk: str | Callable[[Any], Any] | None = None,
         how: How = "inner",
         within: Within | None = None,
+        history: Duration | None = None,
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
@@ -644,8 +657,11 @@ class App:
                 the field, or a function of the value. The result has the left table's keys.
             within: "5m", or ("-5m", "10m"): from when until when the right record may be, seen from
                 the left one.
-            grace: how long after that, in stream time, late records are still joined.
-            late: the topic for records that are later; they are counted and dropped unless given.
+            history: keep the versions of a table's rows for so long, as "1d". Each record is then
+                joined with the version of its own time, in whatever order they arrive.
+            grace: how long after `within`, in stream time, late records are still joined; with
+                `history`, how long each record waits for late versions.
+            late: the topic for records that are later; they are dropped with a warning unless given.
             idle_close: give records without a partner after so long without any record.
             to: a topic for the results, or its name.
 
@@ -658,46 +674,10 @@ class App:
                 self._check_source(source, "@app.join(orders, users)")
         if on_error is not None:
             policies.checked(on_error)
-        options = JoinOptions(how, to, name, on_error, within, grace, late, idle_close)
-        if how not in ("inner", "left", "outer"):
-            raise ConfigError(f"how={how!r}", hint='"inner", "left" or "outer"')
-        if isinstance(right, GlobalTable):
-            if on is None or within is not None or how == "outer":
-                raise ConfigError(
-                    "a join with a global table looks a key up for every record",
-                    hint='on=lambda order: order.currency, how="inner" or "left"',
-                )
-            return JoinDecorator(self, left, right, replace(options, on=on))
-        if on is not None:
-            raise ConfigError(
-                "on= is for global tables", hint="join by another key: left.by(..., name=...)"
-            )
-        if within is not None:
-            return JoinDecorator(self, left, right, options)
-        if grace or late is not None or idle_close is not None:
-            raise ConfigError(
-                "grace, late and idle_close are for joins of two streams, with within="
-            )
-        if not isinstance(right, Table):
-            raise ConfigError(
-                f"{right!r} is a stream: two streams are joined within some time of each other",
-                hint='within="5m"',
-            )
-        if isinstance(left, Table):
-            if fk is not None and how == "outer":
-                raise ConfigError("a join by fk= is inner or left", hint='how="left"')
-            return TableJoinDecorator(self, left, right, replace(options, foreign_key=fk))
-        if fk is not None:
-            raise ConfigError(
-                "fk= joins two tables",
-                hint="a stream goes by another key: stream.by(..., name=...)",
-            )
-        if how == "outer":
-            raise ConfigError(
-                "a stream and a table have no outer join: rows of the table come out with a record",
-                hint='how="left", or join two tables',
-            )
-        return JoinDecorator(self, left, right, options)
+        options = JoinOptions(
+            how, to, name, on_error, within, grace, late, idle_close, on, fk, history
+        )
+        return join_decorator(self, left, right, options)
 
     # Use
 

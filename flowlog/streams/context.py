@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any, Generic, TypeVar
 
-from flowlog.streams.records import Headers
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers, refuse_timestamp, timestamp_ms_of
 from flowlog.streams.serdes.serde import Serde
 
 T = TypeVar("T")
 V = TypeVar("V")
 
 Send = Callable[[Any, Any, Any, int, "Headers | None"], None]
+SetTimer = Callable[[bytes, str, "int | None", int], None]
 
 
 class Ctx:
     """The record in hand. One object is used again for every record: do not keep it."""
 
-    __slots__ = ("_key", "_key_serde", "_message", "_send", "timestamp")
+    __slots__ = ("_key", "_key_serde", "_message", "_send", "set_timer", "timestamp")
 
     timestamp: int
     """The record's time in ms since 1970."""
@@ -28,6 +31,8 @@ class Ctx:
         self._key: bytes | None = None
         self._message: Any = None
         self.timestamp = -1
+        self.set_timer: SetTimer | None = None
+        """Set by the runtime for steps that have timers."""
 
     def bind(self, message: Any, key: bytes | None, timestamp_ms: int) -> None:
         """Point at a record; the runtime calls this."""
@@ -72,6 +77,44 @@ class Ctx:
         """Write a record to a topic of the app; it goes out with the commit of this one."""
         at_ms = self.timestamp if timestamp is None else timestamp
         self._send(topic, key, value, at_ms, headers)
+
+    def timer(
+        self,
+        name: str,
+        *,
+        at: int | datetime | None = None,
+        after: Duration | None = None,
+        every: Duration | None = None,
+    ) -> None:
+        """Have the function under `@step.on_timer(name)` called for this key, by stream time.
+
+        It replaces the key's timer of that name, and is committed with the step's state.
+
+        Args:
+            at: when, as a datetime or in ms since 1970.
+            after: or how long after the time of the record in hand, as "1h".
+            every: repeat until it is cancelled; periods that stream time jumps over are skipped.
+
+        Raises:
+            ValueError: not exactly one of `at` and `after`, or no function handles the timer.
+        """
+        if (at is None) == (after is None):
+            raise ValueError(f'timer "{name}" needs either at= or after=')
+        at_ms = self.timestamp + to_ms(after or 0) if at is None else timestamp_ms_of(at)
+        if not 0 <= at_ms <= TIMESTAMP_MAX_MS:
+            refuse_timestamp(at_ms)
+        self._set_timer(name, at_ms, to_ms(every or 0))
+
+    def cancel_timer(self, name: str) -> None:
+        """Cancel this key's timer of that name, if it is set."""
+        self._set_timer(name, None, 0)
+
+    def _set_timer(self, name: str, at_ms: int | None, every_ms: int) -> None:
+        if self.set_timer is None or self._key is None:
+            raise ValueError(
+                f'timer "{name}" needs a step with fl.State, and @STEP.on_timer("{name}")'
+            )
+        self.set_timer(self._key, name, at_ms, every_ms)
 
 
 class State(Generic[T]):

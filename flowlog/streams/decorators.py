@@ -28,12 +28,13 @@ from flowlog.streams.topology.nodes import (
     FoldNode,
     MapNode,
     Node,
+    ScheduleNode,
     StatefulNode,
     StoreNode,
     TableKeyNode,
 )
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
-from flowlog.streams.windows.emit import ON_UPDATE, Emit
+from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.kinds import SessionWindow, WindowKind
 
 from .stream import StreamFunction, StreamLike, Topic, add_sink
@@ -338,6 +339,8 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
         ttl_ms=_ttl_ms(name, options, folds_rows=folds_rows),
         folds_rows=folds_rows,
     )
+    if options.window is None and options.emit.when is When.TIME:
+        node.schedule = ScheduleNode(name=f"{name}-held")
     parent.add(node)
     return node
 

@@ -21,6 +21,7 @@ from flowlog.streams.topology.checks import check_arguments, check_returns, give
 from flowlog.streams.topology.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
+    AsOfJoinNode,
     ForeignKeyJoinNode,
     GlobalTableNode,
     How,
@@ -33,6 +34,7 @@ from flowlog.streams.topology.nodes import (
     SubscribeNode,
     SubscriptionsNode,
     TableJoinNode,
+    TableSourceNode,
 )
 
 from .decorators import late_topic, result_serde
@@ -68,6 +70,82 @@ class JoinOptions:
     idle_close: Duration | None = None
     on: Callable[[Any], Any] | None = None
     foreign_key: str | Callable[[Any], Any] | None = None
+    history: Duration | None = None
+
+
+def join_decorator(
+    app: App,
+    left: StreamLike[Any, Any],
+    right: StreamLike[Any, Any] | GlobalTable[Any, Any],
+    options: JoinOptions,
+) -> JoinDecorator[Any, Any, Any] | TableJoinDecorator[Any, Any, Any]:
+    """Choose the kind of join.
+
+    Raises:
+        ConfigError: options that do not go together.
+    """
+    how, within, on, fk = options.how, options.within, options.on, options.foreign_key
+    if how not in ("inner", "left", "outer"):
+        raise ConfigError(f"how={how!r}", hint='"inner", "left" or "outer"')
+    if options.history is not None:
+        _check_history(left, right._as_node(), options)
+        return JoinDecorator(app, left, right, options)
+    if isinstance(right, GlobalTable):
+        if on is None or within is not None or how == "outer":
+            raise ConfigError(
+                "a join with a global table looks a key up for every record",
+                hint='on=lambda order: order.currency, how="inner" or "left"',
+            )
+        return JoinDecorator(app, left, right, options)
+    if on is not None:
+        raise ConfigError(
+            "on= is for global tables", hint="join by another key: left.by(..., name=...)"
+        )
+    if within is not None:
+        return JoinDecorator(app, left, right, options)
+    if options.grace or options.late is not None or options.idle_close is not None:
+        raise ConfigError(
+            "grace, late and idle_close are for joins of two streams, with within=, or with history="
+        )
+    if not isinstance(right, Table):
+        raise ConfigError(
+            f"{right!r} is a stream: two streams are joined within some time of each other",
+            hint='within="5m"',
+        )
+    if isinstance(left, Table):
+        if fk is not None and how == "outer":
+            raise ConfigError("a join by fk= is inner or left", hint='how="left"')
+        return TableJoinDecorator(app, left, right, options)
+    if fk is not None:
+        raise ConfigError(
+            "fk= joins two tables",
+            hint="a stream goes by another key: stream.by(..., name=...)",
+        )
+    if how == "outer":
+        raise ConfigError(
+            "a stream and a table have no outer join: rows of the table come out with a record",
+            hint='how="left", or join two tables',
+        )
+    return JoinDecorator(app, left, right, options)
+
+
+def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions) -> None:
+    if isinstance(left, Table) or not isinstance(right, TableSourceNode):
+        raise ConfigError(
+            "history= joins a stream with the table of a topic",
+            hint='app.join(orders, app.table("rates", value=float), history="1d")',
+        )
+    others = options.within, options.on, options.foreign_key
+    if options.how == "outer" or others != (None, None, None):
+        raise ConfigError(
+            "a join with history= is an inner or left join by key",
+            hint='leave out within=, on=, fk= and how="outer"',
+        )
+    if to_ms(options.grace) > to_ms(options.history or 0):
+        raise ConfigError(
+            f"grace={options.grace!r} is longer than history={options.history!r}",
+            hint="keep the versions for at least as long as records wait",
+        )
 
 
 class JoinDecorator(Generic[K, A, B]):
@@ -113,9 +191,10 @@ class JoinDecorator(Generic[K, A, B]):
         left, right = self._left._as_node(), self._right._as_node()
         if self._options.on is None:
             _check_keys(left, right)
-        _check_function(read, left, right, self._options, has_context=self._options.within is None)
+        is_lookup = self._options.within is None and self._options.history is None
+        _check_function(read, left, right, self._options, has_context=is_lookup)
         node: MapNode | StreamJoinNode
-        if self._options.within is None:
+        if is_lookup:
             node = self._look_up(name, read, left, right)
         else:
             node = self._pair(name, read, left, right)
@@ -145,29 +224,34 @@ class JoinDecorator(Generic[K, A, B]):
     def _pair(self, name: str, read: Function, left: Node, right: Node) -> StreamJoinNode:
         options = self._options
         if read.form is not Form.PLAIN:
+            what = "two streams" if options.history is None else "with history="
             raise ConfigError(
-                f"{name} joins two streams: it is a plain function of the two values",
+                f"{name} joins {what}: it is a plain function of the two values",
                 hint="do the rest in a step of its own behind it",
             )
-        before_ms, after_ms = _bounds(options.within)
         key_serde = left.key_serde or right.key_serde or STR
-        node = StreamJoinNode(
-            name=name,
-            key_serde=_key_serde(read, left, right) or STR,
-            value_serde=result_serde(read),
-            on_error=options.on_error,
-            state_key_serde=key_serde,
-            state_serde=BYTES,
-            function=read,
-            side_serdes=(_value_serde(left), _value_serde(right)),
-            how=options.how,
-            before_ms=before_ms,
-            after_ms=after_ms,
-            grace_ms=to_ms(options.grace),
-            late_topic=late_topic(self._app, left, options.late),
-            idle_close_ms=None if options.idle_close is None else to_ms(options.idle_close),
-        )
-        _connect(node, left, right)
+        common: dict[str, Any] = {
+            "name": name,
+            "key_serde": _key_serde(read, left, right) or STR,
+            "value_serde": result_serde(read),
+            "on_error": options.on_error,
+            "state_key_serde": key_serde,
+            "state_serde": BYTES,
+            "function": read,
+            "side_serdes": (_value_serde(left), _value_serde(right)),
+            "how": options.how,
+            "grace_ms": to_ms(options.grace),
+            "late_topic": late_topic(self._app, left, options.late),
+            "idle_close_ms": None if options.idle_close is None else to_ms(options.idle_close),
+        }
+        if options.history is None:
+            before_ms, after_ms = _bounds(options.within)
+            node = StreamJoinNode(**common, before_ms=before_ms, after_ms=after_ms)
+            _connect(node, left, right)
+        else:
+            node = AsOfJoinNode(**common, history_ms=to_ms(options.history))
+            _connect(node, left)
+            right.add(node)
         return node
 
 

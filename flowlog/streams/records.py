@@ -51,6 +51,19 @@ def rec(
     return Rec(value, key, None if timestamp is None else timestamp_ms_of(timestamp), headers)
 
 
+TIMESTAMP_MAX_MS: Final = 253_402_300_799_999
+"""The end of the year 9999: a later time is a mistake, as of a clock in microseconds."""
+
+
+def refuse_timestamp(timestamp_ms: int) -> None:
+    """A record whose `ts=` gives no time that a record can have.
+
+    Raises:
+        ValueError: always.
+    """
+    raise ValueError(f"{timestamp_ms} is no time in ms since 1970")
+
+
 def timestamp_ms_of(value: int | datetime) -> int:
     """Milliseconds since 1970; an int already is that.
 

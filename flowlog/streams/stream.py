@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from flowlog.errors import ConfigError
+from flowlog.streams.context import Ctx, State
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
@@ -20,8 +21,15 @@ from flowlog.streams.topology.checks import (
     class_of,
     fits,
     given_by,
+    shown,
 )
-from flowlog.streams.topology.functions import Form, annotations_of, read_function
+from flowlog.streams.topology.functions import (
+    Form,
+    Function,
+    annotations_of,
+    caller_locals,
+    read_function,
+)
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
     FilterNode,
@@ -30,15 +38,17 @@ from flowlog.streams.topology.nodes import (
     MapNode,
     MergeNode,
     Node,
+    ScheduleNode,
     SinkNode,
     SourceNode,
+    StatefulNode,
     StoreNode,
     TableKeyNode,
 )
 from flowlog.streams.topology.table_rows import change_serde
 from flowlog.streams.topology.topics import TimestampOf
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
-from flowlog.streams.windows.emit import Emit, EmitOption, emit_of
+from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
 from flowlog.streams.windows.kinds import WindowKind
 
 if TYPE_CHECKING:
@@ -46,6 +56,7 @@ if TYPE_CHECKING:
     from .table import Table, WindowedTable
 
 P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 K = TypeVar("K")
 K2 = TypeVar("K2")
@@ -158,7 +169,7 @@ class StreamLike(Generic[K, V]):
         return self.group_by(key_of, name=name, key=key, partitions=partitions)
 
     @overload
-    def count(self, *, name: str) -> Table[K, int]: ...
+    def count(self, *, name: str, emit: EmitOption = "update") -> Table[K, int]: ...
     @overload
     def count(
         self,
@@ -232,6 +243,25 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
         result: T = self.__wrapped__(*args, **kwargs)
         return result
 
+    def on_timer(self, name: str) -> Callable[[F], F]:
+        """Decorate the function that `ctx.timer(name, ...)` of this step calls.
+
+        It may ask for `fl.Ctx` and the step's `fl.State`. Its results go where the step's go.
+
+        Raises:
+            ConfigError: the step has no state, or the function cannot be called.
+            TopologyError: its state or its results are of other types than the step's.
+        """
+        if not isinstance(name, str):
+            raise ConfigError("a timer needs a name", hint=f'@{self.__name__}.on_timer("due")')
+
+        def add(function: F) -> F:
+            add_timer(self._node, name, read_function(function, caller_locals(1)))
+            self._app._changed()
+            return function
+
+        return add
+
 
 class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
     """A topic of the app, as a source of records, as a place to write them to, or both."""
@@ -265,6 +295,38 @@ def _name_of(function: Callable[..., Any], parent: Node, what: str) -> str:
     """These steps make no topics and stores: their names are for people alone."""
     name = getattr(function, "__name__", "<lambda>")
     return f"{parent.name}-{what}" if name == "<lambda>" else step_name(function)
+
+
+def add_timer(step: Node, name: str, handler: Function) -> None:
+    """See `StreamFunction.on_timer`."""
+    if not isinstance(step, StatefulNode):
+        raise ConfigError(
+            f"{step.name} has no state, so it cannot have timers",
+            hint="use a function under @app.stream with a parameter like state: fl.State[int]",
+        )
+    if handler.form is Form.COROUTINE:
+        raise ConfigError(f"{handler.name} handles a timer and cannot be async", hint="use def")
+    if checked_name(name, "timer") in step.timers:
+        raise ConfigError(f'{step.name} has two functions for timer "{name}"', hint="rename one")
+    check_arguments(handler, [], asks_for=(Ctx, State))
+    check_returns(handler, wants_result=False)
+    own = step.function
+    if handler.state_type not in (UNSET, own.state_type):
+        raise TopologyError(
+            f"{handler.name} gets the state of {own.name}, which is of another type",
+            code="TYPE_MISMATCH",
+            hint=f"fl.State[{shown(own.state_type)}]",
+        )
+    has_results = handler.result_type not in (UNSET, type(None))
+    is_alike = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
+    if has_results and not (is_alike and handler.may_give_rec <= own.may_give_rec):
+        raise TopologyError(
+            f"the results of {handler.name} go where those of {own.name} go, but differ in type",
+            code="TYPE_MISMATCH",
+            hint=f"annotate both alike, as -> {shown(handler.result_type)} | None, or use ctx.send",
+        )
+    step.timers[name] = handler
+    step.schedule = step.schedule or ScheduleNode(name=f"{step.name}-timers")
 
 
 def add_merge(parents: Sequence[Node], name: str | None = None) -> MergeNode:
@@ -412,8 +474,10 @@ def checked_emit(emit: EmitOption, window: WindowKind | None, late: Any, idle_cl
     """
     if window is not None and not isinstance(window, WindowKind):
         raise ConfigError(f"window={window!r} is no window", hint='fl.tumbling("1m")')
-    if window is None and (emit != "update" or late is not None or idle_close is not None):
+    needs_window = emit_of(emit).when in (When.CLOSE, When.CHANGE)
+    if window is None and (needs_window or late is not None or idle_close is not None):
         raise ConfigError(
-            "emit, late and idle_close are for tables with window=", hint='window=fl.tumbling("1m")'
+            'emit="close", fl.changes(), late and idle_close are for tables with window=',
+            hint='window=fl.tumbling("1m")',
         )
     return emit_of(emit)

@@ -152,7 +152,9 @@ def fold_that_returns_something_else(w: World) -> None:
         return stats.n + 1
 
 
-@mistake("emit, late and idle_close are for tables with window=", "fl.tumbling")
+@mistake(
+    r'emit="close", fl.changes\(\), late and idle_close are for tables with window=', "fl.tumbling"
+)
 def emit_without_a_window(w: World) -> None:
     w.app.table(w.clicks, emit="close")
 

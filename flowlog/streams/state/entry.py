@@ -66,6 +66,42 @@ def unpack_value(stored: bytes) -> tuple[int, bytes]:
     return timestamp_ms, stored[TIMESTAMP_BYTES:]
 
 
+class PendingWrites:
+    """The writes since the last flush, for a store whose changelog has the same keys."""
+
+    def __init__(self) -> None:
+        self._latest: dict[bytes, tuple[bytes | None, int]] = {}
+        self._new: set[bytes] = set()
+
+    def __len__(self) -> int:
+        return len(self._latest)
+
+    def put(self, key: bytes, value: bytes, timestamp_ms: int, *, is_new: bool) -> None:
+        """`is_new`: the key has no value now. Deleted before the flush, it is never written."""
+        if is_new and key not in self._latest:
+            self._new.add(key)
+        self._latest[key] = value, timestamp_ms
+
+    def delete(self, key: bytes, timestamp_ms: int) -> None:
+        """Delete a key that has a value."""
+        if key in self._new:
+            self._new.remove(key)
+            del self._latest[key]
+        else:
+            self._latest[key] = None, timestamp_ms
+
+    def flush(self) -> Flushed:
+        """What the commit writes."""
+        flushed = Flushed()
+        for key, (value, timestamp_ms) in self._latest.items():
+            stored = None if value is None else pack_value(timestamp_ms, value)
+            flushed.changes.append((key, stored))
+            flushed.changelog.append((key, value, timestamp_ms))
+        self._latest.clear()
+        self._new.clear()
+        return flushed
+
+
 CACHE_ENTRIES: Final = 200_000
 
 

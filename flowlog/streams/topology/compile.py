@@ -17,6 +17,7 @@ from .functions import Form
 from .fuse import Fuser
 from .names import changelog_topic, repartition_topic
 from .nodes import (
+    AsOfJoinNode,
     FilterNode,
     FoldNode,
     FunctionNode,
@@ -28,6 +29,7 @@ from .nodes import (
     Node,
     SinkNode,
     SourceNode,
+    StatefulNode,
     StoreNode,
     StreamJoinNode,
     TableKeyNode,
@@ -62,7 +64,7 @@ def compile_topology(
         TopologyError: two steps or stores of one name, a type that is not known.
     """
     nodes = in_order(roots)
-    _check_names(nodes)
+    _check_names(list(_with_schedules(nodes)))
     _check_rows(nodes)
     _check_merges(nodes)
     repartitions = {node: _repartition(app, node) for node in find_repartitions(nodes)}
@@ -244,7 +246,7 @@ def _sub_topology(
         Source(
             root,
             Fuser(root.topic.name, repartitions, has_marks=has_marks).fuse_source(
-                root, is_repartition=root in readers
+                root, is_repartition=root in readers, moves_time=_moves_time(root, nodes)
             ),
             is_repartition=root in readers,
             is_one_by_one=_looks_itself_up(found[root]),
@@ -256,7 +258,9 @@ def _sub_topology(
         number,
         sources,
         stages=tuple(
-            _stage(node, repartitions, has_marks=has_marks) for node in nodes if _gathers(node)
+            _stage(node, repartitions, has_marks=has_marks)
+            for node in _with_schedules(nodes)
+            if _gathers(node)
         ),
         writes=tuple(
             Repartition(topic, _delay_ms(node), grace_behind_ms(node))
@@ -264,6 +268,27 @@ def _sub_topology(
             if node in nodes
         ),
     )
+
+
+def _with_schedules(nodes: Iterable[Node]) -> Iterator[Node]:
+    """The steps, each followed by its second store if it has one."""
+    for node in nodes:
+        yield node
+        if isinstance(node, StoreNode) and node.schedule is not None:
+            yield node.schedule
+
+
+def _moves_time(root: Root, nodes: Sequence[Node]) -> bool:
+    """Whether a topic's timestamps move stream time: not those of a table beside a stream.
+
+    A table is loaded first. Customers that were written today would make all older orders late.
+    """
+    return isinstance(root, SourceNode) or not any(map(_has_stream, nodes))
+
+
+def _has_stream(node: Node) -> bool:
+    """Whether records get to a step that are not the changes of a table's topic."""
+    return isinstance(node, SourceNode) or any(map(_has_stream, node.parents))
 
 
 def _looks_itself_up(nodes: Sequence[Node]) -> bool:
@@ -289,17 +314,34 @@ def _stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
         elif isinstance(node, StoreNode):
             segment = fuser.fuse_updates(node)
     assert isinstance(node, StoreNode | MapNode), node
-    return Stage(node, segment)
+    return Stage(node, segment, _delay_in_task_ms(node, repartitions))
+
+
+def _delay_in_task_ms(node: Node, repartitions: Repartitions) -> int | None:
+    """See `Stage.delay_ms`. The marks in a repartition topic allow for the steps before it."""
+    delays = []
+    for parent in node.parents:
+        gives_versions = isinstance(node, AsOfJoinNode) and isinstance(parent, TableSourceNode)
+        if parent in repartitions or gives_versions:
+            continue
+        before_ms = _delay_in_task_ms(parent, repartitions)
+        holds_back = isinstance(parent, StoreNode) and not isinstance(parent, StatefulNode)
+        if holds_back or before_ms is not None:
+            delays.append((before_ms or 0) + _own_delay_ms(parent))
+    return max(delays, default=None)
 
 
 def _delay_ms(node: Node) -> int:
     """How far behind stream time the records may be that leave a step, all steps before it counted."""
-    before = max(map(_delay_ms, node.parents), default=0)
-    if isinstance(node, FoldNode) and node.window is not None:
-        return before + node.window.wait_ms
+    return max(map(_delay_ms, node.parents), default=0) + _own_delay_ms(node)
+
+
+def _own_delay_ms(node: Node) -> int:
+    if isinstance(node, FoldNode):
+        return node.emit.every_ms if node.window is None else node.window.wait_ms
     if isinstance(node, StreamJoinNode):
-        return before + max(node.before_ms, node.after_ms, 0) + node.grace_ms
-    return before
+        return max(node.before_ms, node.after_ms, 0) + node.grace_ms
+    return 0
 
 
 def _repartition_topics(

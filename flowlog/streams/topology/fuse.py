@@ -12,13 +12,15 @@ from dataclasses import replace
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.operators.rows import RIGHT
+from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 
 from .code_writer import CodeWriter, Cursor
 from .functions import Form
 from .nodes import (
+    AsOfJoinNode,
     FilterNode,
     FoldNode,
     ForeignKeyJoinNode,
@@ -42,7 +44,7 @@ from .rekeying import grace_behind_ms, leads_to_state
 from .segment import Segment
 from .stream_time import with_time
 from .table_rows import regrouper, subscriber
-from .topics import TIMESTAMP_MAX_MS, Topic, refuse_timestamp
+from .topics import Topic
 
 Repartitions = Mapping[Node, Topic[Any, Any]]
 """Steps after which records go through a repartition topic before they reach state."""
@@ -77,10 +79,12 @@ class Fuser(CodeWriter):
         source: SourceNode | TableSourceNode,
         *,
         is_repartition: bool = False,
+        moves_time: bool = True,
     ) -> Segment:
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
         `is_repartition`: among the messages are marks of time, which have no key.
+        `moves_time`: of a table, whether its timestamps move stream time.
         """
         topic = source.topic
         self._step = source
@@ -102,9 +106,10 @@ class Fuser(CodeWriter):
         has_times = is_repartition and grace_behind_ms(source) is not None
         clock = "latest" if self._has_marks and not is_repartition else "stream_time"
         if isinstance(source, TableSourceNode):
-            self._source_time(cursor, clock)
+            self._source_time(cursor, clock if moves_time else None)
             append = self._stage(source)
             self._line(f"{append}((key, raw, time, message, stream_time))")
+            self._versions(source, cursor)
         else:
             self._open("if raw is None:")
             self._line("dropped(message)")
@@ -215,6 +220,8 @@ class Fuser(CodeWriter):
                 self._children(child, replace(cursor, key_serde=child.key_serde))
             case JoinInputNode():
                 self._join_input(child, cursor)
+            case AsOfJoinNode():
+                self._line("pass")  # see `_versions`
             case _:
                 raise AssertionError(f"{child} is no step after another")
         self._step = before
@@ -402,6 +409,15 @@ class Fuser(CodeWriter):
         self._line(f"{append}(({row}))")
         self._indent = outside
 
+    def _versions(self, table: TableSourceNode, cursor: Cursor) -> None:
+        """Hand a record of a table's topic to the joins that keep its history."""
+        if table.as_of_joins and table.topic.timestamp_of is not None:
+            self._open("if raw is not None:")
+            self._source_time(self._decode(cursor), None, table.topic)
+            self._close()
+        for join in table.as_of_joins:
+            self._line(f"{self._stage(join, RIGHT)}((key, raw, time, message, stream_time))")
+
     def _sink(self, topic: Topic[Any, Any], cursor: Cursor) -> None:
         append = self._append_to(topic)
         value = self._encoded(cursor, topic.value_serde)
@@ -454,7 +470,7 @@ class Fuser(CodeWriter):
                     reads = child.key_of is not None or self._reads_value(child, serde)
                 case JoinInputNode():
                     reads = isinstance(child.children[0], StreamJoinNode)
-                case TableKeyNode() | SubscribeNode():
+                case TableKeyNode() | SubscribeNode() | AsOfJoinNode():
                     reads = False
                 case _:
                     reads = True
@@ -497,7 +513,7 @@ class Fuser(CodeWriter):
     def _source_time(
         self,
         cursor: Cursor,
-        clock: str,
+        clock: str | None,
         topic: Topic[Any, Any] | None = None,
         *,
         condition: str = "",
@@ -511,9 +527,10 @@ class Fuser(CodeWriter):
             self._open("if not 0 <= time <= TIMESTAMP_MAX_MS:")
             self._line("refuse_timestamp(time)")
             self._close()
-        self._open(f"if {condition}time > {clock}:")
-        self._line(f"{clock} = time")
-        self._close()
+        if clock is not None:
+            self._open(f"if {condition}time > {clock}:")
+            self._line(f"{clock} = time")
+            self._close()
 
 
 def _known(serde: Serde[Any] | None, node: Node) -> Serde[Any]:

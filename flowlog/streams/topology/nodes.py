@@ -9,7 +9,7 @@ from typing import Any, Literal
 from flowlog.streams.aggregates import ReadyAggregation
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.foreign_key_join import result_key, result_of
-from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.kinds import WindowKind
@@ -111,10 +111,12 @@ class StoreNode(Node):
     """A step with a store of its own; `name` is the store's.
 
     state_key_serde: of the keys in the store, where `key_serde` may be windowed.
+    schedule: a second store, for the step's timers or the updates that it holds back.
     """
 
     state_key_serde: Serde[Any]
     state_serde: Serde[Any]
+    schedule: ScheduleNode | None = None
 
     @property
     def is_table(self) -> bool:
@@ -141,10 +143,29 @@ class StoreNode(Node):
 
 
 @dataclass(eq=False, kw_only=True)
+class ScheduleNode(StoreNode):
+    """The second store of another step; it is no part of the graph."""
+
+    key_serde: Serde[Any] | None = None
+    value_serde: Serde[Any] | None = None
+    state_key_serde: Serde[Any] = BYTES
+    state_serde: Serde[Any] = BYTES
+
+    @property
+    def is_table(self) -> bool:
+        return False
+
+
+@dataclass(eq=False, kw_only=True)
 class TableSourceNode(StoreNode):
     """Keeps the latest value of each key of a topic."""
 
     topic: Topic[Any, Any]
+
+    @property
+    def as_of_joins(self) -> list[Node]:
+        """The joins that get every record of the topic, and not only the last one of a commit."""
+        return [child for child in self.children if isinstance(child, AsOfJoinNode)]
 
 
 @dataclass(eq=False, kw_only=True)
@@ -197,9 +218,13 @@ class FoldNode(StoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class StatefulNode(StoreNode):
-    """Calls a function per record, which may read and change the state of the record's key."""
+    """Calls a function per record, which may read and change the state of the record's key.
+
+    timers: by name, the functions that its timers call.
+    """
 
     function: Function
+    timers: dict[str, Function] = field(default_factory=dict)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -228,6 +253,18 @@ class StreamJoinNode(StoreNode):
     @property
     def is_table(self) -> bool:
         return False
+
+
+@dataclass(eq=False, kw_only=True)
+class AsOfJoinNode(StreamJoinNode):
+    """Pairs a record with the last record before it in a table's topic.
+
+    The table is its parent, without a `JoinInputNode`.
+    """
+
+    history_ms: int
+    before_ms: int = 0
+    after_ms: int = 0
 
 
 @dataclass(eq=False, kw_only=True)

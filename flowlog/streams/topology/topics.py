@@ -6,7 +6,7 @@ import typing
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from operator import attrgetter
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.records import timestamp_ms_of
@@ -16,18 +16,6 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 TimestampOf = Callable[[Any], int]
-
-TIMESTAMP_MAX_MS: Final = 253_402_300_799_999
-"""The end of the year 9999: a later time is a mistake, as of a clock in microseconds."""
-
-
-def refuse_timestamp(timestamp_ms: int) -> None:
-    """A record whose `ts=` gives no time that a record can have.
-
-    Raises:
-        ValueError: always.
-    """
-    raise ValueError(f"{timestamp_ms} is no time in ms since 1970")
 
 
 class Topic(Generic[K, V]):

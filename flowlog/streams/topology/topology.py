@@ -17,10 +17,15 @@ from .topics import Topic
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A step that gathers rows, and the segment that runs on what it gives (None: nothing)."""
+    """A step that gathers rows, and the segment that runs on what it gives (None: nothing).
+
+    delay_ms: how far behind stream time its rows may be at a commit, because tables or joins of
+        the same task held them back; None where no such step is before it.
+    """
 
     node: StoreNode | MapNode
     segment: Segment | None
+    delay_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

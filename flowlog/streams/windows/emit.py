@@ -40,11 +40,11 @@ EmitOption = Literal["update", "close"] | Emit
 
 
 def every(time: Duration) -> Emit:
-    """Hand a changed window on at most once in this time: `emit=fl.every("1s")`.
+    """Hand a changed window or key on at most once in this time: `emit=fl.every("1s")`.
 
     The time is stream time, as for Kafka Streams' `suppress(untilTimeLimit(...))`: so much after
     the first change that was not handed on, the latest value goes out, and a window's last value when
-    it closes. Reading the same records again gives the same results, however fast they are read.
+    it closes. A table without windows counts that time from the commit of the change.
 
     Raises:
         ConfigError: a duration that cannot be read, or is 0.

@@ -11,11 +11,13 @@ import msgspec
 from flowlog.streams.context import Ctx, State
 from flowlog.streams.errors import StateError
 from flowlog.streams.on_error import STOP
+from flowlog.streams.operators.as_of_join import AsOfJoin
 from flowlog.streams.operators.expiring_table import ExpiringTable
 from flowlog.streams.operators.fold import Fold, Result, count
 from flowlog.streams.operators.foreign_key_join import ForeignKeyResults, Subscriptions
 from flowlog.streams.operators.hopping_table import HoppingTable
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
+from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.operators.session_table import SessionTable
 from flowlog.streams.operators.sliding_table import SlidingTable
@@ -23,17 +25,20 @@ from flowlog.streams.operators.source_table import SourceTable
 from flowlog.streams.operators.stateful_step import StatefulStep
 from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.operators.table_join import TableJoin
+from flowlog.streams.operators.timers import Timers
 from flowlog.streams.operators.window_table import WindowTable
 from flowlog.streams.operators.windowed import CACHE_ENTRIES
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.functions import Form
+from flowlog.streams.topology.functions import Form, Function
 from flowlog.streams.topology.nodes import (
+    AsOfJoinNode,
     FoldNode,
     ForeignKeyJoinNode,
     MapNode,
+    ScheduleNode,
     StatefulNode,
     StoreNode,
     StreamJoinNode,
@@ -42,23 +47,26 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     TableKeyNode,
 )
-from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Stage
 from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
 
 from .async_steps import AsyncRunner
+from .failures import LateWarning
 from .stages import (
     AsyncStage,
     Continue,
     ExpiringStage,
     ForeignKeyJoinStage,
     StatefulStage,
+    StoreStage,
     StreamJoinStage,
     SubscriptionsStage,
     TableStage,
     TaskStage,
+    TimerStage,
     WindowStage,
+    delayed_ms,
 )
 
 if TYPE_CHECKING:
@@ -108,7 +116,9 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
         case StatefulNode():
             return _stateful(task, node, then)
         case StreamJoinNode():
-            return _stream_join(task, node, then)
+            return _stream_join(task, node, then, stage.delay_ms)
+        case ScheduleNode():
+            return StoreStage(task.schedules[node], then)
         case TableJoinNode():
             return _table_join(task, node, then)
         case SubscriptionsNode():
@@ -119,7 +129,7 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
             )
             return ForeignKeyJoinStage(results, then)
         case FoldNode():
-            return _table(task, node, then)
+            return _table(task, node, then, stage.delay_ms)
     source = SourceTable(
         task.stores[node.name],
         node.state_serde,
@@ -132,31 +142,66 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
 def _stateful(task: Task, node: StatefulNode, then: Continue) -> TaskStage:
     function = node.function
     context, state = Ctx(node.state_key_serde, task.send), State[Any]()
-    injected = [
-        context if p.type is Ctx else state for p in function.parameters or () if p.is_injected
-    ]
-
-    def call(value: Any) -> Sequence[Any]:
-        given = function.call(value, *injected)
-        return list(given) if function.form is Form.GENERATOR else (given,)
-
+    call, timers = _with_injected(function, context, state), None
+    if node.schedule is not None:
+        schedule = task.schedules[node.schedule]
+        timers = Timers(schedule, node.timers, stream_time_ms=task.stream_time_ms)
+        context.set_timer = timers.set
+        handlers = {name: _with_injected(one, context, state) for name, one in node.timers.items()}
+        call = timers.dispatcher(call, handlers)
     step = StatefulStep(
         node.name,
         task.stores[node.name],
         stored_state_serde(task.app, node),
         call,
         state,
-        bind=context.bind if function.takes_context else None,
+        bind=context.bind if function.takes_context or timers else None,
         needs_guard=_needs_guard(task, node),
         on_failure=_on_failure(task, node),
         cache_entries=task.cache_entries,
     )
-    return StatefulStage(step, then)
+    return StatefulStage(step, then) if timers is None else TimerStage(step, then, timers)
 
 
-def _stream_join(task: Task, node: StreamJoinNode, then: Continue) -> TaskStage:
+def _with_injected(
+    function: Function, context: Ctx, state: State[Any]
+) -> Callable[..., Sequence[Any]]:
+    """The function with the context and state that it asks for; it gives a list of results."""
+    injected = [
+        context if p.type is Ctx else state for p in function.parameters or () if p.is_injected
+    ]
+
+    def call(*values: Any) -> Sequence[Any]:
+        given = function.call(*values, *injected)
+        return list(given) if function.form is Form.GENERATOR else (given,)
+
+    return call
+
+
+def _stream_join(
+    task: Task, node: StreamJoinNode, then: Continue, delay_ms: int | None
+) -> TaskStage:
+    now_ms = delayed_ms(task.stream_time_ms, delay_ms)
+    late = [_late(task, node, serde) for serde in node.side_serdes]
+    join = _join_operator(task, node, now_ms)
+    return StreamJoinStage(join, then, late, delay_ms=delay_ms, now_ms=now_ms)
+
+
+def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
     left, right = node.side_serdes
-    join = StreamJoin(
+    if isinstance(node, AsOfJoinNode):
+        return AsOfJoin(
+            task.stores[node.name],
+            left,
+            right,
+            node.function.call,
+            is_inner=node.how == "inner",
+            history_ms=node.history_ms,
+            grace_ms=node.grace_ms,
+            on_failure=_on_failure(task, node),
+            cache_entries=task.cache_entries,
+        )
+    return StreamJoin(
         task.stores[node.name],
         left,
         right,
@@ -165,12 +210,10 @@ def _stream_join(task: Task, node: StreamJoinNode, then: Continue) -> TaskStage:
         before_ms=node.before_ms,
         after_ms=node.after_ms,
         grace_ms=node.grace_ms,
-        stream_time_ms=task.stream_time_ms,
+        stream_time_ms=now_ms,
         on_failure=_on_failure(task, node),
         cache_rows=task.cache_entries,
     )
-    late = [_late(task, node.late_topic, serde) for serde in node.side_serdes]
-    return StreamJoinStage(join, then, late)
 
 
 def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
@@ -229,7 +272,7 @@ def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:
     return [name for name in names if name not in known]
 
 
-def _table(task: Task, node: FoldNode, then: Continue) -> TaskStage:
+def _table(task: Task, node: FoldNode, then: Continue, delay_ms: int | None) -> TaskStage:
     fold = _fold(task, node)
     state_serde = stored_state_serde(task.app, node)
     on_failure = _on_failure(task, node)
@@ -240,22 +283,30 @@ def _table(task: Task, node: FoldNode, then: Continue) -> TaskStage:
             "cache_entries": task.cache_entries,
             "keeps_old": hands_on_old(node),
         }
+        stage: TableStage
         if node.ttl_ms is not None:
             options |= {"ttl_ms": node.ttl_ms, "stream_time_ms": task.stream_time_ms}
-            return ExpiringStage(ExpiringTable(store, state_serde, fold, **options), then)
-        kind = CountTable if node.is_count else KeyedTable
-        return TableStage(kind(store, state_serde, fold, **options), then)
+            stage = ExpiringStage(ExpiringTable(store, state_serde, fold, **options), then)
+        else:
+            kind = CountTable if node.is_count else KeyedTable
+            stage = TableStage(kind(store, state_serde, fold, **options), then)
+        if node.schedule is not None:
+            schedule = task.schedules[node.schedule]
+            stage.rate_limit = RateLimit(schedule, node.result_serde, node.emit.every_ms)
+        return stage
+    now_ms = delayed_ms(task.stream_time_ms, delay_ms)
     windows = make_window_table(
         store,
         state_serde,
         fold,
         node.window,
         emit=node.emit,
-        stream_time_ms=task.stream_time_ms,
+        stream_time_ms=now_ms,
         on_failure=on_failure,
         cache_entries=task.cache_entries,
     )
-    return WindowStage(windows, then, [_late(task, node.late_topic, node.input_value_serde)])
+    late = [_late(task, node, node.input_value_serde)]
+    return WindowStage(windows, then, late, delay_ms=delay_ms, now_ms=now_ms)
 
 
 def hands_on_old(node: StoreNode) -> bool:
@@ -332,12 +383,12 @@ def _on_failure(task: Task, node: StoreNode) -> OnFailure:
 
 
 def _late(
-    task: Task, topic: Topic[Any, Any] | None, serde: Serde[Any] | None
+    task: Task, node: FoldNode | StreamJoinNode, serde: Serde[Any] | None
 ) -> Callable[[Sequence[Row]], None]:
-    """Writes late rows to their topic, if there is one."""
-    if topic is None:
-        return lambda rows: None
-    append = task.outputs.append_to(topic.name)
+    """Writes late rows to their topic; without one, warns that they are dropped."""
+    if node.late_topic is None:
+        return LateWarning(node.name, task.partition)
+    append = task.outputs.append_to(node.late_topic.name)
 
     def write(rows: Sequence[Row]) -> None:
         for key, value, timestamp_ms, message, _ in rows:

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import logging
 import traceback
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, Dlq, OnError
+from flowlog.streams.operators.rows import Row
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node, SourceNode
 
@@ -87,6 +89,29 @@ class Failures:
         headers += [(PREFIX + name, value.encode()) for name, value in fields.items()]
         row = (message.key(), message.value(), max(0, message.timestamp()[1]), headers, None)
         self._outputs.append_to(topic)(row)
+
+
+class LateWarning:
+    """Counts the late records that a step drops; warns of the first, and each time they double."""
+
+    def __init__(self, step: str, partition: int) -> None:
+        self._step = step
+        self._partition = partition
+        self._count = self._warned_count = 0
+
+    def __call__(self, rows: Sequence[Row]) -> None:
+        self._count += len(rows)
+        if self._count >= 2 * self._warned_count:
+            self._warned_count = self._count
+            _, _, timestamp_ms, _, stream_time_ms = rows[-1]
+            log.warning(
+                "%s, partition %d: late records dropped so far: %d, the last one %.1f s behind stream"
+                " time; allow more time (grace=), or keep them in a topic (late=)",
+                self._step,
+                self._partition,
+                self._count,
+                (stream_time_ms - timestamp_ms) / 1000,
+            )
 
 
 def _line_of_user(error: Exception) -> str:

@@ -57,7 +57,10 @@ class Outputs:
             if rows:
                 signature = self._signatures.get(topic)
                 if signature is not None:
-                    rows[:] = [(k, (v or b"") + signature, *rest) for k, v, *rest in rows]
+                    rows[:] = [
+                        (key, (value or b"") + signature, at_ms, headers, message)
+                        for key, value, at_ms, headers, message in rows
+                    ]
                 refused += [(topic, one) for one in sender.send(topic, rows)]
                 rows.clear()
         for (topic, partition), changes in self._pinned.items():

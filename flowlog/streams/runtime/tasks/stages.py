@@ -7,7 +7,9 @@ from typing import Any, Protocol
 
 from flowlog.streams.context import Ctx, Send
 from flowlog.streams.errors import TableMovingError
+from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, Row
+from flowlog.streams.operators.timers import Timers
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
@@ -81,6 +83,18 @@ class StoreStage:
 class TableStage(StoreStage):
     """A table with one value per key, which others can look up."""
 
+    rate_limit: RateLimit | None = None
+    _stream_time_ms = -1
+
+    def process(self, stream_time_ms: int) -> None:
+        super().process(stream_time_ms)
+        self._stream_time_ms = stream_time_ms
+
+    def _hand_on(self, results: Sequence[Any]) -> None:
+        if self.rate_limit is not None:
+            results = self.rate_limit.exchange(results, self._stream_time_ms)
+        super()._hand_on(results)
+
     def value_of(self, key: bytes | None) -> Any:
         """The key's value as of now, committed or not; None if it has none."""
         return None if key is None else self.table.value_of(key)[0]
@@ -126,20 +140,61 @@ class StatefulStage(StoreStage):
         self._hand_on(self.table.process_records(rows))
 
 
+class TimerStage(StoreStage):
+    """The same with timers, which also fire without a record for the step."""
+
+    def __init__(self, table: Any, then: Continue, timers: Timers) -> None:
+        super().__init__(table, then)
+        self._timers = timers
+        self._stream_time_ms = -1
+
+    def process(self, stream_time_ms: int) -> None:
+        self._stream_time_ms = stream_time_ms
+        super().process(stream_time_ms)
+        self._take(0, ())
+
+    def _take(self, side: int, rows: Sequence[Any]) -> None:
+        self._hand_on(self.table.process_records(self._timers.among(rows, self._stream_time_ms)))
+
+
 class TimedStage(StoreStage):
     """A step whose results also come with time: closed windows, records without a partner.
 
-    Rows that are too late go to `late`, by side.
+    Rows that are too late go to `late`, by side. Behind steps that hold rows back its own time
+    stays `delay_ms` behind the task's and moves only at a commit, when they have handed theirs on.
     """
 
-    def __init__(self, table: Any, then: Continue, late: Sequence[Late]) -> None:
+    def __init__(
+        self, table: Any, then: Continue, late: Sequence[Late], *, delay_ms: int | None, now_ms: int
+    ) -> None:
+        """`now_ms` is its own time, as of the last commit."""
         super().__init__(table, then, sides=len(late))
-        self.late_count = 0
         self._late = late
+        self._delay_ms = delay_ms
+        self.now_ms = self._next_ms = now_ms
 
     def process(self, stream_time_ms: int) -> None:
+        self._next_ms = delayed_ms(stream_time_ms, self._delay_ms)
+        if self._delay_ms is not None:
+            for rows in self.inputs:
+                rows[:] = [(*row[:4], self.now_ms) for row in rows]
         super().process(stream_time_ms)
-        self._hand_on(self.table.advance(stream_time_ms))
+        if self._delay_ms is None:
+            self._advance()
+
+    def flush(self) -> Flushed:
+        if self._delay_ms is not None:
+            self._advance()
+        return super().flush()
+
+    def idle_stream_time_ms(self) -> int | None:
+        """The task's stream time at which nothing is open here; None if nothing is."""
+        time_ms: int | None = self.table.idle_stream_time_ms()
+        return None if time_ms is None else time_ms + (self._delay_ms or 0)
+
+    def _advance(self) -> None:
+        self.now_ms = self._next_ms
+        self._hand_on(self.table.advance(self.now_ms))
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         super()._take(side, rows)
@@ -147,16 +202,20 @@ class TimedStage(StoreStage):
 
     def _put_late_aside(self, side: int) -> None:
         if self.table.late:
-            self.late_count += len(self.table.late)
             self._late[side](self.table.late)
             self.table.late.clear()
+
+
+def delayed_ms(stream_time_ms: int, delay_ms: int | None) -> int:
+    """The time of a `TimedStage`; -1 before any record."""
+    return max(-1, stream_time_ms - (delay_ms or 0))
 
 
 class WindowStage(TimedStage):
     """A table with windows."""
 
     def written(self, stream_time_ms: int) -> None:
-        self.table.written(stream_time_ms)
+        self.table.written(self.now_ms)
 
 
 class StreamJoinStage(TimedStage):

@@ -19,6 +19,7 @@ from msgspec import structs
 
 from flowlog.streams.context import Ctx, Send
 from flowlog.streams.operators.rows import Lookup
+from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.admin.start_checks import state_form
 from flowlog.streams.runtime.kafka.positions import TaskPosition
@@ -32,6 +33,7 @@ from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
     Node,
+    ScheduleNode,
     SinkNode,
     StoreNode,
     TableSourceNode,
@@ -152,6 +154,11 @@ class Task:
         self._marked: dict[str, tuple[int, int, int]] = {}
         self._flushed: dict[str, Flushed] = {}
         self._is_dirty = False
+        self.schedules = {
+            node: Schedule(stores[node.name])
+            for node in sub_topology.stores
+            if isinstance(node, ScheduleNode)
+        }
         self._stages: dict[Node, TaskStage] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """What runs on the results of a stage; bound once all stages are there."""
@@ -286,7 +293,7 @@ class Task:
         """Move stream time to where the open windows of these tables are closed."""
         for name, stage in self._store_stages():
             if name in tables and isinstance(stage, TimedStage):
-                time_ms = stage.table.idle_stream_time_ms()
+                time_ms = stage.idle_stream_time_ms()
                 if time_ms is not None and time_ms > self.stream_time_ms:
                     self.stream_time_ms = time_ms
                     if self._time is not None:
@@ -396,7 +403,9 @@ class Task:
             position = structs.replace(
                 before,
                 changelog_offset=offset,
-                stream_time_ms=self.stream_time_ms,
+                stream_time_ms=stage.now_ms
+                if isinstance(stage, TimedStage)
+                else self.stream_time_ms,
                 inputs=self._inputs_read(),
             )
             if flushed.changes or position != before:
@@ -738,7 +747,8 @@ class Task:
 def _time_of(source: Source) -> TimeOf:
     """The event time of a message, by which the inputs of a task are put in order."""
     timestamp_of, decode = source.topic.timestamp_of, source.topic.value_serde.decode
-    if timestamp_of is None or isinstance(source.node, TableSourceNode):
+    is_plain_table = isinstance(source.node, TableSourceNode) and not source.node.as_of_joins
+    if timestamp_of is None or is_plain_table:
         return _timestamp
 
     def event_time(message: Any) -> int:

@@ -156,6 +156,7 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
         for source in sub_topology.sources
         if any(
             isinstance(node, StreamJoinNode)
+            or node.schedule is not None
             or (isinstance(node, FoldNode) and (node.window or node.ttl_ms) is not None)
             for node in sub_topology.stores
         )

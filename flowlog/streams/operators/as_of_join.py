@@ -1,0 +1,192 @@
+"""Joins each record of a stream with the version that a table's row had at the record's time.
+
+The join keeps the versions itself: the table's topic is compacted, so it cannot give them back.
+
+- A record waits until stream time is `grace` past it, so that a version that arrives late counts.
+- A record is late once stream time is past it by more than `history`.
+- A version is dropped when its key is next used and only late records could need it.
+
+One store holds both. The changelog's keys are the same.
+
+    b"r" | timestamp ms, int64 | sequence, uint64 | key …      a waiting record
+    b"v" | key length, uint32 | key … | timestamp ms, int64    a version: b"+" and the value, or b"-"
+
+Source: KIP-889 and KIP-923.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_right
+from collections.abc import Callable, Iterable
+from heapq import heappop, heappush
+from operator import itemgetter
+from typing import Any, Final
+
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.store import Store, prefix_end
+
+from .rows import LEFT, Joined, OnFailure, Row
+
+_RECORD: Final = struct.Struct(">cqQ")
+_VERSIONS: Final = struct.Struct(">cI")
+_TIME: Final = struct.Struct(">q")
+_DELETED: Final = b"-"
+_time_of: Final = itemgetter(0)
+
+Version = tuple[int, bytes]
+"""From when on it counts, in ms, and its stored form."""
+
+Waiting = tuple[int, int, bytes, bytes, Any]
+"""Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
+
+
+class AsOfJoin:
+    """One partition of such a join. The values of right rows are bytes; None deletes."""
+
+    def __init__(
+        self,
+        store: Store,
+        left: Serde[Any],
+        right: Serde[Any],
+        join: Callable[[Any, Any], Any],
+        *,
+        is_inner: bool,
+        history_ms: int,
+        grace_ms: int,
+        on_failure: OnFailure,
+        cache_entries: int = CACHE_ENTRIES,
+    ) -> None:
+        assert grace_ms <= history_ms, "a waiting record would lose its version"
+        self.dropped_count = 0
+        self.late: list[Row] = []
+        self.cache_entries = cache_entries
+        self._store = store
+        self._left, self._right = left, right
+        self._join = join
+        self._is_inner = is_inner
+        self._history_ms, self._grace_ms = history_ms, grace_ms
+        self._on_failure = on_failure
+        self._writes = PendingWrites()
+        self._versions: dict[bytes, list[Version]] = {}
+        self._cached_count = 0
+        self._waiting: list[Waiting] = []  # a heap; the store gives them in order
+        for stored_key, stored in store.scan(b"r", b"s"):
+            _, timestamp_ms, sequence = _RECORD.unpack_from(stored_key)
+            key, encoded = stored_key[_RECORD.size :], unpack_value(stored)[1]
+            self._waiting.append((timestamp_ms, sequence, key, encoded, None))
+        self._sequence = max((waiting[1] for waiting in self._waiting), default=0)
+
+    def process(self, side: int, rows: Iterable[Row]) -> list[Joined]:
+        """Take records (left) or versions (right); late records are added to `late`."""
+        results: list[Joined] = []
+        for row in rows:
+            key, value, timestamp_ms, _, stream_time_ms = row
+            if key is None:
+                if side == LEFT and not self._is_inner:
+                    self._emit(row, _DELETED, results)
+                else:
+                    self.dropped_count += 1
+                continue
+            if side != LEFT:
+                self._add_version(key, max(0, timestamp_ms), value)
+            elif timestamp_ms < max(0, stream_time_ms - self._history_ms):
+                self.late.append(row)
+            else:
+                self._add_record(key, row)
+            results += self.advance(stream_time_ms)
+            if side != LEFT:
+                self._drop_versions(key, before_ms=stream_time_ms - self._history_ms)
+        return results
+
+    def advance(self, stream_time_ms: int) -> list[Joined]:
+        """Join, in order of time, the records that have waited for long enough."""
+        results: list[Joined] = []
+        while self._waiting and self._waiting[0][0] + self._grace_ms <= stream_time_ms:
+            timestamp_ms, sequence, key, encoded, message = heappop(self._waiting)
+            self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
+            versions = self._versions_of(key)
+            at = bisect_right(versions, timestamp_ms, key=_time_of)
+            version = versions[at - 1][1] if at else _DELETED
+            if version != _DELETED or not self._is_inner:
+                row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
+                self._emit(row, version, results)
+            self._drop_versions(key, before_ms=min(timestamp_ms, stream_time_ms - self._history_ms))
+        return results
+
+    def idle_stream_time_ms(self) -> int | None:
+        """The stream time at which no record waits any more; None if none does."""
+        return max(map(_time_of, self._waiting)) + self._grace_ms if self._waiting else None
+
+    def dirty_count(self) -> int:
+        """How many rows the next commit writes."""
+        return len(self._writes)
+
+    def flush(self) -> Flushed:
+        """What changed since the last flush; results were handed on before."""
+        return self._writes.flush()
+
+    def written(self) -> None:
+        """The store now holds what was flushed: empty the cache if it is too large."""
+        if self._cached_count > self.cache_entries and not self._writes:
+            self._versions.clear()
+            self._cached_count = 0
+
+    def _add_record(self, key: bytes, row: Row) -> None:
+        _, value, timestamp_ms, message, _ = row
+        try:
+            encoded = self._left.encode(value)
+            self._left.decode(encoded)  # A value that cannot be read back fails now, not later.
+        except Exception as error:
+            self._on_failure(error, row)
+            return
+        self._sequence += 1
+        heappush(self._waiting, (timestamp_ms, self._sequence, key, encoded, message))
+        stored_key = _RECORD.pack(b"r", timestamp_ms, self._sequence) + key
+        self._writes.put(stored_key, encoded, timestamp_ms, is_new=True)
+
+    def _emit(self, row: Row, version: bytes, results: list[Joined]) -> None:
+        key, value, timestamp_ms, message, stream_time_ms = row
+        try:
+            other = None if version == _DELETED else self._right.decode(version[1:])
+            result = self._join(value, other)
+        except Exception as error:
+            self._on_failure(error, row)
+        else:
+            results.append((key, result, timestamp_ms, message, stream_time_ms, None))
+
+    def _add_version(self, key: bytes, timestamp_ms: int, value: bytes | None) -> None:
+        """It replaces a version of the same time."""
+        versions = self._versions_of(key)
+        stored = _DELETED if value is None else b"+" + value
+        at = bisect_right(versions, timestamp_ms, key=_time_of)
+        is_new = not at or versions[at - 1][0] != timestamp_ms
+        versions[at if is_new else at - 1 : at] = [(timestamp_ms, stored)]
+        self._cached_count += is_new
+        self._writes.put(_version_key(key, timestamp_ms), stored, timestamp_ms, is_new=is_new)
+
+    def _drop_versions(self, key: bytes, *, before_ms: int) -> None:
+        """Those that another had replaced by this time."""
+        versions = self._versions_of(key)
+        count = max(0, bisect_right(versions, before_ms, key=_time_of) - 1)
+        for timestamp_ms, _ in versions[:count]:
+            self._writes.delete(_version_key(key, timestamp_ms), timestamp_ms)
+        del versions[:count]
+        self._cached_count -= count
+
+    def _versions_of(self, key: bytes) -> list[Version]:
+        """Oldest first."""
+        versions = self._versions.get(key)
+        if versions is None:
+            prefix = _version_key(key, 0)[: -_TIME.size]
+            versions = self._versions[key] = [
+                (_TIME.unpack_from(stored_key, len(prefix))[0], unpack_value(stored)[1])
+                for stored_key, stored in self._store.scan(prefix, prefix_end(prefix))
+            ]
+            self._cached_count += 1 + len(versions)
+        return versions
+
+
+def _version_key(key: bytes, timestamp_ms: int) -> bytes:
+    return _VERSIONS.pack(b"v", len(key)) + key + _TIME.pack(timestamp_ms)

@@ -1,0 +1,43 @@
+"""`emit=fl.every(...)` of a table without windows: a key's latest update goes out when it is due."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import Update
+
+from .schedule import Schedule
+
+# A note: the update's timestamp in ms, its value, and the value that was handed on before.
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None, bytes | None]).decode
+
+
+class RateLimit:
+    """Holds back the updates of one partition of a table."""
+
+    def __init__(self, schedule: Schedule, serde: Serde[Any], every_ms: int) -> None:
+        self._schedule = schedule
+        self._serde = serde
+        self._every_ms = every_ms
+
+    def exchange(self, updates: Iterable[Update], stream_time_ms: int) -> list[Update]:
+        """Take the updates of a commit, and give those that have waited for long enough."""
+        for key, _, timestamp_ms, encoded, old in updates:
+            due_ms = stream_time_ms + self._every_ms
+            held = self._schedule.get(key)
+            if held is not None:
+                due_ms, old = held[0], _decode(held[1])[2]
+            self._schedule.put(key, due_ms, _encode((timestamp_ms, encoded, old)))
+        due: list[Update] = []
+        while found := self._schedule.pop_due(stream_time_ms):
+            key, _, note = found
+            timestamp_ms, encoded, old = _decode(note)
+            value = Tombstone if encoded is None else self._serde.decode(encoded)
+            due.append((key, value, timestamp_ms, encoded, old))
+        return due

@@ -1,0 +1,92 @@
+"""The timers of a step with state: one per key and name, fired by stream time.
+
+A timer that is due reaches the step as one more record, whose value is a `Fired`. In the schedule
+its key is the name, a zero byte and the record's key; its note is the period in ms, as text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from .schedule import Schedule
+from .stateful_step import Record
+
+Call = Callable[..., Sequence[Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class Fired:
+    """Stands for the value where a timer, and not a record, calls the step."""
+
+    name: str
+
+
+class Timers:
+    """Those of one partition. What a call asks for counts once it has returned."""
+
+    def __init__(self, schedule: Schedule, names: Collection[str], *, stream_time_ms: int) -> None:
+        self._schedule = schedule
+        self._names = names
+        self._now_ms = stream_time_ms
+        self._firing_ms = -1
+        self._asked: list[tuple[bytes, int | None, int]] = []
+
+    def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None:
+        """Set a timer, or cancel it where `at_ms` is None.
+
+        Raises:
+            ValueError: nothing handles the timer, or it would fire for ever.
+        """
+        if name not in self._names:
+            raise _unhandled(name)
+        if at_ms is not None and at_ms <= self._firing_ms:
+            raise ValueError(f'timer "{name}" must be later than the timer that sets it')
+        self._asked.append((name.encode() + b"\0" + key, at_ms, every_ms))
+
+    def dispatcher(self, on_record: Call, on_timer: Mapping[str, Call]) -> Call:
+        """The step's function for both: values of records, and timers."""
+
+        def call(value: Any) -> Sequence[Any]:
+            self._asked.clear()
+            if type(value) is not Fired:
+                results = on_record(value)
+            elif value.name in on_timer:
+                results = on_timer[value.name]()
+            else:  # An earlier version of the app set it.
+                raise _unhandled(value.name)
+            for key, at_ms, every_ms in self._asked:
+                if at_ms is None:
+                    self._schedule.remove(key)
+                else:
+                    self._schedule.put(key, at_ms, b"%d" % every_ms)
+            return results
+
+        return call
+
+    def among(self, records: Iterable[Record], stream_time_ms: int) -> Iterator[Record]:
+        """The records, each after the timers that its time makes due. Call the step one by one."""
+        for record in records:
+            now_ms = min(record[4], stream_time_ms)
+            yield from self._due(now_ms)
+            yield record
+            yield from self._due(now_ms)
+        yield from self._due(stream_time_ms)
+
+    def _due(self, now_ms: int) -> Iterator[Record]:
+        while found := self._schedule.pop_due(now_ms):
+            stored_key, at_ms, note = found
+            if every_ms := int(note):  # Once, however many periods time has jumped.
+                at_ms += (now_ms - at_ms) // every_ms * every_ms
+                self._schedule.put(stored_key, at_ms + every_ms, note)
+            name, _, key = stored_key.partition(b"\0")
+            self._firing_ms = at_ms
+            # For the steps behind it time has not jumped yet: the results are not late.
+            yield key, Fired(name.decode()), at_ms, None, max(at_ms, self._now_ms), None
+        self._firing_ms = -1
+        self._now_ms = max(self._now_ms, now_ms)
+
+
+def _unhandled(name: str) -> ValueError:
+    return ValueError(f'no function handles timer "{name}": add one with @STEP.on_timer("{name}")')

@@ -1,0 +1,155 @@
+"""Timers of steps with state."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import flowlog as fl
+from flowlog.errors import FlowlogError
+
+
+class Alarms:
+    """A record's value says in how many ms its key's timer fires; -1 cancels, 7 fails."""
+
+    def __init__(self) -> None:
+        self.app = app = fl.App("shop", on_error="skip")
+        self.delays = app.topic("delays", value=int)
+        self.out = app.topic("out", value=int)
+
+        @app.stream(self.delays, to=self.out)
+        def alarm(delay: int, ctx: fl.Ctx, set_at: fl.State[int]) -> int | None:
+            set_at.value = ctx.timestamp
+            if delay < 0:
+                ctx.cancel_timer("ring")
+            else:
+                ctx.timer("ring", after=delay)
+            assert delay != 7
+            return None
+
+        @alarm.on_timer("ring")
+        def ring(set_at: fl.State[int]) -> int | None:
+            return set_at.value
+
+        self.alarm = alarm
+
+
+RECORDS = st.lists(st.tuples(st.sampled_from("abc"), st.integers(-1, 7), st.integers(0, 6)))
+
+
+@given(st.lists(st.tuples(RECORDS, st.sampled_from([None, "now", "flushed", "committed"]))))
+def test_each_timer_fires_once_in_order_whatever_dies(commits: list[Any]) -> None:
+    alarms = Alarms()
+    timers: dict[str, tuple[int, str, int]] = {}
+    wanted = []
+    now = 0
+
+    def fire() -> None:
+        due = sorted(timer for timer in timers.values() if timer[0] <= now)
+        wanted.extend(timers.pop(key) for _, key, _ in due)
+
+    with alarms.app.test() as t:
+        for records, crash in commits:
+            with t.one_commit():
+                for key, delay, step in records:
+                    at = max(0, now + step - 2)
+                    now = max(now, at)
+                    t.send(alarms.delays, delay, key=key, timestamp=at)
+                    fire()
+                    if delay < 0:
+                        timers.pop(key, None)
+                    elif delay != 7:
+                        timers[key] = at + delay, key, at
+                    fire()
+                if crash:
+                    t.crash(at=crash)
+                    t.restart(wipe_state=now % 2 == 0)
+        assert [(r.timestamp, r.key, r.value) for r in t.read(alarms.out)] == wanted
+
+
+# processor/internals/StreamTaskTest#shouldPunctuateOnceStreamTimeAfterGap
+def test_a_periodic_timer_fires_once_per_gap() -> None:
+    app = fl.App("shop")
+    records, out = app.topic("records", value=str), app.topic("out", value=str)
+
+    @app.stream(records.filter(lambda value: value == "20"), to=out)
+    def start(value: str, ctx: fl.Ctx, state: fl.State[int]) -> str | None:
+        ctx.timer("tick", at=0, every="10ms")
+        return None
+
+    @start.on_timer("tick")
+    def tick(ctx: fl.Ctx) -> str:
+        return f"{ctx.key}@{ctx.timestamp}"
+
+    fired = []
+    with app.test() as t:
+        for at in 20, 25, 142, 145, 155, 159, 160, 161:
+            t.send(records, str(at), key="k", timestamp=at)
+            fired += [(at, record.value) for record in t.read(out)]
+            t.crash()
+            t.restart(wipe_state=True)
+    assert fired == [(20, "k@20"), (142, "k@140"), (155, "k@150"), (160, "k@160")]
+
+
+def test_results_of_timers_are_not_late_when_time_jumps() -> None:
+    alarms = Alarms()
+    counts = alarms.alarm.count(name="counts", window=fl.tumbling("1s"))
+    with alarms.app.test() as t:
+        t.send(alarms.delays, 5, key="a", timestamp=0)
+        t.send(alarms.delays, 5, key="b", timestamp=60_000)
+        assert [(window.start, window.value) for window in t.windows(counts, "a")] == [(0, 1)]
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "said"),
+    [
+        ("other", {"after": 1}, "no function handles"),
+        ("again", {}, "either at= or after="),
+        ("again", {"at": 10**18}, "no time in ms"),
+        ("again", {"after": 0}, "must be later"),
+    ],
+)
+def test_a_timer_that_cannot_work_fails_its_step(name: str, options: Any, said: str) -> None:
+    app = fl.App("shop")
+    records = app.topic("records", value=str)
+
+    @app.stream(records)
+    def step(value: str, ctx: fl.Ctx, state: fl.State[int]) -> None:
+        again(ctx)
+
+    @step.on_timer("again")
+    def again(ctx: fl.Ctx) -> None:
+        ctx.timer(name, **options)
+
+    with app.test() as t, pytest.raises(FlowlogError, match=said):
+        t.send(records, "", key="k")
+
+
+def other_state(state: fl.State[str]) -> None: ...
+def takes_value(value: int) -> None: ...
+async def waits() -> None: ...
+def other_result() -> str:
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("name", "handler", "said"),
+    [
+        ("new", other_state, "of another type"),
+        ("new", other_result, "differ in type"),
+        ("new", takes_value, "nothing can fill"),
+        ("new", waits, "cannot be async"),
+        ("ring", lambda: None, "two functions"),
+    ],
+)
+def test_a_handler_that_does_not_fit_is_refused(name: str, handler: Any, said: str) -> None:
+    with pytest.raises(FlowlogError, match=said):
+        Alarms().alarm.on_timer(name)(handler)
+
+
+def test_a_step_without_state_has_no_timers() -> None:
+    with pytest.raises(FlowlogError, match="has no state"):
+        fl.App("shop").stream("numbers")(takes_value).on_timer("due")(other_result)
