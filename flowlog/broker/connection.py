@@ -45,6 +45,7 @@ TURN_S: Final = 0.005
 API_VERSIONS: Final = 18
 WHILE_JOINING: Final = frozenset({1, 2, API_VERSIONS})
 """Fetch and ListOffsets: other nodes copy the metadata and partitions."""
+PRODUCE: Final = 0
 FETCH: Final = 1
 """Only Produce is before it. Both are carried out at once, however long they are, and may name what
 there is."""
@@ -95,6 +96,7 @@ class Connection(asyncio.Protocol):
         """When something came of it last."""
         self._needs_room = False
         self._draining = False
+        self._is_at_eof = False
         self.was_active = True  # since housekeeping looked last
         self.last_active_ms = services.clock.monotonic_ms()
 
@@ -142,7 +144,11 @@ class Connection(asyncio.Protocol):
             self._serve_waiting()
 
     def eof_received(self) -> bool:
-        return False
+        """Stay open while requests with acks=0 wait: their producer will not send them again."""
+        self._is_at_eof = True
+        self._waiting = deque(filter(self._needs_no_response, self._waiting))
+        self.client.leave()
+        return bool(self._waiting)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._waiting.clear()
@@ -208,8 +214,26 @@ class Connection(asyncio.Protocol):
         except ProtocolError as error:
             self._refuse(error)
         self._flush()
-        if self._read_paused or self._counted_bytes:
+        if self._is_at_eof and not self._waiting:
+            self.drain()
+        elif self._read_paused or self._counted_bytes:
             self._regulate_reading()
+
+    def _needs_no_response(self, frame: Buffer) -> bool:
+        """Whether it is a Produce request with acks=0."""
+        api = self._apis[PRODUCE]
+        try:
+            header, body_start = read_request_header(frame)
+            version = header.api_version
+            if (
+                header.api_key != PRODUCE
+                or not api.min_served_version <= version <= api.max_version
+            ):
+                return False
+            body = memoryview(frame)[body_start:]
+            return not api.read(version, body, self._services.metadata.names_max).acks
+        except ProtocolError:
+            return False
 
     def _regulate_reading(self) -> None:
         """Read on, unless there is no memory for the client's next request, or it has to wait and
