@@ -16,6 +16,7 @@ from typing import Any, Final
 import anyio.to_thread
 
 from flowlog.broker.handlers.common.context import Api, Body, Buffer, RequestContext
+from flowlog.broker.handlers.offset_fetch import distinct_groups
 
 LONG_BYTES: Final = 4096
 """A shorter request has no room for rows that take long."""
@@ -23,6 +24,8 @@ LONG_ANSWERS: Final = frozenset({"list_groups"})
 """Here the answer is long, however short the request."""
 ROWS_AT_ONCE: Final = 200
 """An even number: see `REFUSED_TWICE`."""
+AUTO_CREATED_MAX: Final = 1000
+"""Once so many topics were created during a Metadata request, its other parts create none."""
 
 Lists = tuple[str, str]
 """The rows of a request, and those of its answer, each as the fields that lead to them."""
@@ -124,7 +127,11 @@ async def answer_in_parts(api: Api, body: Buffer, context: RequestContext) -> Bo
     thread = context.services.long_request_thread
     request, lists = await anyio.to_thread.run_sync(read, limiter=thread)
     answers = []
+    metadata = context.services.metadata
+    topics_max = len(metadata.topics) + AUTO_CREATED_MAX
     for part in parts_of(request, lists):
+        if api.name == "metadata" and len(metadata.topics) >= topics_max:
+            part = replace(part, allow_auto_topic_creation=False)
         answer = api.handle(part, context)
         answers.append(await answer if hasattr(answer, "__await__") else answer)
         if context.client.is_gone:
@@ -154,6 +161,8 @@ def parts_of(request: Any, lists: Lists | None) -> Iterator[Any]:
 
 def _without_repeats(request: Any, name: str, lists: Lists | None) -> Any:
     """With each row once; or, where that is an error, at most twice, one after the other."""
+    if name == "offset_fetch":
+        return replace(request, groups=distinct_groups(request.groups))
     if lists is None or "." in lists[0]:
         return request
     rows = getattr(request, lists[0])

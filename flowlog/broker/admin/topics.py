@@ -329,6 +329,7 @@ class TopicAdmin:
             records: list[MetadataRecord] = []
             times = Counter(wish.name for wish in wishes)
             taken: dict[str, str] = {}
+            partition_count = 0
             for wish in wishes:
                 try:
                     if times[wish.name] > 1:
@@ -341,20 +342,22 @@ class TopicAdmin:
                 except KafkaError as error:
                     outcomes.append(error)
                 else:
-                    outcomes.append(_describe(wish.name, made))
+                    outcomes.append(created := _describe(wish.name, made))
                     taken[metric_name(wish.name)] = wish.name
                     records += made
-            if sum(isinstance(record, PartitionRecord) for record in records) > PARTITIONS_MAX:
-                raise KafkaError(
-                    ErrorCode.policy_violation,
-                    f"more than {PARTITIONS_MAX} partitions in one request: ask for the topics in "
-                    "several",
-                )
+                    partition_count += created.partition_count
+                if partition_count > PARTITIONS_MAX:
+                    raise KafkaError(
+                        ErrorCode.policy_violation,
+                        f"more than {PARTITIONS_MAX} partitions in one request: ask for the topics "
+                        "in several",
+                    )
             return [] if validate_only else records
 
         try:
             await self._controller.change_for_client(decide)
         except KafkaError as error:
+            outcomes += [error] * (len(wishes) - len(outcomes))
             return [o if isinstance(o, KafkaError) else error for o in outcomes]
         made = [outcome.name for outcome in outcomes if isinstance(outcome, CreatedTopic)]
         if made and not validate_only:

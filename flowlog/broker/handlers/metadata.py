@@ -23,7 +23,6 @@ from flowlog.wire import messages
 
 API_KEY: Final = 3
 VERSIONS: Final = (0, 13)
-AUTO_CREATION_CHOICE_SINCE: Final = 4
 BY_ID_SINCE: Final = 12
 NOT_ASKED: Final = -(2**31)
 
@@ -62,8 +61,7 @@ def _all_refused(request: Any) -> Any:
 
 def _to_create(request: Any, context: RequestContext) -> list[str]:
     """Names that are asked for, do not exist, and may be made by asking."""
-    allowed = context.version < AUTO_CREATION_CHOICE_SINCE or request.allow_auto_topic_creation
-    if not (request.topics and allowed):
+    if not (request.topics and request.allow_auto_topic_creation):  # Always true before v4.
         return []
     if not context.services.config.boolean("auto.create.topics.enable"):
         return []

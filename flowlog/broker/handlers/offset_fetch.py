@@ -37,7 +37,7 @@ Rows = Mapping[int, CommittedOffset | None]
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
     if context.version < GROUPS_SINCE:
         return _handle_single(request, context)
-    answers = [_group(group, request, context) for group in request.groups]
+    answers = [_group(group, request, context) for group in distinct_groups(request.groups)]
     if any(isinstance(answer, Awaitable) for answer in answers):
         return _wait_for_all(answers)
     return _of_groups(answers)
@@ -119,6 +119,12 @@ def _rows(
 
 
 # Many groups, since version 8.
+
+
+def distinct_groups(groups: Sequence[Any]) -> tuple[Any, ...]:
+    """Drop repeated queries for all offsets of a group: a few bytes each, with a large answer."""
+    rows = {group.group_id if group.topics is None else n: group for n, group in enumerate(groups)}
+    return tuple(rows.values())
 
 
 async def _wait_for_all(answers: list[Any]) -> Any:

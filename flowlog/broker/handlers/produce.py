@@ -13,6 +13,7 @@ Source: ProduceRequest.json in apache/kafka.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -52,6 +53,8 @@ MIN_SERVED_VERSION: Final = 3
 NO_RESPONSE: Final = 0
 ALL: Final = -1
 ZSTD_SINCE: Final = 7
+NEW_LOGS_AT_ONCE: Final = 32
+"""A log's first batch creates its folder and files: after so many, other clients are served."""
 WITH_LOG_START: Final = (
     ErrorCode.invalid_record,
     ErrorCode.invalid_timestamp,
@@ -66,8 +69,8 @@ Results = list[ProduceTopicResult]
 Appended = tuple[Partition, int, ProducePartitionResult]  # partition, end offset, its answer
 
 
-class Unread(NamedTuple):
-    """A batch that `PartitionLog.conform` has to read before it can be appended."""
+class Deferred(NamedTuple):
+    """A batch that `PartitionLog.conform` has to read first, or one of many that create their log."""
 
     partition: Partition
     records: memoryview
@@ -86,12 +89,12 @@ def handle(
     if request.transactional_id is not None:
         return _handle_transactional(request, request.transactional_id, context)
     uncommitted: list[Appended] = []
-    unread: list[Unread] = []
+    deferred: list[Deferred] = []
     results = [
-        _append_topic(topic, request, context, uncommitted, unread) for topic in request.topics
+        _append_topic(topic, request, context, uncommitted, deferred) for topic in request.topics
     ]
-    if uncommitted or unread:
-        return _finish(request, context, results, uncommitted, unread)
+    if uncommitted or deferred:
+        return _finish(request, context, results, uncommitted, deferred)
     return _answer(request, results)
 
 
@@ -108,12 +111,12 @@ async def _handle_transactional(
                     admitting.add((topic.name or topic.topic_id, index), partition, records)
     admissions = await admitting.ask(transactional_id)
     uncommitted: list[Appended] = []
-    unread: list[Unread] = []
+    deferred: list[Deferred] = []
     results = [
-        _append_topic(topic, request, context, uncommitted, unread, admissions)
+        _append_topic(topic, request, context, uncommitted, deferred, admissions)
         for topic in request.topics
     ]
-    return await _finish(request, context, results, uncommitted, unread)
+    return await _finish(request, context, results, uncommitted, deferred)
 
 
 def write_response(version: int, results: Results | None) -> tuple[bytearray] | None:
@@ -125,16 +128,20 @@ async def _finish(
     context: RequestContext,
     results: Results,
     uncommitted: list[Appended],
-    unread: list[Unread],
+    deferred: list[Deferred],
 ) -> Results | None:
-    """Append what has to be read first, in the request's order, and wait for the disk."""
-    for partition, records, row, verification in unread:
+    """Append the deferred batches, in the request's order, and wait for the disk."""
+    for number, (partition, records, row, verification) in enumerate(deferred, 1):
+        if number % NEW_LOGS_AT_ONCE == 0:
+            await asyncio.sleep(0)
         try:
             try:
+                _check_still_leader(partition)
                 _append(partition, records, row, context, uncommitted, verification)
             except TooLongHereError:
                 now_ms = context.services.clock.now_ms()
                 conformed = await partition.log.conform(records, now_ms=now_ms)
+                _check_still_leader(partition)
                 _append(partition, conformed, row, context, uncommitted, verification, is_read=True)
         except (KafkaError, OSError) as error:
             _reject(row, error, partition)
@@ -157,6 +164,13 @@ async def _finish(
     return _answer(request, results)
 
 
+def _check_still_leader(partition: Partition) -> None:
+    """Raises KafkaError if the topic was deleted, or the leader changed, while a batch waited."""
+    partition.log.check_open()
+    if not partition.is_led_here:
+        raise KafkaError(ErrorCode.not_leader_or_follower)
+
+
 def _answer(request: ProduceRequest, results: Results) -> Results | None:
     if request.acks != NO_RESPONSE:
         return results
@@ -174,7 +188,7 @@ def _append_topic(
     request: ProduceRequest,
     context: RequestContext,
     uncommitted: list[Appended],
-    unread: list[Unread],
+    deferred: list[Deferred],
     admissions: Admissions = NO_ADMISSIONS,
 ) -> ProduceTopicResult:
     rows = []
@@ -191,14 +205,18 @@ def _append_topic(
                 if request.transactional_id is None:
                     raise KafkaError(ErrorCode.transactional_id_authorization_failed)
                 verification = admitted(admissions, (topic.name or topic.topic_id, index))
-            if unread:  # Nothing overtakes them: the partition may be the same.
-                unread.append(Unread(partition, records, row, verification))
+            # Nothing overtakes a deferred batch: the partition may be the same.
+            if deferred or (
+                not partition.log.log_end_offset
+                and len(request.topics) * len(topic.partitions) > NEW_LOGS_AT_ONCE
+            ):
+                deferred.append(Deferred(partition, records, row, verification))
             else:
                 _append(partition, records, row, context, uncommitted, verification)
         except TooLongHereError:
             assert partition is not None
             assert records is not None
-            unread.append(Unread(partition, records, row, verification))
+            deferred.append(Deferred(partition, records, row, verification))
         except (KafkaError, OSError) as error:
             _reject(row, error, partition)
         rows.append(row)
