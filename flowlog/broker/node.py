@@ -19,6 +19,7 @@ import anyio.to_thread
 from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.stray_topics import decide_restored_topics
+from flowlog.broker.admin.topics import INTERNAL_TOPICS
 from flowlog.broker.cluster.controller import ClusterController
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
@@ -50,7 +51,7 @@ from flowlog.broker.controller.records import (
     RegisterBrokerRecord,
     TopicRecord,
 )
-from flowlog.broker.controller.snapshot import SnapshotFolder
+from flowlog.broker.controller.snapshot import SnapshotFolder, partition_record
 from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.raft.machine import Key
@@ -132,11 +133,12 @@ class Node:
         self._set_up(Controller(log, image, self.reserve.give_up))
         self.partitions.open_all()
         self._skip_used_producer_ids(log, image)
+        self._raise_leader_epochs(log, image)
 
     def _set_up(self, controller: Controller) -> None:
         self.controller = controller
         self.configs = ConfigAdmin(controller, self.config, self.node_id)
-        self.producer_ids = ProducerIds(controller, self.node_id)
+        self.producer_ids = ProducerIds(controller, self.node_id, self.clock)
         self.partitions = Partitions(
             controller.image,
             self.directory,
@@ -266,6 +268,30 @@ class Node:
             logger.warning("producer ids up to %d are in use, which the metadata forgot", last_id)
             next_id = last_id + 1 + SILENT_PRODUCERS
             self._write(log, image, [producer_ids_record(image, self.node_id, next_id)])
+
+    def _raise_leader_epochs(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
+        """Begin new leader epochs where records may have been given up, as an unclean election does.
+
+        Their offsets are used again. A consumer that stayed connected sees the new epoch, asks where its
+        own ended, and goes back there (KIP-320). Both the metadata and the log may have lost the epoch
+        that it knows, so the new one is at least the time in minutes.
+        """
+        is_after_loss = self.config.boolean(START_ANEW) or self.config.boolean(RESTORE)
+        minutes = self.clock.now_ms() // 60_000
+        records = []
+        for partition in self.partitions:
+            if partition.topic in INTERNAL_TOPICS:
+                continue
+            known = max(partition.leader_epoch, partition.log.epochs.latest_epoch)
+            if is_after_loss or known > partition.leader_epoch:
+                partition.leader_epoch = epoch = max(known + 1, minutes)
+                topic = image.topics[partition.topic]
+                old = partition_record(topic, topic.partitions[partition.index])
+                records.append(
+                    replace(old, leader_epoch=epoch, partition_epoch=old.partition_epoch + 1)
+                )
+        if records:
+            self._write(log, image, records)
 
     def _write(
         self, log: PartitionMetadataLog, image: MetadataImage, records: Sequence[MetadataRecord]

@@ -170,7 +170,7 @@ class BrokerServer:
             balance_s=config.integer("leader.imbalance.check.interval.seconds"),
             min_isr=config.integer("min.insync.replicas"),
         )
-        node.producer_ids = ClusterProducerIds(cluster)
+        node.producer_ids = ClusterProducerIds(cluster, node.clock)
         topics = ClusterTopics(cluster, self._topic_defaults())
         self._services = self._services_for_nodes(node, topics, cluster)
         self._listener = await self._listen()

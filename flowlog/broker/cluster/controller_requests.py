@@ -10,6 +10,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import CreatedTopic, NewTopic, TopicAdmin, TopicDefaults
 from flowlog.broker.controller.producer_ids import ProducerIds
+from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
@@ -80,8 +81,8 @@ def _outcome(row: Any) -> CreatedTopic | KafkaError:
 class ClusterProducerIds(ProducerIds):
     """Blocks of ids come from the active controller."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster.controller, cluster.quorum.node_id)
+    def __init__(self, cluster: Cluster, clock: Clock) -> None:
+        super().__init__(cluster.controller, cluster.quorum.node_id, clock)
         self._cluster = cluster
 
     async def _take_block(self) -> None:

@@ -6,6 +6,8 @@ from typing import Final
 
 import anyio
 
+from flowlog.clock import Clock
+
 from .controller import Controller
 from .image import MetadataImage
 from .records import MetadataRecord, ProducerIdsRecord
@@ -16,7 +18,8 @@ BLOCK_SIZE: Final = 1000
 class ProducerIds:
     """Gives each asker an id that no other producer of the cluster ever had."""
 
-    def __init__(self, controller: Controller, node_id: int) -> None:
+    def __init__(self, controller: Controller, node_id: int, clock: Clock) -> None:
+        self._clock = clock
         self._controller = controller
         self._node_id = node_id
         self._one_taker = anyio.Lock()
@@ -48,11 +51,21 @@ class ProducerIds:
 
         def reserve(image: MetadataImage) -> list[MetadataRecord]:
             nonlocal block
-            block = range(image.next_producer_id, image.next_producer_id + BLOCK_SIZE)
+            block = next_block(image, self._clock.now_ms())
             return [producer_ids_record(image, self._node_id, block.stop)]
 
         await self._controller.change(reserve)
         self._block = block
+
+
+def next_block(image: MetadataImage, now_ms: int) -> range:
+    """The next unused ids. They grow with the clock, because the metadata may be from a backup.
+
+    A backup does not know the ids of producers that started later and still run. If two producers share
+    an id, the records of one are acknowledged as duplicates and lost.
+    """
+    start = max(image.next_producer_id, now_ms * BLOCK_SIZE)
+    return range(start, start + BLOCK_SIZE)
 
 
 def first_producer_ids(image: MetadataImage, node_id: int, now_ms: int) -> ProducerIdsRecord:

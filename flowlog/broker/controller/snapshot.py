@@ -159,7 +159,7 @@ def image_records(image: MetadataImage) -> Iterator[MetadataRecord]:
     for topic in image.topics.values():
         yield TopicRecord(topic.name, topic.topic_id)
         for partition in topic.partitions:
-            yield _partition_record(topic, partition)
+            yield partition_record(topic, partition)
     yield from image.configs()
     for entity, limits in image.quotas.items():
         for key, value in limits.items():
@@ -186,7 +186,7 @@ def _broker_record(broker: BrokerRegistration) -> RegisterBrokerRecord:
     )
 
 
-def _partition_record(topic: TopicImage, partition: PartitionImage) -> PartitionRecord:
+def partition_record(topic: TopicImage, partition: PartitionImage) -> PartitionRecord:
     return PartitionRecord(
         partition_id=partition.index,
         topic_id=topic.topic_id,

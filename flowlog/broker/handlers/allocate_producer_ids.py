@@ -11,7 +11,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import MetadataImage
-from flowlog.broker.controller.producer_ids import BLOCK_SIZE
+from flowlog.broker.controller.producer_ids import BLOCK_SIZE, next_block
 from flowlog.broker.controller.records import MetadataRecord, ProducerIdsRecord
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
@@ -31,7 +31,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
         broker = image.brokers.get(request.broker_id)
         if broker is None or broker.epoch != request.broker_epoch:
             raise KafkaError(ErrorCode.stale_broker_epoch)
-        start = image.next_producer_id
+        start = next_block(image, context.services.clock.now_ms()).start
         return [ProducerIdsRecord(request.broker_id, request.broker_epoch, start + BLOCK_SIZE)]
 
     try:

@@ -191,6 +191,12 @@ class Partition:
         """
         if leader_epoch == self.leader_epoch:
             return leader_epoch, self.log.log_end_offset
+        if (
+            self.log.epochs.latest_epoch < leader_epoch < self.leader_epoch
+            and self.replicas is None
+        ):
+            # The only replica lost that epoch's records, and has none of the current epoch yet.
+            return leader_epoch, self.log.log_end_offset
         return self.log.epochs.end_offset_for(leader_epoch, self.log.log_end_offset)
 
     def append(

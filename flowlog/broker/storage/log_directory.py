@@ -192,7 +192,7 @@ class LogDirectory:
         self.on_cut: Callable[[df.LogKey], None] = _nothing
         """Hears of each log that is about to lose its end, or began anew."""
         self._gone: set[df.LogKey] = set()
-        """Deleted since the start."""
+        """Deleted since the start, or set aside: checkpoints may still have their rows."""
         self.last_used_ms = 0
         """When a broker last wrote to the directory's own files before this start; 0: never."""
         self._checkpoints = LogCheckpoints(environment.files, path, environment.health)
@@ -436,6 +436,7 @@ class LogDirectory:
 
     def _note_stray(self, key: df.LogKey, stray: StrayLog) -> None:
         self.strays[key] = stray
+        self._gone.add(key)
         self._checkpoints.damaged.setdefault(key, self._checkpoints.of(key))
 
     def remove_deleted(self) -> int:

@@ -174,6 +174,8 @@ class LogManager:
                 if log.log_end_offset < places.given_up.get(key, df.NO_PLACE).flushed_to:
                     directory.give_up_rest(key)
         if starts_anew:  # A crash must not bring back what was given up.
+            for directory in opened:
+                directory.write_checkpoints()
             manager._write_places()
         return manager
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -28,9 +29,10 @@ class Decided:
 
 async def test_no_id_is_given_twice_by_brokers_that_take_turns_and_start_again() -> None:
     controller = cast(Controller, Decided())
+    stopped_clock = Mock(now_ms=lambda: 0)
     given: list[int] = []
     for _ in range(2):
-        brokers = [ProducerIds(controller, node_id) for node_id in (1, 2)]
+        brokers = [ProducerIds(controller, node_id, stopped_clock) for node_id in (1, 2)]
         for _ in range(BLOCK_SIZE + 1):
             given += [await broker.allocate() for broker in brokers]
     assert len(set(given)) == len(given) == 4 * (BLOCK_SIZE + 1)
