@@ -465,7 +465,7 @@ class Task:
             self._time.end_doubts()
         if self._time is not None and now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
-            self._is_dirty = self._is_dirty or self._time.settle() > self.stream_time_ms
+            self._is_dirty |= self._time.settle() > self.stream_time_ms
             self.stream_time_ms = self._time.now_ms
         for merged in self._merged.values():
             is_held = self.inputs.is_held and not is_restoring

@@ -5,6 +5,7 @@ from __future__ import annotations
 import flowlog as fl
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.stream_time import BEHIND, IDLE, pack_mark
 
 
 def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> None:
@@ -111,3 +112,20 @@ def counting() -> tuple[Sandbox, Task]:
     [task] = sandbox.running().values()
     task.written()
     return sandbox, task
+
+
+def test_time_moves_past_an_idle_writer_while_the_task_has_work_to_commit() -> None:
+    app = fl.App("app")
+    app.topic("lines", value=str).by(len, name="by-length", partitions=1).count(name="counts")
+    sandbox = Sandbox(app.topology(), partitions=2, now_ms=0)
+    sandbox.start()
+    [task] = [task for task in sandbox.running().values() if task.stores]
+    [topic] = task.topics
+    marks = [pack_mark(0, -1, IDLE), pack_mark(1, 500, BEHIND)]
+    task.add(topic, [sandbox.write(topic, (None, mark, 0, None, None)) for mark in marks])
+    task.process()
+    assert task.is_dirty
+    for now_s in (1.0, 2.0):
+        task.note_held(now_s, is_restoring=False)
+    assert task.stream_time_ms == 500
+    sandbox.close()
