@@ -225,3 +225,23 @@ def test_a_time_far_ahead_does_not_hold_up_what_comes_after_the_backlog() -> Non
         t.send(app.topics["customers"], Customer("1", 2), key="1", timestamp=2)
         t.send(orders, Order("1", 3), partition=1, timestamp=3)
         assert [record.value for record in t.read(out)] == [(3, 2)]
+
+
+def test_a_table_that_was_empty_at_the_first_start_is_not_read_ahead_after_a_restart() -> None:
+    app = fl.App("shop")
+    orders = app.topic("orders", value=str)
+    prices = app.table("prices", value=int)
+    out = app.topic("out", value=int)
+
+    @app.join(orders, prices, to=out)
+    def bill(_: str, price: int) -> int:
+        return price
+
+    with app.test() as t:
+        t.commit()
+        t.crash()
+        t.send(prices, 1, key="tea", timestamp=1)
+        t.send(orders, "one", key="tea", timestamp=2)
+        t.send(prices, 3, key="tea", timestamp=3)
+        t.restart()
+        assert [record.value for record in t.read(out)] == [1]

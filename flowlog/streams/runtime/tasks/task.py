@@ -701,9 +701,8 @@ class Task:
                 offset=self.committed_offsets.get(name, 0),
                 done=position.done.get(name, ""),
             )
-        is_loading = is_source_table and (
-            not self.committed_offsets.get(name) or name in position.loading
-        )
+        is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
+        is_loading = is_source_table and (is_new or name in position.loading)
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
 
     def _on_refused(self, topic: str, refused: Refused) -> None:

@@ -454,6 +454,8 @@ class TaskSet:
         if position is None:  # the stores know best what time it is
             times = [store.position().stream_time_ms for store in start.stores.values()]
             position = TaskPosition(max(times, default=-1))
+        unread = [topic for topic in start.moved if not start.offsets.get(topic)]
+        position = structs.replace(position, loading=(*position.loading, *unread))
         task = Task(
             self._topology,
             self._topology.sub_topologies[task_id.sub_topology],
