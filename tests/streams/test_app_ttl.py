@@ -144,3 +144,28 @@ def test_tables_made_of_a_table_follow_when_its_keys_go() -> None:
         t.send(orders, "Bonn", key="c", timestamp=hour_ms + 1)
         assert dict(t.table(by_city).items()) == {"Rome": 1, "Bonn": 1}
         assert dict(t.table(labels).items()) == {}
+
+
+@pytest.mark.parametrize("is_joined", [False, True])
+def test_keys_expire_behind_a_new_key_on_a_backlog(is_joined: bool) -> None:
+    app = fl.App("door")
+    tries, checks = app.topic("tries", value=str), app.topic("checks", value=str)
+    out = app.topic("out", value=int)
+
+    @app.table(tries, by=lambda user: user, ttl=15)
+    def counts(count: int, _: str) -> int:
+        return count + 1
+
+    def check(_: str, count: int | None) -> int:
+        return count or 0
+
+    if is_joined:
+        app.join(checks, counts, how="left", to=out)(check)
+    with app.test(partitions=2) as t:
+        with t.backlog():
+            for number, at in enumerate([0, 10, 100, 110, 120, 130, 140]):
+                t.send(tries, "ada", partition=number % 2, timestamp=at)
+            for at in (20, 50):
+                t.send(checks, "now", key="ada", timestamp=at)
+        assert t.table(counts)["ada"] == 5
+        assert [record.value for record in t.read(out)] == ([2, 0] if is_joined else [])

@@ -41,7 +41,7 @@ class ExpiringTable(KeyedTable):
                 self.dropped_count += 1
                 continue
             entry = self._young.get(row[0]) or self._load(row[0])
-            self._end_if_old(entry, row[4])
+            self._end_if_old(entry, max(row[2], row[4]))  # stream time lags behind a new key
             gone_ms = entry.timestamp_ms if entry.value is UNSET else -1
             if entry.value is UNSET:
                 entry.timestamp_ms = -1  # the new state has nothing of the old one

@@ -248,7 +248,7 @@ class Fuser(CodeWriter):
             if node.global_key is not None:
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
             if isinstance(table, FoldNode) and table.ttl_ms is not None:
-                key += f", {self._late_at}"
+                key += f", max({cursor.time}, {self._late_at})"
             self._line(f"{other} = {self._lookup_in(table)}({key})")
             if node.is_inner:
                 self._open(f"if {other} is not None:")

@@ -10,7 +10,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
 from .names import changelog_topic
-from .nodes import GlobalTableNode, MapNode, SourceNode, StoreNode, TableSourceNode
+from .nodes import FoldNode, GlobalTableNode, MapNode, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
 from .topics import Topic
 
@@ -145,10 +145,12 @@ class Topology:
     def meets_others(self, repartition_topic: str) -> bool:
         """Whether its records are put in the order of their times among those of other topics.
 
+        Also among themselves before a table with a `ttl`, where the gaps between them count.
         Not in a loop: tasks that write what they read themselves would wait for themselves.
         """
         reader = self.sub_topology_of(repartition_topic)
-        return len(reader.sources) > 1 and not self._is_in_loop(repartition_topic)
+        expires = any(isinstance(node, FoldNode) and node.ttl_ms for node in reader.stores)
+        return (len(reader.sources) > 1 or expires) and not self._is_in_loop(repartition_topic)
 
     def tells_progress(self, repartition_topic: str) -> bool:
         """Whether those who write it say how far they have come: it, or one behind it, meets others."""

@@ -216,10 +216,10 @@ class Inputs:
         """
         if self.is_loading:
             return self._take_loading(limit)
-        if self._only is not None:
+        self.is_held = self.is_settling = False
+        if self._only is not None and self._only.until_ms == EVERYTHING:
             only = self._only
             return (only.name, only.take(only.widen(limit, concurrency))) if only else None
-        self.is_held = self.is_settling = False
         if any(not topic and not topic.is_at_end for topic in self.topics):
             return None
         waiting = [topic for topic in self.topics if topic]
