@@ -13,14 +13,15 @@ from flowlog.streams.serdes.serde import Serde
 T = TypeVar("T")
 V = TypeVar("V")
 
-Send = Callable[[Any, Any, Any, int, "Headers | None"], None]
+Send = Callable[[Any, Any, Any, int, "Headers | None"], Callable[[], None]]
+"""Adds a record to a task's outputs; returns the function that removes it again."""
 SetTimer = Callable[[bytes, str, "int | None", int], None]
 
 
 class Ctx:
     """The record in hand. One object is used again for every record: do not keep it."""
 
-    __slots__ = ("_key", "_key_serde", "_message", "_send", "set_timer", "timestamp")
+    __slots__ = ("_key", "_key_serde", "_message", "_send", "_sent", "set_timer", "timestamp")
 
     timestamp: int
     """The record's time in ms since 1970."""
@@ -30,6 +31,7 @@ class Ctx:
         self._send = send
         self._key: bytes | None = None
         self._message: Any = None
+        self._sent: list[Callable[[], None]] | None = None
         self.timestamp = -1
         self.set_timer: SetTimer | None = None
         """Set by the runtime for steps that have timers."""
@@ -38,7 +40,13 @@ class Ctx:
         """Point at a record; the runtime calls this."""
         self._message = message
         self._key = key
+        self._sent = None
         self.timestamp = timestamp_ms
+
+    def take_back(self) -> None:
+        """Remove what was sent for this record; the runtime calls this when the function raises."""
+        while self._sent:
+            self._sent.pop()()
 
     @property
     def key(self) -> Any:
@@ -76,7 +84,9 @@ class Ctx:
     ) -> None:
         """Write a record to a topic of the app; it goes out with the commit of this one."""
         at_ms = self.timestamp if timestamp is None else timestamp
-        self._send(topic, key, value, at_ms, headers)
+        if self._sent is None:
+            self._sent = []
+        self._sent.append(self._send(topic, key, value, at_ms, headers))
 
     def timer(
         self,

@@ -15,7 +15,7 @@ from flowlog.streams.aggregates import Aggregation
 from flowlog.streams.context import Ctx, State
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.on_error import OnError
+from flowlog.streams.on_error import STOP, OnError
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Serde
@@ -326,7 +326,8 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
         name=name,
         key_serde=_window_key_serde(key_serde, options.window),
         value_serde=INT,
-        on_error=options.on_error,
+        # A row that was skipped would still be undone when it changes.
+        on_error=options.on_error or (STOP if folds_rows else None),
         state_key_serde=key_serde,
         state_serde=INT,
         input_value_serde=parent.value_serde,

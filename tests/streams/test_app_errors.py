@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -144,3 +145,97 @@ def test_a_key_function_that_raises_is_named() -> None:
     numbers.group_by(lambda number: 10 // number, name="by-tenth", key=int).count(name="counts")
     with app.test() as t, pytest.raises(ProcessingError, match=r"app/by-tenth .*ZeroDivisionError"):
         t.send(numbers, 0)
+
+
+@pytest.mark.parametrize("form", ["plain", "generator", "waiting", "stateful", "fold", "window"])
+def test_what_a_function_sent_before_it_raised_does_not_go_out(form: str) -> None:
+    app = fl.App("shop", on_error="skip")
+    numbers, seen = app.topic("numbers", value=int), app.topic("seen", value=int)
+
+    def plain(number: int, ctx: fl.Ctx) -> int:
+        ctx.send(seen, number)
+        ctx.send(seen, number)
+        return 1 // number
+
+    def generator(number: int, ctx: fl.Ctx) -> Iterator[int]:
+        yield plain(number, ctx)
+
+    async def waiting(number: int, ctx: fl.Ctx) -> int:
+        return plain(number, ctx)
+
+    def stateful(number: int, ctx: fl.Ctx, _: fl.State[int]) -> int:
+        return plain(number, ctx)
+
+    def fold(_: int, number: int, ctx: fl.Ctx) -> int:
+        return plain(number, ctx)
+
+    if form == "fold":
+        app.table(numbers)(fold)
+    elif form == "window":
+        app.table(numbers, window=fl.tumbling("1m"))(fold)
+    else:
+        app.stream(numbers, to="out")(locals()[form])
+    with app.test() as t:
+        for number in (1, 0, 2):
+            t.send(numbers, number, key="a")
+        assert [record.value for record in t.read(seen)] == [1, 1, 2, 2]
+
+
+def test_a_step_that_skips_a_record_does_not_take_it_from_other_steps() -> None:
+    app = fl.App("shop")
+    prices = app.topic("prices", value=str)
+
+    @app.stream(prices, to="out", on_error="skip")
+    def parse(price: str) -> int:
+        return int(price)
+
+    counts = prices.count(name="counts")
+    with app.test() as t:
+        t.send(prices, "1", key="a")
+        t.send(prices, "free", key="a")
+        assert t.table(counts)["a"] == 2
+
+
+def test_a_generator_goes_on_after_a_value_that_the_next_step_skips() -> None:
+    app = fl.App("shop")
+    lines, out = app.topic("lines", value=str), app.topic("out", value=int)
+
+    @app.stream(lines)
+    def prices(line: str) -> Iterator[str]:
+        yield from line.split()
+
+    @app.stream(prices, to=out, on_error="skip")
+    def parse(price: str) -> int:
+        return int(price)
+
+    with app.test() as t:
+        t.send(lines, "1 free 2")
+        assert [record.value for record in t.read(out)] == [1, 2]
+
+
+def test_a_row_whose_new_key_fails_is_in_no_group_until_it_changes() -> None:
+    app = fl.App("shop", on_error="skip")
+    prices = app.table("prices", value=str)
+    counts = prices.by(int, name="by-price", key=int).count(name="counts")
+    with app.test() as t:
+        for price in ("1", "free", "2", "3"):
+            t.send(prices, price, key="tea")
+        assert dict(t.table(counts).items()) == {1: 0, 2: 0, 3: 1}
+
+
+def test_a_fold_of_rows_does_not_skip_a_row_that_it_would_undo_later() -> None:
+    app = fl.App("shop", on_error="skip")
+    prices = app.table("prices", value=int)
+
+    @app.table(prices, by=lambda _: "all", key=str)
+    def total(so_far: int, price: int) -> int:
+        if price > 50:
+            raise ValueError("too much")
+        return so_far + price
+
+    @total.undo
+    def without(so_far: int, price: int) -> int:
+        return so_far - price
+
+    with app.test() as t, pytest.raises(ProcessingError, match="too much"):
+        t.send(prices, 100, key="tea")

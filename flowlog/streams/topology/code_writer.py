@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -58,6 +59,17 @@ class CodeWriter:
         self._open("except Exception as error:")
         self._line(f"fail(error, {message})")
         self._indent = 1
+
+    @contextmanager
+    def _on_exception(self, handler: str | None) -> Iterator[None]:
+        """Put the lines written meanwhile in a `try`, if there is a handler."""
+        outside = self._indent
+        if handler:
+            self._open("try:")
+        yield
+        self._indent = outside
+        if handler:
+            self._line(f"except Exception as error: {handler}")
 
     def _open(self, line: str) -> None:
         self._line(line)

@@ -57,6 +57,7 @@ _GLOBALS: Final = {
     "refuse_timestamp": refuse_timestamp,
     "with_time": with_time,
 }
+_FAIL: Final = "fail(error, message)"
 
 
 class Fuser(CodeWriter):
@@ -195,7 +196,9 @@ class Fuser(CodeWriter):
         for child in node.children:
             if topic is not None and leads_to_state(child):
                 continue  # it reads the repartition topic
-            self._child(child, cursor)
+            # A record that fails in one branch still goes to the others.
+            with self._on_exception(None if child is node.children[-1] else _FAIL):
+                self._child(child, cursor)
 
     def _child(self, child: Node, cursor: Cursor) -> None:
         before, self._step = self._step, child
@@ -257,19 +260,23 @@ class Fuser(CodeWriter):
             self._gather_for_results(node, f"({arguments},)", cursor)
             return
         function = self._constant("function", node.function.call)
+        take_back = None
         if node.function.takes_context:
             context = self._name_for("context")
             self._contexts[context] = cursor.key_serde or STR
             self._line(f"{context}.bind({cursor.message}, {cursor.key}, {cursor.time})")
             arguments += f", {context}"
+            take_back = f"{context}.take_back(); raise"
         result = self._name_for("value")
-        depth = self._indent
         if node.function.form is Form.GENERATOR:
-            self._open(f"for {result} in {function}({arguments}):")
+            with self._on_exception(take_back):
+                self._open(f"for {result} in {function}({arguments}):")
+                with self._on_exception(_FAIL):
+                    self._after_function(node, replace(cursor, value=result))
         else:
-            self._line(f"{result} = {function}({arguments})")
-        self._after_function(node, replace(cursor, value=result))
-        self._indent = depth
+            with self._on_exception(take_back):
+                self._line(f"{result} = {function}({arguments})")
+            self._after_function(node, replace(cursor, value=result))
 
     def _stateful(self, node: StatefulNode, cursor: Cursor) -> None:
         outside = self._indent
@@ -293,7 +300,7 @@ class Fuser(CodeWriter):
             self._open(f"if {cursor.value} is not None:")
             if node.function.may_give_rec:
                 cursor = self._unpack_rec(node, cursor)
-            self._children(node, cursor)
+        self._children(node, cursor)
         self._indent = depth
 
     def _unpack_rec(self, node: FunctionNode, cursor: Cursor) -> Cursor:

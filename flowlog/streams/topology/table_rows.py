@@ -50,15 +50,20 @@ def regrouper(node: TableKeyNode) -> Callable[[Any, Any], Iterable[tuple[bytes, 
         return None if group is None else encode(group)
 
     def regroup(now: bytes | None, before: bytes | None) -> Iterable[tuple[bytes, RawChange]]:
-        old, new = group_of(before), group_of(now)
-        if old == new:
-            return () if new is None else ((new, (before, now)),)
-        changes: list[tuple[bytes, RawChange]] = []
-        if old is not None:
-            changes.append((old, (before, None)))
+        try:
+            old = group_of(before)
+        except Exception:
+            old = None  # It was reported when it was new, and is in no group.
+        try:
+            new = group_of(now)
+        except Exception:
+            if old is not None:
+                yield old, (before, None)
+            raise
+        if old is not None and old != new:
+            yield old, (before, None)
         if new is not None:
-            changes.append((new, (None, now)))
-        return changes
+            yield new, (before if old == new else None, now)
 
     return regroup
 

@@ -172,8 +172,12 @@ def _with_injected(
     ]
 
     def call(*values: Any) -> Sequence[Any]:
-        given = function.call(*values, *injected)
-        return list(given) if function.form is Form.GENERATOR else (given,)
+        try:
+            given = function.call(*values, *injected)
+            return list(given) if function.form is Form.GENERATOR else (given,)
+        except Exception:
+            context.take_back()
+            raise
 
     return call
 
@@ -349,7 +353,14 @@ def _needs_guard(task: Task, node: FoldNode | StatefulNode) -> bool:
 
 
 def _with_context(function: Callable[..., Any], context: Ctx) -> Callable[[Any, Any], Any]:
-    return lambda state, value: function(state, value, context)
+    def call(state: Any, value: Any) -> Any:
+        try:
+            return function(state, value, context)
+        except Exception:
+            context.take_back()
+            raise
+
+    return call
 
 
 def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], Any]:

@@ -41,6 +41,11 @@ class Outputs:
         """The function that adds a row for the topic; stays valid."""
         return self._rows.setdefault(topic, []).append
 
+    def remove(self, topic: str, row: OutRow) -> None:
+        """Remove a row that was added since the last `drain`."""
+        rows = self._rows[topic]
+        del rows[next(at for at in reversed(range(len(rows))) if rows[at] is row)]
+
     def add_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
         """Rows for one partition, after those that are there already."""
         if rows:

@@ -259,12 +259,15 @@ class AsyncStage:
         else:
             results = run_at_once(function, calls)
         done = []
-        for (key, _, timestamp_ms, message, row_time_ms, headers), result in zip(
-            rows, results, strict=True
+        for (key, _, timestamp_ms, message, row_time_ms, headers), call, result in zip(
+            rows, calls, results, strict=True
         ):
             if isinstance(result, TableMovingError):
                 raise result
             if isinstance(result, Exception):
+                if self._node.function.takes_context:
+                    context: Ctx = call[1][-1]
+                    context.take_back()
                 self._fail(result, message)
             else:
                 done.append((key, result, timestamp_ms, message, row_time_ms, headers))

@@ -579,11 +579,13 @@ class Task:
 
     def send(
         self, topic: Any, key: Any, value: Any, timestamp_ms: int, headers: Headers | None
-    ) -> None:
-        """`Ctx.send`."""
+    ) -> Callable[[], None]:
+        """See `Send`."""
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
-        self.outputs.append_to(topic.name)((key_bytes, encoded, timestamp_ms, headers, None))
+        row = (key_bytes, encoded, timestamp_ms, headers, None)
+        self.outputs.append_to(topic.name)(row)
+        return lambda: self.outputs.remove(topic.name, row)
 
     def fail_in(self, node: Node) -> Callable[[Exception, Any], None]:
         """The failure handler of a step that gathers."""
