@@ -500,3 +500,74 @@ def test_keys_that_are_in_two_partitions_are_said(
     assert bool(said) == is_said
     assert len(said) <= 3, "once a task"
     assert all("by=" in message for message in said)
+
+
+def test_a_fraction_in_an_int_state_is_not_cut_off() -> None:
+    app = fl.App("shop")
+    prices = app.topic("prices", value=float)
+
+    @app.table(prices)
+    def total(so_far: int, price: Any) -> int:
+        return so_far + price  # type: ignore[no-any-return]
+
+    with app.test() as t:
+        t.send(prices, 2.0, key="a")
+        with pytest.raises(StateError, match=r"total.*2\.5 is not an int"):
+            t.send(prices, 0.5, key="a")
+
+
+def test_a_state_that_could_not_be_read_again_is_not_committed() -> None:
+    app = fl.App("shop")
+    prices = app.topic("prices", value=float)
+
+    @app.table(prices)
+    def bounds(_: list[float], price: float) -> list[float]:
+        return [price, float("inf")]
+
+    with app.test() as t:
+        with pytest.raises(StateError, match="bounds"):
+            t.send(prices, 1.0, key="a")
+        assert t.read_raw("shop-bounds-changelog") == []
+
+
+def test_a_join_gets_the_results_of_aggregates() -> None:
+    app = fl.App("shop")
+    prices, asked = app.topic("prices", value=int), app.topic("asked", value=str)
+    out = app.topic("out", value=float)
+    stats = app.table(prices, name="stats", agg=fl.agg(mean=fl.mean(lambda price: price)))
+
+    @app.join(asked, stats, to=out)
+    def answer(_: str, row: dict[str, Any]) -> float:
+        return float(row["mean"])
+
+    with app.test() as t:
+        t.send(prices, 1, key="a")
+        t.send(prices, 2, key="a")
+        t.send(asked, "now", key="a")
+        assert [record.value for record in t.read(out)] == [1.5]
+
+
+def test_rows_of_aggregates_change_their_group_after_a_restart() -> None:
+    app = fl.App("shop")
+    prices = app.topic("prices", value=int)
+    stats = app.table(prices, name="stats", agg=fl.agg(n=fl.count()))
+    counts = stats.by(lambda row: row["n"], name="by-n", key=int).count(name="counts")
+    with app.test() as t:
+        t.send(prices, 1, key="a")
+        t.crash()
+        t.restart()
+        t.send(prices, 1, key="a")
+        assert dict(t.table(counts).items()) == {1: 0, 2: 1}
+
+
+@pytest.mark.parametrize("second", [0, 1])
+def test_one_key_in_two_partitions_is_reported_once(
+    second: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("shop")
+    prices = app.topic("prices", value=int)
+    prices.count(name="counts")
+    with app.test(partitions=2) as t:
+        for partition in (0, second, 0, second):
+            t.send(prices, 1, key="tea", partition=partition)
+    assert caplog.text.count("prices has the key 'tea' in partitions 0 and 1") == second

@@ -90,6 +90,8 @@ class KeyedTable:
             value = None
         elif not self._serde.is_immutable:
             value = self._serde.decode(self._serde.encode(value))
+            if self._fold.result is not None:
+                value = self._fold.result.of(value)
         return value, entry.timestamp_ms
 
     def dirty_count(self) -> int:
@@ -137,7 +139,8 @@ class KeyedTable:
                 entry.timestamp_ms, encoded = unpack_value(stored)
                 entry.value = self._serde.decode(encoded)
                 if self._keeps_old:
-                    entry.last_sent = encoded
+                    result = self._fold.result
+                    entry.last_sent = result.encode(result.of(entry.value)) if result else encoded
         self._young[key] = entry
         return entry
 

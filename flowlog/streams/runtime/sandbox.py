@@ -19,6 +19,7 @@ from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import tasks_behind
+from flowlog.streams.runtime.tasks.copartitioning import SplitKeyCheck
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
 from flowlog.streams.runtime.tasks.task import Task, TaskId
@@ -82,6 +83,7 @@ class Sandbox:
 
     def __init__(self, topology: Topology, *, partitions: int, now_ms: int) -> None:
         self._topology = topology
+        self._split_keys = SplitKeyCheck(topology)
         self._default_partitions = partitions
         self._now_ms = now_ms
         self._logs: dict[str, list[list[Message]]] = {}
@@ -275,6 +277,7 @@ class Sandbox:
             runner=self._runner,
             global_rows=self.global_rows,
             now_ms=self._now_ms,
+            split_keys=self._split_keys,
         )
         self._idleness.note_input(task_id, self._now_ms)
 

@@ -40,6 +40,8 @@ STR: Final[Serde[str]] = Serde("str", str, str.encode, bytes.decode, is_immutabl
 
 
 def _encode_int(value: int) -> bytes:
+    if type(value) is not int and value != int(value):
+        raise TypeError(f"{value!r} is not an int")
     return b"%d" % value
 
 

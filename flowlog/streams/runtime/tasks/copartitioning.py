@@ -7,12 +7,17 @@ two partitions, and a table has it twice.
 
 from __future__ import annotations
 
+import logging
 from binascii import crc32
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.topology.rekeying import leads_to_state
+from flowlog.streams.topology.topology import Topology
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
 
 SAMPLE: Final = 20
 """So many keys in the partition where murmur2 has them are no accident."""
@@ -21,6 +26,44 @@ SAMPLE: Final = 20
 SAMPLE_OF_BATCH: Final = 2
 FEW: Final = 10
 """So many keys that only one of two ways can have placed, of both: nobody places them by hand."""
+
+KEYS_MAX: Final = 5_000
+KEYS_OF_BATCH: Final = 16
+
+
+class SplitKeyCheck:
+    """Warns of a key that two tasks of one worker get, whatever partitioners placed it."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._partitions: dict[str, dict[bytes, int]] = {
+            source.topic.name: {}
+            for sub_topology in topology.sub_topologies
+            for source in sub_topology.sources
+            if not source.is_repartition and leads_to_state(source.node)
+        }
+        """By topic, where some keys were seen."""
+
+    def look(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
+        """Look at a few messages of a batch; one warning for each topic."""
+        seen = self._partitions.get(topic)
+        if seen is None:
+            return
+        if len(seen) > KEYS_MAX:
+            seen.clear()
+        for message in messages[:: len(messages) // KEYS_OF_BATCH + 1]:
+            key = message.key()
+            if key is not None and seen.setdefault(key, partition) != partition:
+                log.warning(
+                    "%s has the key %.80r in partitions %d and %d, so tables have it twice. Have all"
+                    " producers use one partitioner (librdkafka: partitioner=murmur2_random), or read"
+                    ' the topic through .repartition(name="...")',
+                    topic,
+                    key.decode(errors="replace"),
+                    seen[key],
+                    partition,
+                )
+                del self._partitions[topic]
+                return
 
 
 class PlacementCheck:

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
+
+import msgspec
 
 from flowlog.streams.context import Ctx, Send
-from flowlog.streams.errors import TableMovingError
+from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, Row
 from flowlog.streams.operators.timers import Timers
 from flowlog.streams.serdes.serde import STR
+from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.topology.nodes import MapNode
+from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, StatefulNode
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 from .async_steps import AsyncRunner, Concurrency, may_suspend, run_at_once
+
+CHECKED_BYTES_MAX: Final = 10_000
 
 Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""
@@ -56,9 +61,13 @@ class StoreStage:
                     self.keyless = next((row[3] for row in rows if row[0] is None), None)
                 rows.clear()
 
-    def flush(self) -> Flushed:
+    def flush(self, node: Node) -> Flushed:
         """What the commit writes; updates are handed on here."""
-        flushed: Flushed = self.table.flush()
+        flushed: Flushed = (
+            _flush_states(self.table, node)
+            if isinstance(node, FoldNode | StatefulNode)
+            else self.table.flush()
+        )
         if flushed.changes:
             self._row_bytes = row_bytes(flushed.changes)
         self._hand_on(flushed.updates)
@@ -78,6 +87,26 @@ class StoreStage:
     def _hand_on(self, results: Sequence[Any]) -> None:
         if results:
             self._then(results)
+
+
+def _flush_states(table: Any, node: FoldNode | StatefulNode) -> Flushed:
+    """Flush, and read one state back: once it is committed, it would stop every restart.
+
+    Raises:
+        StateError: a function gave a state that does not fit its annotation.
+    """
+    try:
+        flushed: Flushed = table.flush()
+        for _, state, _ in flushed.changelog[:1]:
+            if state is not None and len(state) <= CHECKED_BYTES_MAX:
+                node.state_serde.decode(state)
+    except (TypeError, ValueError, msgspec.MsgspecError) as error:
+        raise StateError(
+            f"a state of {node.name} cannot be stored as {type_name(node.state_serde.type)}: {error}",
+            code="STATE_INVALID",
+            hint="make the function and its annotation agree; JSON has no inf or nan, use None",
+        ) from error
+    return flushed
 
 
 class TableStage(StoreStage):
@@ -182,10 +211,10 @@ class TimedStage(StoreStage):
         if self._delay_ms is None:
             self._advance()
 
-    def flush(self) -> Flushed:
+    def flush(self, node: Node) -> Flushed:
         if self._delay_ms is not None:
             self._advance()
-        return super().flush()
+        return super().flush(node)
 
     def idle_stream_time_ms(self) -> int | None:
         """The task's stream time at which nothing is open here; None if nothing is."""

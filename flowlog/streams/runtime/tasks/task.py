@@ -55,7 +55,7 @@ from flowlog.streams.topology.topology import Repartition, Source, SubTopology, 
 
 from .async_steps import AsyncRunner, Concurrency
 from .building import build_stage
-from .copartitioning import CopartitionCheck, PlacementCheck
+from .copartitioning import CopartitionCheck, PlacementCheck, SplitKeyCheck
 from .failures import Failures
 from .inputs import MANY_MESSAGES, Inputs, InputTopic, TimeOf
 from .merged_input import PATIENCE_S, MergedInput
@@ -98,6 +98,7 @@ class Task:
         now_ms: int,
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
+        split_keys: SplitKeyCheck,
     ) -> None:
         """Make it, on its stores.
 
@@ -118,6 +119,7 @@ class Task:
         self._own_topics = [s.topic.name for s in sub_topology.sources if s.is_repartition]
         self._copartition_check = self._make_copartition_check(partition_counts)
         self._placement_check = self._make_placement_check(partition_counts)
+        self._split_keys = split_keys
         self.committed_position = position
         self.topics = tuple(topics)
         self.record_count = 0
@@ -205,6 +207,7 @@ class Task:
         self._next_input[topic] = messages[-1].offset() + 1
         if self._copartition_check is not None:
             self._copartition_check.look(topic, messages, own_topics=self._own_topics)
+        self._split_keys.look(topic, self.partition, messages)
         if self._placement_check is not None and self._placement_check.is_mixed(topic, messages):
             log.warning(
                 "%s has keys in two partitions at once: some of its producers place them by murmur2,"
@@ -330,7 +333,7 @@ class Task:
                 if stage.keyless is not None:
                     self._warn_of_keyless(node, stage.keyless.topic())
                     stage.keyless = None
-                flushed = stage.flush()
+                flushed = stage.flush(node)
                 self._flushed[node.name] = flushed
                 if flushed.changelog:
                     self._written_changelogs.add(node.name)

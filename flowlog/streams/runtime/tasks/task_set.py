@@ -37,6 +37,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .async_steps import AsyncRunner
 from .building import columns_not_in, stored_state_serde
+from .copartitioning import SplitKeyCheck
 from .task import Task, TaskId
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -111,6 +112,7 @@ class TaskSet:
         self.running: dict[TaskId, Task] = {}
         self._memory = memory or StateMemory()
         self._topology = topology
+        self._split_keys = SplitKeyCheck(topology)
         self._open_store = open_store
         self._restorer = restorer
         self._runner = runner
@@ -470,6 +472,7 @@ class TaskSet:
             global_rows=self._global_rows,
             now_ms=time.time_ns() // 1_000_000,
             memory=self._memory,
+            split_keys=self._split_keys,
         )
         task.inputs.lets_settle = True
         task.announce()
