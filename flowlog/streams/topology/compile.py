@@ -11,10 +11,12 @@ from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
+from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.windows.kinds import SessionWindow
 
 from .functions import Form
 from .fuse import Fuser
+from .loops import check_loops, late_joins
 from .names import changelog_topic, repartition_topic
 from .nodes import (
     AsOfJoinNode,
@@ -22,6 +24,7 @@ from .nodes import (
     FoldNode,
     FunctionNode,
     GlobalTableNode,
+    HistoryNode,
     JoinInputNode,
     KeyNode,
     MapNode,
@@ -71,10 +74,18 @@ def compile_topology(
     readers = {_reader(topic, node): node for node, topic in repartitions.items()}
     parts = _connected([*roots, *readers], repartitions)
     position = {node: at for at, node in enumerate(nodes)}
-    sub_topologies = tuple(
-        _sub_topology(number, part, repartitions, readers, position)
-        for number, part in enumerate(parts)
-    )
+
+    def cut() -> tuple[SubTopology, ...]:
+        return tuple(
+            _sub_topology(number, part, repartitions, readers, position)
+            for number, part in enumerate(parts)
+        )
+
+    draft = Topology(app, on_error, cut(), (), ())  # loops show only now
+    check_loops(draft)
+    histories = _add_histories(late_joins(draft))
+    _check_names([*nodes, *histories])
+    sub_topologies = cut() if histories else draft.sub_topologies
     return Topology(
         app=app,
         on_error=on_error,
@@ -86,6 +97,23 @@ def compile_topology(
         external_topics=tuple(_external([*nodes, *global_tables], declared)),
         global_tables=tuple(global_tables),
     )
+
+
+def _add_histories(joins: Iterable[MapNode]) -> list[HistoryNode]:
+    """Have these joins look rows up by time, in one history for each table."""
+    histories: dict[StoreNode, HistoryNode] = {}
+    for join in joins:
+        assert join.table is not None, join.name
+        history = HistoryNode(
+            name=f"{join.table.name}-history",
+            key_serde=None,
+            value_serde=None,
+            state_key_serde=BYTES,
+            state_serde=BYTES,
+            table=join.table,
+        )
+        join.history = histories.setdefault(join.table, history)
+    return list(histories.values())
 
 
 def in_order(roots: Iterable[Node]) -> list[Node]:
@@ -239,6 +267,7 @@ def _sub_topology(
     has_marks = any(root in readers for root in roots)
     found = {root: list(_reachable(root, repartitions)) for root in roots}
     nodes = sorted({n for some in found.values() for n in some if n in position}, key=position.get)  # type: ignore[arg-type]
+    nodes += dict.fromkeys(n.history for n in nodes if isinstance(n, MapNode) and n.history)
     looked_up = {
         table for node in nodes if isinstance(node, MapNode) for table in tables_read(node)
     }
@@ -263,7 +292,7 @@ def _sub_topology(
             if _gathers(node)
         ),
         writes=tuple(
-            Repartition(topic, _delay_ms(node), grace_behind_ms(node))
+            Repartition(topic, _delay_ms(node), grace_behind_ms(node), node)
             for node, topic in repartitions.items()
             if node in nodes
         ),

@@ -245,12 +245,14 @@ class Fuser(CodeWriter):
 
     def _call(self, node: MapNode, cursor: Cursor) -> None:
         arguments = str(cursor.value)
-        table = node.table or node.global_table
+        table = node.history or node.table or node.global_table
         if table is not None:
             other, key = self._name_for("other"), cursor.key
             if node.global_key is not None:
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
-            if isinstance(table, FoldNode) and table.ttl_ms is not None:
+            if node.history is not None:
+                key += f", {cursor.time}"
+            elif isinstance(table, FoldNode) and table.ttl_ms is not None:
                 key += f", max({cursor.time}, {self._late_at})"
             self._line(f"{other} = {self._lookup_in(table)}({key})")
             if node.is_inner:

@@ -49,6 +49,7 @@ class MapNode(Node):
     """Calls a function per record.
 
     table: the function also gets the value that the record's key has there.
+    history: the earlier rows of that table, where the compiler finds that they are needed.
     global_table: the same with a table that every worker has; `global_key` gives the key's bytes.
     is_inner: records without such a value are left out.
     """
@@ -58,6 +59,7 @@ class MapNode(Node):
     concurrency: int = 1
     ordered: str = "key"
     table: StoreNode | None = None
+    history: HistoryNode | None = None
     global_table: GlobalTableNode | None = None
     global_key: Callable[[Any], bytes | None] | None = None
     is_inner: bool = False
@@ -225,6 +227,17 @@ class StatefulNode(StoreNode):
 
     function: Function
     timers: dict[str, Function] = field(default_factory=dict)
+
+
+@dataclass(eq=False, kw_only=True)
+class HistoryNode(StoreNode):
+    """Keeps the earlier rows of a table; see `loops`."""
+
+    table: StoreNode
+
+    @property
+    def is_table(self) -> bool:
+        return False
 
 
 @dataclass(eq=False, kw_only=True)

@@ -111,6 +111,12 @@ class WriterTimes:
         self._doubted[writer] = end_offset
         self._is_idle[writer] = False
 
+    def wake(self, time_ms: int) -> None:
+        """Wait again for the writers that have not reached this time: they get more to send."""
+        for writer, reached_ms in enumerate(self._times):
+            if reached_ms < time_ms:
+                self._is_idle[writer] = False
+
     def end_doubts(self) -> None:
         """Nothing came of those writers: they are idle after all."""
         for writer in self._doubted:
@@ -161,8 +167,12 @@ class StreamTime:
     at once may take it hours ahead, and the idle writer has read its part, but not yet said so.
     """
 
-    def __init__(self, now_ms: int, writers: Mapping[str, WriterTimes]) -> None:
-        """`writers`: by repartition topic."""
+    def __init__(
+        self, now_ms: int, writers: Mapping[str, WriterTimes], loops: Collection[str] = ()
+    ) -> None:
+        """`writers`: by repartition topic. `loops`: those topics that are in a loop."""
+        self._loops = loops
+        self._parts: list[StreamTime] = []
         self.now_ms = now_ms
         self._writers = writers
         self._seen_ms = now_ms
@@ -174,9 +184,22 @@ class StreamTime:
         """The repartition topics."""
         return self._writers.keys()
 
+    def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
+        """The time by all inputs but these; it moves along with this one."""
+        writers = {name: one for name, one in self._writers.items() if name not in topics}
+        self._parts.append(StreamTime(now_ms, writers))
+        return self._parts[-1]
+
     def marked(self, topic: str, mark: bytes, offset: int = 0) -> int:
         """A mark was read; the stream time now."""
+        if self._loops and topic not in self._loops:
+            _, time_ms, _ = read_mark(mark)
+            if time_ms > max(self.now_ms, self._writers[topic].latest_ms):
+                for loop in self._loops:
+                    self._writers[loop].wake(time_ms)
         self._writers[topic].note(mark, offset)
+        for part in self._parts:
+            part._move()
         return self._move()
 
     def doubt(self, topic: str, writer: int, end_offset: int) -> None:
@@ -191,6 +214,8 @@ class StreamTime:
     def seen(self, timestamp_ms: int) -> int:
         """The greatest timestamp of some records of other topics; the stream time now."""
         self._seen_ms = max(self._seen_ms, timestamp_ms)
+        for part in self._parts:
+            part.seen(timestamp_ms)
         return self._move()
 
     def settle(self) -> int:
@@ -216,7 +241,7 @@ class StreamTime:
 
     @property
     def _latest_ms(self) -> int:
-        return max(writers.latest_ms for writers in self._writers.values())
+        return max((writers.latest_ms for writers in self._writers.values()), default=-1)
 
     @property
     def are_writers_idle(self) -> bool:

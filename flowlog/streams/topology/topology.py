@@ -10,7 +10,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
 from .names import changelog_topic
-from .nodes import FoldNode, GlobalTableNode, MapNode, SourceNode, StoreNode, TableSourceNode
+from .nodes import FoldNode, GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
 from .topics import Topic
 
@@ -55,11 +55,13 @@ class Repartition:
 
     delay_ms: how far behind the writer's stream time its records may be.
     grace_ms: the shortest grace of the windows behind it; None: there are none.
+    node: the step whose records go there.
     """
 
     topic: Topic[Any, Any]
     delay_ms: int
     grace_ms: int | None
+    node: Node
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,18 +152,18 @@ class Topology:
         """
         reader = self.sub_topology_of(repartition_topic)
         expires = any(isinstance(node, FoldNode) and node.ttl_ms for node in reader.stores)
-        return (len(reader.sources) > 1 or expires) and not self._is_in_loop(repartition_topic)
+        return (len(reader.sources) > 1 or expires) and not self.is_in_loop(repartition_topic)
 
     def tells_progress(self, repartition_topic: str) -> bool:
         """Whether those who write it say how far they have come: it, or one behind it, meets others."""
-        if self._is_in_loop(repartition_topic):
+        if self.is_in_loop(repartition_topic):
             return False
         behind = self.sub_topology_of(repartition_topic).writes
         return self.meets_others(repartition_topic) or any(
             self.tells_progress(written.topic.name) for written in behind
         )
 
-    def _is_in_loop(self, repartition_topic: str) -> bool:
+    def is_in_loop(self, repartition_topic: str) -> bool:
         """Whether those who write it get what was made of its records."""
         left, seen = [self.sub_topology_of(repartition_topic)], set[int]()
         while left:

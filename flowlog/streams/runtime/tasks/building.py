@@ -24,6 +24,7 @@ from flowlog.streams.operators.sliding_table import SlidingTable
 from flowlog.streams.operators.source_table import SourceTable
 from flowlog.streams.operators.stateful_step import StatefulStep
 from flowlog.streams.operators.stream_join import StreamJoin
+from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.operators.table_join import TableJoin
 from flowlog.streams.operators.timers import Timers
 from flowlog.streams.operators.window_table import WindowTable
@@ -37,6 +38,7 @@ from flowlog.streams.topology.nodes import (
     AsOfJoinNode,
     FoldNode,
     ForeignKeyJoinNode,
+    HistoryNode,
     MapNode,
     ScheduleNode,
     StatefulNode,
@@ -58,6 +60,7 @@ from .stages import (
     Continue,
     ExpiringStage,
     ForeignKeyJoinStage,
+    HistoryStage,
     StatefulStage,
     StoreStage,
     StreamJoinStage,
@@ -128,6 +131,8 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
                 task.stores[node.name], node.state_serde, cache_entries=task.cache_entries
             )
             return ForeignKeyJoinStage(results, then)
+        case HistoryNode():
+            return _history(task, node, then)
         case FoldNode():
             return _table(task, node, then, stage.delay_ms)
     source = SourceTable(
@@ -233,6 +238,13 @@ def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
         cache_entries=task.cache_entries,
     )
     return TableStage(join, then, sides=2)
+
+
+def _history(task: Task, node: HistoryNode, then: Continue) -> TaskStage:
+    store, serde = task.stores[node.name], node.table.result_serde
+    history = TableHistory(node.name, store, serde, task.reader_of(node.table))
+    stage = task.table_stage(node.table).history = HistoryStage(history, then, task.expects_records)
+    return stage
 
 
 def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskStage:

@@ -17,6 +17,7 @@ from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, StatefulNode
+from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 from .async_steps import AsyncRunner, Concurrency, may_suspend, run_at_once
@@ -113,6 +114,7 @@ class TableStage(StoreStage):
     """A table with one value per key, which others can look up."""
 
     rate_limit: RateLimit | None = None
+    history: HistoryStage | None = None
     _stream_time_ms = -1
 
     def process(self, stream_time_ms: int) -> None:
@@ -124,9 +126,29 @@ class TableStage(StoreStage):
             results = self.rate_limit.exchange(results, self._stream_time_ms)
         super()._hand_on(results)
 
+    def _take(self, side: int, rows: Sequence[Row]) -> None:
+        if self.history is None or not self.history.is_needed():
+            self.table.process(rows)
+            return
+        for row in rows:
+            if row[0] is not None:
+                self.history.table.keep(row[0], row[2])
+            self.table.process((row,))
+
     def value_of(self, key: bytes | None) -> Any:
         """The key's value as of now, committed or not; None if it has none."""
         return None if key is None else self.table.value_of(key)[0]
+
+
+class HistoryStage(StoreStage):
+    """The earlier rows of a table, for as long as records may be on their way to it."""
+
+    def __init__(self, table: Any, then: Continue, is_needed: Callable[[], bool]) -> None:
+        super().__init__(table, then, sides=0)
+        self.is_needed = is_needed
+
+    def process(self, stream_time_ms: int) -> None:
+        self.table.forget(stream_time_ms if self.is_needed() else EVERYTHING)
 
 
 class ExpiringStage(TableStage):

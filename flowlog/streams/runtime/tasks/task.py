@@ -29,6 +29,7 @@ from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.loops import inputs_behind, loop_inputs
 from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
@@ -60,7 +61,15 @@ from .failures import Failures
 from .inputs import MANY_MESSAGES, Inputs, InputTopic, TimeOf
 from .merged_input import PATIENCE_S, MergedInput
 from .outputs import Outputs, Refused
-from .stages import AsyncStage, ExpiringStage, StoreStage, TableStage, TaskStage, TimedStage
+from .stages import (
+    AsyncStage,
+    ExpiringStage,
+    HistoryStage,
+    StoreStage,
+    TableStage,
+    TaskStage,
+    TimedStage,
+)
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -77,6 +86,15 @@ class TaskId:
 
     def __str__(self) -> str:
         return f"{self.sub_topology}_{self.partition}"
+
+
+@dataclass(slots=True)
+class _LoopOutput:
+    """What a task says in a topic that leads back to it: time and idleness without `ignored` inputs."""
+
+    ignored: Collection[str]
+    time: StreamTime
+    is_idle: bool = False
 
 
 class Task:
@@ -130,7 +148,9 @@ class Task:
         self._partition_counts = partition_counts
         self._topic_ids = topic_ids or {}
         self._global_rows = global_rows
+        self._loop_inputs = tuple(loop_inputs(topology, sub_topology))
         self._time = self._make_time(position)
+        self._loop_outputs = self._make_loop_outputs(position)
         self._progress = self._make_progress(position)
         """By repartition topic, how far its writers have come."""
         self._told = [w for w in sub_topology.writes if topology.tells_progress(w.topic.name)]
@@ -216,6 +236,8 @@ class Task:
                 topic,
             )
         self._is_idle = False
+        for loop in self._loop_outputs.values():
+            loop.is_idle = loop.is_idle and topic in loop.ignored
         self._finished = 0
         self.inputs.add(topic, messages)
 
@@ -271,6 +293,9 @@ class Task:
             are_writers_idle = self._time is None or self._time.are_writers_idle
             self._is_idle = are_writers_idle and self._has_everything
             self._is_dirty = self._is_dirty or self._is_idle
+            for loop in self._loop_outputs.values():
+                if not loop.is_idle and loop.time.are_writers_idle and self._has_everything:
+                    loop.is_idle = self._is_dirty = True
 
     def finish(self, asked: int) -> None:
         """If it has done all that it has got, say so with the next commit.
@@ -468,6 +493,8 @@ class Task:
             self._time.end_doubts()
         if self._time is not None and now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
+            for topic, loop in self._loop_outputs.items():
+                self._is_dirty |= loop.time.settle() > self._sent[topic].time_ms
             self._is_dirty |= self._time.settle() > self.stream_time_ms
             self.stream_time_ms = self._time.now_ms
         for merged in self._merged.values():
@@ -484,6 +511,10 @@ class Task:
                     PATIENCE_S,
                     merged.name,
                 )
+
+    def expects_records(self) -> bool:
+        """Whether records may be on their way to it that need the rows that its tables have now."""
+        return self.is_loaded and self._time is not None and not self._time.are_writers_idle
 
     def hasty_writers(self) -> set[TaskId]:
         """The tasks that should wait for slower ones, because too much of what they sent waits here."""
@@ -502,7 +533,10 @@ class Task:
             now_ms = self._sent[topic].time_ms if self._time is None else self.stream_time_ms
             time_ms = max(-1, now_ms - written.delay_ms)
             state, worked_ms, told_count = IDLE if self._is_idle else BEHIND, time_ms, 0
-            if written in self._told:
+            if loop := self._loop_outputs.get(topic):
+                time_ms = worked_ms = self._sent[topic].time_ms = loop.time.now_ms
+                state = IDLE if loop.is_idle else BEHIND
+            elif written in self._told:
                 told_count = self.record_count  # who started meanwhile waits to hear of it again
                 if state == BEHIND and self._is_at_end:
                     state = AT_END
@@ -516,7 +550,7 @@ class Task:
 
     def _worked_to_ms(self) -> int:
         """The time up to which it has worked through its input."""
-        if self._time is not None and not self._merged:
+        if self._time is not None and (self._loop_inputs or not self._merged):
             return self.stream_time_ms
         return self._worked_ms
 
@@ -597,17 +631,21 @@ class Task:
     def lookup_in(self, table: StoreNode) -> Callable[..., Any]:
         """The function from a key to its value in a table of this task; None: it has none.
 
-        Where the table has a `ttl`, it takes the stream time too.
+        Where the table has a `ttl`, it takes the stream time too; a history takes the record's time.
         """
-        stage = self._table_stage(table)
+        if isinstance(history := self._stages[table], HistoryStage):
+            value_at: Callable[..., Any] = history.table.value_at
+            return value_at
+        stage = self.table_stage(table)
         return stage.value_at if isinstance(stage, ExpiringStage) else stage.value_of
 
     def reader_of(self, table: StoreNode) -> Lookup:
         """The same with the value's timestamp."""
-        value_of: Lookup = self._table_stage(table).table.value_of
+        value_of: Lookup = self.table_stage(table).table.value_of
         return value_of
 
-    def _table_stage(self, table: StoreNode) -> TableStage:
+    def table_stage(self, table: StoreNode) -> TableStage:
+        """The stage of one of its tables."""
         stage = self._stages[table]
         assert isinstance(stage, TableStage), table.name
         return stage
@@ -672,17 +710,26 @@ class Task:
         return PlacementCheck(self.partition, count, names)
 
     def _make_time(self, position: TaskPosition) -> StreamTime | None:
-        """Only tasks behind repartition topics with several writers need one."""
+        """Only tasks behind repartition topics with several writers need one, and those in loops."""
         writers = {}
         for source in self.sub_topology.sources:
             if source.is_repartition:
                 name = source.topic.name
                 writers[name] = WriterTimes(name, len(self._writers(name)))
-        if all(times.writer_count == 1 for times in writers.values()):
+        if not self._loop_inputs and all(times.writer_count == 1 for times in writers.values()):
             return None
-        time = StreamTime(position.stream_time_ms, writers)
+        time = StreamTime(position.stream_time_ms, writers, self._loop_inputs)
         time.restore(position.writers)
         return time
+
+    def _make_loop_outputs(self, position: TaskPosition) -> dict[str, _LoopOutput]:
+        found = {}
+        for written in self.sub_topology.writes:
+            ignored = inputs_behind(self._topology, self.sub_topology, written)
+            if ignored and self._time is not None:
+                time = self._time.without(ignored, position.sent.get(written.topic.name, -1))
+                found[written.topic.name] = _LoopOutput(ignored, time)
+        return found
 
     def _async_stages(self) -> list[AsyncStage]:
         return [stage for stage in self._stages.values() if isinstance(stage, AsyncStage)]

@@ -1,0 +1,104 @@
+"""The earlier rows of a table, for records that are still on their way to it; see `topology.loops`.
+
+They are all in memory. In the store, and the same in the changelog:
+
+    replaced at ms, int64 | key …  ->  whether there was a row, uint8 | row …
+"""
+
+from __future__ import annotations
+
+import heapq
+import logging
+from bisect import bisect_right
+from operator import itemgetter
+from typing import Any, Final
+
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, pack_value, unpack_value
+from flowlog.streams.state.store import Store
+
+from .rows import Lookup
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_NO_ROW: Final = b"\0"
+_ROW: Final = b"\1"
+_replaced_ms = itemgetter(0)
+
+
+class TableHistory:
+    """One partition."""
+
+    def __init__(self, name: str, store: Store, serde: Serde[Any], current: Lookup) -> None:
+        self.dropped_count = 0
+        self.cache_entries = CACHE_ENTRIES
+        self._name = name
+        self._serde = serde
+        self._current = current
+        self._rows: dict[bytes, list[tuple[int, bytes]]] = {}
+        """By key, when each row was replaced and the row; the oldest first."""
+        self._oldest: list[tuple[int, bytes]] = []
+        """A heap of these times, with their keys."""
+        self._changed: dict[tuple[int, bytes], bytes | None] = {}
+        for stored_key, stored in store.scan(b"", None):
+            self._add(*unpack_value(stored_key), unpack_value(stored)[1])
+
+    def keep(self, key: bytes, timestamp_ms: int) -> None:
+        """A record of this time is about to change the key's row."""
+        rows = self._rows.get(key)
+        if timestamp_ms <= (rows[-1][0] if rows else 0):
+            return
+        try:
+            value = self._current(key)[0]
+            row = _NO_ROW if value is None else _ROW + self._serde.encode(value)
+        except Exception:
+            return  # A row that cannot be read must not keep a good one from replacing it.
+        self._add(timestamp_ms, key, row)
+        self._changed[timestamp_ms, key] = row
+
+    def value_at(self, key: bytes | None, timestamp_ms: int) -> Any:
+        """The key's value as of a time; None if it had none."""
+        if key is None:
+            return None
+        rows = self._rows.get(key)
+        if not rows or rows[-1][0] <= timestamp_ms:
+            return self._current(key)[0]
+        _, row = rows[bisect_right(rows, timestamp_ms, key=_replaced_ms)]
+        return None if row == _NO_ROW else self._serde.decode(row[1:])
+
+    def forget(self, until_ms: int) -> None:
+        """No record before this time is on its way any more."""
+        oldest = self._oldest
+        while oldest and (oldest[0][0] <= until_ms or len(oldest) > self.cache_entries):
+            replaced_ms, key = heapq.heappop(oldest)
+            del self._rows[key][0]
+            if not self._rows[key]:
+                del self._rows[key]
+            self._changed[replaced_ms, key] = None
+            if replaced_ms > until_ms:
+                if not self.dropped_count:
+                    log.warning(
+                        "%s is full: joins may find newer rows. Raise --state-memory", self._name
+                    )
+                self.dropped_count += 1
+
+    def dirty_count(self) -> int:
+        """How many rows the next commit writes."""
+        return len(self._changed)
+
+    def flush(self) -> Flushed:
+        """What changed since the last flush."""
+        flushed = Flushed()
+        for (replaced_ms, key), row in self._changed.items():
+            stored_key = pack_value(replaced_ms, key)
+            flushed.changes.append((stored_key, row and pack_value(replaced_ms, row)))
+            flushed.changelog.append((stored_key, row, replaced_ms))
+        self._changed.clear()
+        return flushed
+
+    def written(self) -> None:
+        """The store now holds what was flushed."""
+
+    def _add(self, replaced_ms: int, key: bytes, row: bytes) -> None:
+        self._rows.setdefault(key, []).append((replaced_ms, row))
+        heapq.heappush(self._oldest, (replaced_ms, key))

@@ -1,0 +1,99 @@
+"""Loops: tasks that read, through repartition topics, what they wrote themselves.
+
+The graph of steps has no cycles. But a table that is joined twice by different keys puts both joins in
+one task, with a repartition topic between them. Such a task must not wait for itself:
+
+- The marks that it writes into a loop go by the inputs before that topic, not by its stream time.
+- A table does not wait for records that are in the loop. It keeps its earlier rows for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from flowlog.streams.errors import TopologyError
+
+from .nodes import FoldNode, MapNode, Node, StoreNode, StreamJoinNode, TableSourceNode
+from .topology import Repartition, SubTopology, Topology
+
+
+def loop_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, Node]:
+    """The topics that it reads and that are in a loop, with the steps that write them."""
+    read = {source.topic.name for source in sub_topology.sources}
+    return {
+        written.topic.name: written.node
+        for writer in topology.sub_topologies
+        for written in writer.writes
+        if written.topic.name in read and topology.is_in_loop(written.topic.name)
+    }
+
+
+def inputs_behind(topology: Topology, sub_topology: SubTopology, written: Repartition) -> set[str]:
+    """The inputs that the marks of a topic must not wait for, as they may wait for these marks."""
+    if not topology.is_in_loop(written.topic.name):
+        return set()
+    before = _before(written.node)
+    inputs = loop_inputs(topology, sub_topology)
+    return {topic for topic, writer in inputs.items() if writer not in before}
+
+
+def late_joins(topology: Topology) -> Iterator[MapNode]:
+    """The joins whose records come out of a loop, and whose table can keep earlier rows for them."""
+    for sub_topology in topology.sub_topologies:
+        writers = loop_inputs(topology, sub_topology).values()
+        looped = [node for writer in writers for node in _after(writer)]
+        for node in looped:
+            if not isinstance(node, MapNode) or any(map(_waits_for_time, _before(node))):
+                continue
+            table = node.table
+            is_plain = isinstance(table, TableSourceNode) or (
+                isinstance(table, FoldNode) and table.ttl_ms is None
+            )
+            if is_plain and table in sub_topology.stores and table not in looped:
+                yield node
+
+
+def check_loops(topology: Topology) -> None:
+    """A task has one stream time: it cannot both release records into a loop and wait for them.
+
+    Raises:
+        TopologyError: windows on both sides of a loop.
+    """
+    for sub_topology in topology.sub_topologies:
+        for written in sub_topology.writes:
+            if not inputs_behind(topology, sub_topology, written):
+                continue
+            own = [n for n in (written.node, *_before(written.node)) if n in sub_topology.stores]
+            first = next(filter(_waits_for_time, own), None)
+            second = next(filter(_waits_for_time, _after(written.node)), None)
+            if first is not None and second is not None:
+                raise TopologyError(
+                    f"{first.name} and {second.name} would wait for each other's time: a topic"
+                    f" or table is joined both before and after the new key of {written.node.name}",
+                    code="WINDOWS_IN_LOOP",
+                    hint="join a copy the second time: stream.repartition(name=...) for a stream,"
+                    " a second topic with the same records for a table",
+                )
+
+
+def _waits_for_time(node: Node) -> bool:
+    if isinstance(node, StoreNode) and node.schedule is not None:
+        return True
+    return isinstance(node, StreamJoinNode) or (
+        isinstance(node, FoldNode) and node.window is not None
+    )
+
+
+def _before(node: Node) -> list[Node]:
+    return _walk(node, lambda one: one.parents)
+
+
+def _after(node: Node) -> list[Node]:
+    return _walk(node, lambda one: one.children)
+
+
+def _walk(start: Node, neighbours: Callable[[Node], Iterable[Node]]) -> list[Node]:
+    found = list(neighbours(start))
+    for node in found:
+        found += [other for other in neighbours(node) if other not in found]
+    return found
