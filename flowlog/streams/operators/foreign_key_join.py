@@ -226,7 +226,8 @@ class ForeignKeyResults:
         0, uint8 | left key …  ->  version                    a left row without a result
 
     The version of a row without a result is forgotten once no answer to an older one can come any
-    more: when this task's stream time is past the left task's as it was then, and `keep_ms` more.
+    more: when this task's stream time is past the left task's as it was then, and the answer's
+    timestamp, by `keep_ms`.
     """
 
     dropped_count = 0  # rows of tables have keys
@@ -246,8 +247,8 @@ class ForeignKeyResults:
         self._keep_ms = keep_ms
         self._stream_time_ms = -1
         self._latest: dict[bytes, tuple[bytes | None, Version, int]] = {}
-        self._without_result: dict[bytes, Version] = {
-            stored_key[1:]: _VERSION.unpack_from(stored, TIMESTAMP_BYTES)
+        self._without_result: dict[bytes, tuple[Version, int]] = {
+            stored_key[1:]: (_VERSION.unpack_from(stored, TIMESTAMP_BYTES), unpack_value(stored)[0])
             for stored_key, stored in store.scan(_NO_RESULT, _RESULT)
         }
 
@@ -289,7 +290,7 @@ class ForeignKeyResults:
             packed = _VERSION.pack(*version)
             if encoded is None:
                 self._without_result.pop(key, None)
-                self._without_result[key] = version
+                self._without_result[key] = version, timestamp_ms
                 _write(flushed, _NO_RESULT + key, packed, timestamp_ms)
                 if before is not None:
                     self._write_result(flushed, key, None, timestamp_ms)
@@ -311,7 +312,7 @@ class ForeignKeyResults:
         self._stored.written(self.cache_entries)
 
     def _version_of(self, key: bytes) -> Version | None:
-        version = self._without_result.get(key)
+        version, _ = self._without_result.get(key, (None, -1))
         if version is None:
             stored = self._stored.get(result_key(key))
             if stored is not None:
@@ -327,8 +328,8 @@ class ForeignKeyResults:
     def _forget_versions(self, flushed: Flushed) -> None:
         """Oldest first; one that is not old enough yet holds up those noted after it."""
         forgotten = []
-        for key, (sent_ms, _) in self._without_result.items():
-            if sent_ms + self._keep_ms >= self._stream_time_ms:
+        for key, ((sent_ms, _), timestamp_ms) in self._without_result.items():
+            if max(sent_ms, timestamp_ms) + self._keep_ms >= self._stream_time_ms:
                 break
             forgotten.append(key)
         for key in forgotten:

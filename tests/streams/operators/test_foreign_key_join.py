@@ -358,3 +358,13 @@ def test_a_left_row_whose_join_raises_keeps_its_result_and_its_subscription(is_f
         subscriptions.process_updates([(b"a", value, 2, None)])
         assert len(subscriptions.flush().updates) == count
     assert len(failed) == (2 if is_first else 1)
+
+
+def test_a_deletion_outlasts_older_answers_where_the_left_table_does_not_move_time() -> None:
+    today_ms = 10**12
+    results = ForeignKeyResults(MemoryStore(), STR)
+    results.process([(b"a", (None, (-1, 2)), today_ms, None, today_ms)])
+    results.advance(today_ms)
+    results.flush()
+    results.process([(b"a", (b"old", (-1, 1)), today_ms, None, today_ms)])
+    assert results.value_of(b"a")[0] is None
