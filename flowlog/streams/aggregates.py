@@ -16,7 +16,7 @@ from __future__ import annotations
 import keyword
 import typing
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import ceil, log
 from operator import attrgetter, itemgetter
 from typing import Any, Final, Generic, TypeVar, overload
@@ -240,7 +240,7 @@ class _Generator:
                 msgspec.msgpack.Encoder().encode,
                 decode,
             ),
-            result_serde=serde_for(into or dict[str, Any]),
+            result_serde=serde_for(into) if into else self._dict_serde(),
             init=state,
             update=functions["update"],
             merge=functions["merge"],
@@ -254,7 +254,22 @@ class _Generator:
             _subtract=functions["subtract"],
         )
 
+    def _dict_serde(self) -> Serde[Any]:
+        """Reads results by their columns' types: in JSON, a Decimal or a datetime is text."""
+        fields = {name: self._type_of(column) for name, column in self._aggregation.columns.items()}
+        typed = typing.TypedDict("typed", fields, total=False)  # type: ignore[misc]  # made at run time
+        return replace(serde_for(dict[str, Any]), decode=msgspec.json.Decoder(typed).decode)
+
     # Columns
+
+    def _type_of(self, column: Column) -> Any:
+        """Of its results; Any where JSON keeps it."""
+        kind: Any = Any if column.of is None else self._reads[column.of][1]
+        if kind in (Any, bool, int, float) or column.kind in ("count", "distinct", "quantile"):
+            return Any
+        if column.kind == "collect":
+            return _collect(kind).type
+        return (_sum(kind).type if column.kind in _NUMBERS else kind) | None
 
     def _column(self, name: str, column: Column) -> str:
         """Add what a column needs to the state; the code of its result from the state `s`."""

@@ -6,7 +6,7 @@ implementation.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
 
@@ -402,6 +402,12 @@ def _init(
     if init is not None:
         if not callable(init):
             raise ConfigError("init is a function without arguments", hint="init=lambda: 0")
+        first = init()
+        if first is init() and not isinstance(first, Hashable):
+            raise ConfigError(
+                f"{function.__name__}: init gives the same object each time, so all keys would share it",
+                hint="create a new one in each call, as init=lambda: [] does",
+            )
         return init
     try:
         state_type()

@@ -35,6 +35,7 @@ from flowlog.streams.topology.nodes import (
     SubscriptionsNode,
     TableJoinNode,
     TableSourceNode,
+    connect_join,
 )
 
 from .decorators import late_topic, result_serde
@@ -247,10 +248,10 @@ class JoinDecorator(Generic[K, A, B]):
         if options.history is None:
             before_ms, after_ms = _bounds(options.within)
             node = StreamJoinNode(**common, before_ms=before_ms, after_ms=after_ms)
-            _connect(node, left, right)
+            connect_join(node, left, right)
         else:
             node = AsOfJoinNode(**common, history_ms=to_ms(options.history))
-            _connect(node, left)
+            connect_join(node, left)
             right.add(node)
         return node
 
@@ -318,7 +319,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             tables=(left, right),
             how=self._options.how,
         )
-        _connect(node, left, right)
+        connect_join(node, left, right)
         return node
 
     def _join_by_foreign_key(
@@ -419,18 +420,6 @@ def _check_function(
         given[0] = or_none(given[0])
     check_arguments(read, given, asks_for=(Ctx,) if has_context else ())
     check_returns(read, wants_result=options.to is not None)
-
-
-def _connect(join: StreamJoinNode | TableJoinNode, *inputs: Node) -> None:
-    for side, parent in enumerate(inputs):
-        node = JoinInputNode(
-            name=join.name,
-            key_serde=parent.key_serde,
-            value_serde=parent.value_serde,
-            side=side,
-        )
-        parent.add(node)
-        node.add(join)
 
 
 def _check_keys(left: Node, right: Node) -> None:

@@ -87,7 +87,7 @@ class StreamLike(Generic[K, V]):
         """Only the records for whose value the function is true."""
         parent = self._as_node()
         node = FilterNode(
-            name=name or _name_of(predicate, parent, "filter"),
+            name=name or default_name(predicate, parent, "filter"),
             key_serde=parent.key_serde,
             value_serde=parent.value_serde,
             function=predicate,
@@ -104,18 +104,11 @@ class StreamLike(Generic[K, V]):
             value: the type of the results, where the function is not annotated and it matters.
         """
         parent = self._as_node()
-        read = read_function(function)
-        if read.form is not Form.PLAIN:
-            raise ConfigError("map takes a plain function", hint="@app.stream takes the others")
-        check_arguments(read, [given_by(parent)])
-        check_returns(read, wants_result=True)
-        result = read.result_type if value is None else value
-        if result is UNSET and parent.value_serde is not None:
-            result = key_type_of(function, parent.value_serde.type)
+        read, serde = read_mapper(function, parent, value)
         node = MapNode(
-            name=name or _name_of(function, parent, "map"),
+            name=name or default_name(function, parent, "map"),
             key_serde=parent.key_serde,
-            value_serde=None if result is UNSET else serde_for(result),
+            value_serde=serde,
             function=read,
             input_key_serde=parent.key_serde,
         )
@@ -291,8 +284,27 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
         return self._app._source_of(self)
 
 
-def _name_of(function: Callable[..., Any], parent: Node, what: str) -> str:
-    """These steps make no topics and stores: their names are for people alone."""
+def read_mapper(
+    function: Callable[..., Any], parent: Node, value_type: Any
+) -> tuple[Function, Serde[Any] | None]:
+    """The function of a `map`, and the serde of its results if their type is known.
+
+    Raises:
+        ConfigError: it is no plain function of one value.
+    """
+    read = read_function(function)
+    if read.form is not Form.PLAIN:
+        raise ConfigError("map takes a plain function", hint="@app.stream takes the others")
+    check_arguments(read, [given_by(parent)])
+    check_returns(read, wants_result=True)
+    result = read.result_type if value_type is None else value_type
+    if result is UNSET and parent.value_serde is not None:
+        result = key_type_of(function, parent.value_serde.type)
+    return read, None if result is UNSET else serde_for(result)
+
+
+def default_name(function: Callable[..., Any], parent: Node, what: str) -> str:
+    """The name of a `filter` or `map` that was given none."""
     name = getattr(function, "__name__", "<lambda>")
     return f"{parent.name}-{what}" if name == "<lambda>" else step_name(function)
 

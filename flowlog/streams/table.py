@@ -8,14 +8,22 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import NotHereError, TopologyError
-from flowlog.streams.records import Windowed
+from flowlog.streams.records import UNSET, Windowed
 from flowlog.streams.runtime.queries.texts import Time
+from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.checks import check_returns
 from flowlog.streams.topology.functions import caller_locals, read_function
-from flowlog.streams.topology.nodes import FoldNode, GlobalTableNode, StoreNode
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    GlobalTableNode,
+    StoreNode,
+    TableJoinNode,
+    connect_join,
+)
 
 from .reading import WAIT, Answer, LocalView, LocalWindows, Reader, Scan, Window, read_options
-from .stream import Stream, StreamLike, add_row_key
+from .stream import Stream, StreamLike, add_row_key, default_name, read_mapper
 
 if TYPE_CHECKING:
     from .app import App
@@ -25,6 +33,7 @@ T = TypeVar("T")
 K = TypeVar("K")
 K2 = TypeVar("K2")
 V = TypeVar("V")
+R = TypeVar("R")
 
 
 class _TableBase(StreamLike[K, V]):
@@ -50,6 +59,58 @@ class _TableBase(StreamLike[K, V]):
 
 class Table(_TableBase[K, V]):
     """A value per key. As a stream it gives every changed key once per commit."""
+
+    def filter(  # type: ignore[override]  # a table of a table
+        self, predicate: Callable[[V], object], *, name: str | None = None
+    ) -> Table[K, V]:
+        """The table of the rows for which the function is true; a row that stops matching is deleted."""
+        parent = self._as_node()
+        name = name or default_name(predicate, parent, "filter")
+        return self._derived(
+            name, lambda row, _: row if predicate(row) else None, parent.result_serde
+        )
+
+    def map(  # type: ignore[override]  # a table of a table
+        self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
+    ) -> Table[K, R]:
+        """The table of what the function makes of each row. For its changes: `@app.stream(table)`.
+
+        Raises:
+            TopologyError: the type of the results is not known; `value` says it.
+        """
+        parent = self._as_node()
+        name = name or default_name(function, parent, "map")
+        read, serde = read_mapper(function, parent, value)
+        if read.takes_context or read.key_type is not UNSET:
+            raise ConfigError(
+                f"{name} maps the rows of a table: it has no fl.Ctx and sets no keys",
+                hint="use @app.stream(table) for a stream of its changes",
+            )
+        if serde is None:
+            raise TopologyError(
+                f"the type of what {name} returns is not known",
+                code="TYPE_UNKNOWN",
+                hint="annotate its result, or pass value=",
+            )
+        return self._derived(name, lambda row, _: function(row), serde)
+
+    def _derived(
+        self, name: str, function: Callable[[V, V], Any], serde: Serde[Any]
+    ) -> Table[K, Any]:
+        """A table that follows this one row by row: its join with itself."""
+        parent = self._as_node()
+        node = TableJoinNode(
+            name=checked_name(name, "table"),
+            key_serde=parent.state_key_serde,
+            value_serde=serde,
+            state_key_serde=parent.state_key_serde,
+            state_serde=serde,
+            function=function,
+            tables=(parent, parent),
+            how="inner",
+        )
+        connect_join(node, parent)
+        return Table(self._app, node)
 
     def group_by(
         self,

@@ -7,12 +7,14 @@ import logging
 from binascii import crc32
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from datetime import date
+from decimal import Decimal
 from typing import Any
 
 import pytest
 
 import flowlog as fl
-from flowlog.errors import ConfigError
+from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 
@@ -571,3 +573,98 @@ def test_one_key_in_two_partitions_is_reported_once(
         for partition in (0, second, 0, second):
             t.send(prices, 1, key="tea", partition=partition)
     assert caplog.text.count("prices has the key 'tea' in partitions 0 and 1") == second
+
+
+def test_a_filtered_or_mapped_table_is_a_table() -> None:
+    app = fl.App("shop")
+    ages, out = app.table("ages", value=int), app.topic("out", value=str)
+    adults = ages.filter(lambda age: age >= 18).map(lambda age: f"{age // 10}0s", value=str).to(out)
+    decades = adults.by(lambda decade: decade, name="by-decade").count(name="decades")
+    with app.test() as t:
+        for key, age in ("a", 9), ("a", 21), ("a", 22), ("b", 25), ("c", 30), ("b", 5), ("c", None):
+            t.send(ages, age, key=key)
+            t.crash()
+            t.restart(wipe_state=True)
+        assert dict(t.table(decades).items()) == {"20s": 1, "30s": 0}
+        assert [f"{r.key}={r.value}" for r in t.read(out)] == [
+            "a=20s",
+            "b=20s",
+            "c=30s",
+            "b=None",
+            "c=None",
+        ]
+        assert dict(t.table(adults).items()) == {"a": "20s"}
+
+
+def test_a_row_that_one_table_skips_does_not_stop_the_join_behind_it() -> None:
+    app = fl.App("shop", on_error="skip")
+    numbers = app.table("numbers", value=int)
+
+    @app.join(numbers.map(lambda number: 10 // number, value=int), numbers)
+    def both(share: int, number: int) -> int:
+        return share + number
+
+    with app.test() as t:
+        t.send(numbers, 0, key="a")
+        t.send(numbers, 5, key="b")
+        assert dict(t.table(both).items()) == {"b": 7}
+
+
+def test_windows_do_not_share_a_value_that_a_fold_keeps_as_its_state() -> None:
+    app = fl.App("shop")
+    baskets = app.topic("baskets", value=list[int])
+
+    @app.table(baskets, window=fl.hopping(10, every=5))
+    def items(so_far: list[int], basket: list[int]) -> list[int]:
+        if not so_far:
+            return basket
+        so_far += basket
+        return so_far
+
+    with app.test() as t:
+        t.send(baskets, [1], key="k", timestamp=6)
+        t.send(baskets, [2], key="k", timestamp=7)
+        assert [window.value for window in t.windows(items, "k")] == [[1, 2], [1, 2]]
+
+
+def test_an_init_that_gives_all_keys_one_list_is_refused() -> None:
+    app = fl.App("shop")
+    shared: list[int] = []
+    with pytest.raises(FlowlogError, match="the same object"):
+
+        @app.table(app.topic("numbers", value=int), init=lambda: shared)
+        def items(so_far: list[int], number: int) -> list[int]:
+            return so_far
+
+
+def test_keys_of_a_bare_dict_do_not_turn_into_text_in_silence() -> None:
+    app = fl.App("shop")
+    words = app.topic("words", value=str)
+
+    @app.table(words)
+    def seen(state: dict, word: str) -> dict:
+        return {**state, int(word) if word.isdigit() else word: True}
+
+    with app.test() as t:
+        t.send(words, "one", key="k")
+        with pytest.raises(FlowlogError, match="would be read back as text"):
+            t.send(words, "1", key="k")
+
+
+@dataclass
+class Payment:
+    euros: Decimal
+    day: date
+
+
+def test_aggregates_keep_the_types_of_their_fields() -> None:
+    app = fl.App("shop")
+    payments = app.topic("payments", value=Payment)
+    agg = fl.agg(
+        sum=fl.sum("euros"), mean=fl.mean("euros"), last=fl.max("day"), all=fl.collect("day")
+    )
+    totals = app.table(payments, agg=agg, name="totals")
+    euros, day = Decimal("0.10"), date(2026, 1, 5)
+    with app.test() as t:
+        t.send(payments, Payment(euros, day), key="k")
+        assert t.table(totals)["k"] == {"sum": euros, "mean": euros, "last": day, "all": [day]}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 from flowlog.streams.records import Tombstone
@@ -82,10 +83,10 @@ class TableJoin:
                 result, timestamp_ms = self.value_of(key)
                 encoded = None if result is None else self._serde.encode(result)
             except Exception as error:
-                left, left_ms = self._left(key)
-                right, right_ms = self._right(key)
-                timestamp_ms = max(left_ms, right_ms)
-                self._on_failure(error, (key, (left, right), timestamp_ms, None, timestamp_ms))
+                rows = None
+                with suppress(Exception):  # The function of a joined input may be what raised.
+                    rows = self._left(key)[0], self._right(key)[0]
+                self._on_failure(error, (key, rows, -1, None, -1))
                 continue
             before = self._results.get(key)
             handed_on = None if before is None else before[TIMESTAMP_BYTES:]

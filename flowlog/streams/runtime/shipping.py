@@ -10,6 +10,7 @@ import io
 import pickle
 import struct
 import sys
+import typing
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -72,6 +73,9 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
                 delattr(obj, _CACHE)  # msgspec makes it anew.
             if issubclass(obj, msgspec.Struct) and not _can_be_imported(obj):
                 return _struct, _struct_parts(obj)
+            if typing.is_typeddict(obj) and not _can_be_imported(obj):
+                required = vars(obj)["__required_keys__"]
+                return _typed_dict, (obj.__name__, typing.get_type_hints(obj), required)
         return super().reducer_override(obj)
 
 
@@ -117,6 +121,14 @@ def _struct(
         for name, kind, default, factory, encoded in fields
     ]
     return msgspec.defstruct(name, made, bases=bases, namespace=namespace, **options)
+
+
+def _typed_dict(name: str, fields: dict[str, Any], required: frozenset[str]) -> Any:
+    make: Any = typing.TypedDict
+    optional: Any = typing.NotRequired
+    return make(
+        name, {key: kind if key in required else optional[kind] for key, kind in fields.items()}
+    )
 
 
 def _compiled(kind: type, arguments: dict[str, Any]) -> Any:

@@ -142,6 +142,8 @@ def _kind(node: Node) -> str:
             return "merge"
         case SubscribeNode():
             return "subscribe"
+        case TableJoinNode() if len(node.parents) == 1:
+            return "table"
         case StreamJoinNode() | TableJoinNode() | SubscriptionsNode() | ForeignKeyJoinNode():
             return "join"
     raise AssertionError(f"{node} is no step")

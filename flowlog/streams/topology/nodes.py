@@ -327,6 +327,19 @@ FunctionNode = MapNode | StatefulNode | StreamJoinNode
 """Steps that hand on what the user's function returns."""
 
 
+def connect_join(join: StreamJoinNode | TableJoinNode, *inputs: Node) -> None:
+    """Let a join follow on its left and its right input."""
+    for side, parent in enumerate(inputs):
+        node = JoinInputNode(
+            name=join.name,
+            key_serde=parent.key_serde,
+            value_serde=parent.value_serde,
+            side=side,
+        )
+        parent.add(node)
+        node.add(join)
+
+
 def tables_read(node: Node) -> tuple[StoreNode, ...]:
     """The tables that a step looks values up in."""
     if isinstance(node, MapNode) and node.table is not None:

@@ -276,7 +276,17 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
                 try_command=f"flowlog app reset {app}",
             ) from error
 
-    return replace(node.state_serde, decode=decode_stored)
+    def encode_dict(state: dict[Any, Any]) -> bytes:
+        if not all(isinstance(key, str) for key in state):
+            raise StateError(
+                f"a state of {node.name} has keys that would be read back as text",
+                code="STATE_INVALID",
+                hint="say what its keys are, as in dict[int, float]",
+            )
+        return node.state_serde.encode(state)
+
+    encode = encode_dict if node.state_serde.type is dict else node.state_serde.encode
+    return replace(node.state_serde, encode=encode, decode=decode_stored)
 
 
 def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:
@@ -355,6 +365,8 @@ def _fold(task: Task, node: FoldNode) -> Fold:
     if node.takes_context:
         context = Ctx(node.state_key_serde, task.send)
         function, bind = _with_context(function, context), context.bind
+    if node.input_value_serde in (None, node.state_serde) and not node.state_serde.is_immutable:
+        function = _with_own_state(function, node.state_serde)
     guard = _needs_guard(task, node)
     return Fold(node.name, function, node.init, needs_guard=guard, bind=bind, merge=node.merge)
 
@@ -362,6 +374,16 @@ def _fold(task: Task, node: FoldNode) -> Fold:
 def _needs_guard(task: Task, node: FoldNode | StatefulNode) -> bool:
     policy = node.on_error or task.failures.default
     return policy != STOP and not node.state_serde.is_immutable
+
+
+def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable[[Any, Any], Any]:
+    """A fold that returns its input gets a copy as its state: other windows and steps have it too."""
+
+    def call(state: Any, value: Any) -> Any:
+        state = function(state, value)
+        return serde.decode(serde.encode(state)) if state is value else state
+
+    return call
 
 
 def _with_context(function: Callable[..., Any], context: Ctx) -> Callable[[Any, Any], Any]:
