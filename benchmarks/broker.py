@@ -18,6 +18,7 @@ from benchmarks.loads.load import FULL, QUICK, Load, Part, Size
 from benchmarks.raw_loads import free_port
 from benchmarks.results import Results
 from benchmarks.servers import (
+    BaselineServer,
     FlowlogCluster,
     FlowlogServer,
     KafkaServer,
@@ -98,6 +99,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.kafka_script:
         port = options.kafka_port or free_port()
         servers.append(KafkaServer(Path(options.kafka_script), port, nodes=count))
+    if options.baseline:
+        servers.append(BaselineServer(options.baseline))
     loads = [load for load in LOADS if options.only in f"{load.area}, {load.name}"]
     size = QUICK if options.quick else FULL
     print(report.machine(), flush=True)
@@ -115,6 +118,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument("--only", default="", help="loads whose area and name contain this")
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")
+    parser.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
     return parser.parse_args(arguments)
 
 

@@ -41,7 +41,7 @@ class Line:
 
 
 class Results:
-    """Lines by area, in the order in which they came; of one server, or of two that are compared."""
+    """Lines by area, in the order in which they came; of one server, or of several that are compared."""
 
     def __init__(self, servers: Sequence[str]) -> None:
         self._servers = servers
@@ -74,7 +74,7 @@ class Results:
 
     def tables(self) -> Iterator[tuple[str, str]]:
         """The title and the Markdown table of each area."""
-        head = ["", *self._servers, *(["times better"] if len(self._servers) > 1 else [])]
+        head = ["", *self._servers, *(f"times better than {other}" for other in self._servers[1:])]
         head += [f"CPU {server}" for server in self._servers]
         head += [f"memory {server}" for server in self._servers]
         for area, lines in self._areas.items():

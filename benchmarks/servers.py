@@ -83,6 +83,17 @@ class FlowlogServer:
         self._folder.cleanup()
 
 
+class BaselineServer(FlowlogServer):
+    """The broker of another checkout, for a comparison of before and after."""
+
+    def __init__(self, checkout: Path) -> None:
+        super().__init__("baseline")
+        compileall.compile_dir(str(checkout / "flowlog"), quiet=1)
+        self._broker = BrokerProcess(
+            self.data_dir, _PROPERTIES, prefix=("env", "-C", str(checkout))
+        )
+
+
 class FlowlogCluster:
     """Several brokers with copies of everything on three of them."""
 

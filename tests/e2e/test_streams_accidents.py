@@ -286,11 +286,12 @@ def test_a_table_that_a_step_asks_is_loaded_first(
 
 
 @pytest.mark.parametrize("worker_count", [1, 2])
+@pytest.mark.parametrize("event_count", [80_000, pytest.param(1_000_000, marks=pytest.mark.slow)])
 def test_windows_behind_by_are_whole_on_a_backlog(
-    bootstrap: str, name: str, tmp_path: Path, worker_count: int
+    bootstrap: str, name: str, tmp_path: Path, worker_count: int, event_count: int
 ) -> None:
     """Partitions are read at different speeds; nothing that is late by less than the grace is lost."""
-    event_count, size_ms, keys = 80_000, 10_000, 20
+    size_ms, keys = 10_000, 20
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     create_topic(cluster, NewTopic(f"{name}-events", 4, settings={"retention.ms": "-1"}))
     base_ms = time.time_ns() // 1_000_000 // size_ms * size_ms - event_count * 10
