@@ -42,6 +42,9 @@ class FaultyFile:
         self._files.maybe_fail("size", self._path)
         return self._file.size_bytes()
 
+    def is_at(self, path: str) -> bool:
+        return self._file.is_at(path)
+
     def sync(self) -> None:
         self._files.maybe_fail("sync", self._path)
         self._file.sync()

@@ -135,6 +135,9 @@ class MemoryFile:
         self._check("size")
         return len(self._inode.content)
 
+    def is_at(self, path: str) -> bool:
+        return self._files.node_at(path) is self._inode
+
     def sync(self) -> None:
         self._check("sync")
         self._inode.durable = bytes(self._inode.content)
@@ -222,6 +225,12 @@ class MemoryFiles:
             else DirEntry(name, len(node.content), False, node.modified_ms)
             for name, node in self._directory(path).names.items()
         ]
+
+    def node_at(self, path: str) -> MemoryInode | MemoryDirectory | None:
+        if not self.exists(path):
+            return None
+        directory, name = self._parent(path)
+        return directory.names.get(name)
 
     def exists(self, path: str) -> bool:
         try:

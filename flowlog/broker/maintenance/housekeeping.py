@@ -14,6 +14,7 @@ from anyio.lowlevel import checkpoint
 from flowlog.broker.connection import Connection
 from flowlog.broker.node import Node
 from flowlog.broker.request_memory import RequestMemory
+from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 
@@ -22,6 +23,7 @@ logger = logging.getLogger(__name__)
 HOUR_MS: Final = 3600 * 1000
 FLUSH_CHECK_MS: Final = 1000
 NOTE_INTERVAL_MS: Final = 1000
+FILES_CHECKED_AT_ONCE: Final = 200
 MEMORY_CHECK_MS: Final = 1000
 
 
@@ -42,6 +44,7 @@ class Housekeeping:
         self._connections = connections
         self._request_memory = request_memory
         self._clock = clock
+        self._unchecked: list[PartitionLog] = []
         self._is_ahead: bool | None = None
         """Whether the clock is not believed yet; None before it was looked at."""
 
@@ -63,6 +66,7 @@ class Housekeeping:
                 self._checkpoint,
             )
             tasks.start_soon(self._every, NOTE_INTERVAL_MS, self._note_written)
+            tasks.start_soon(self._every, NOTE_INTERVAL_MS, self._check_files)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_by_time)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_sealed)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_request_memory)
@@ -122,6 +126,13 @@ class Housekeeping:
 
     async def _note_written(self) -> None:
         self._node.directory.note_written()
+
+    async def _check_files(self) -> None:
+        """Look for replaced segments. Logs take turns, so many of them cost no more."""
+        if not self._unchecked:
+            self._unchecked = [log for log in self._node.directory.all() if log.has_files]
+        for _ in range(min(len(self._unchecked), FILES_CHECKED_AT_ONCE)):
+            self._unchecked.pop().stop_writes_if_replaced()
 
     async def _flush_by_time(self) -> None:
         now_ms = self._clock.now_ms()

@@ -22,6 +22,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.storage.files.environment import (
     DISK_ERRORS,
     NO_SPACE,
+    DirectoryHealth,
     LogErrors,
     StorageEnvironment,
 )
@@ -174,6 +175,28 @@ class PartitionLog:
         """Raise KafkaError UNKNOWN_TOPIC_OR_PARTITION if the log was closed or deleted."""
         if self.is_closed:
             raise KafkaError(ErrorCode.unknown_topic_or_partition, f"the log {self.name} is closed")
+
+    def stop_writes_if_replaced(self) -> None:
+        """Refuse appends once the active segment is not the file that the next start will read.
+
+        Raises OSError.
+        """
+        segment = self.segments.active
+        file, path = segment.log.descriptor, segment.log.path
+        if file is None or self.is_closed or self._health.failure is not None:
+            return
+        if file.is_at(path) and file.size_bytes() >= segment.size_bytes:
+            return
+        what = f"{path} was removed, replaced or cut while the broker runs"
+        logger.error(
+            "storage.replaced: %s takes no more records: %s. Stop the broker, put the original back "
+            "if you have it, and start again",
+            self.name,
+            what,
+        )
+        # A health of its own: the other logs go on, and appends need no further check.
+        self._health = DirectoryHealth(self.directory, self.environment.files)
+        self._health.failure = OSError(errno.ESTALE, what)
 
     # Appending
 
@@ -644,7 +667,7 @@ class PartitionLog:
         end_offset = self.log_end_offset
         if end_offset == self._clean_end_offset == self.recovery_point:
             return False
-        self._health.check()
+        self.environment.health.check()
         try:
             self.segments.active.write_indexes()
             self.snapshots.write(end_offset, self.producers)

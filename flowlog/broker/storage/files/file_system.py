@@ -57,6 +57,10 @@ class File(Protocol):
 
     def size_bytes(self) -> int: ...
 
+    def is_at(self, path: str) -> bool:
+        """Whether the path still leads to this very file."""
+        ...
+
     def sync(self) -> None:
         """Return when the file's bytes are on the disk. May be called from any thread."""
         ...

@@ -99,6 +99,12 @@ class OsFile:
     def size_bytes(self) -> int:
         return os.fstat(self._fd).st_size
 
+    def is_at(self, path: str) -> bool:
+        try:
+            return os.path.samestat(os.fstat(self._fd), os.stat(path))
+        except FileNotFoundError:
+            return False
+
     def sync(self) -> None:
         _sync_data(self._fd)
 
