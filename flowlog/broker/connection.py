@@ -302,6 +302,8 @@ class Connection(asyncio.Protocol):
             self._context = context
         if len(body) <= long_requests.LONG_BYTES and api.name not in long_requests.LONG_ANSWERS:
             request = api.read(version, body)
+            if api.name in long_requests.ONCE:
+                request = long_requests.each_row_once(api.name, request)
         elif api.key <= FETCH:
             request = api.read(version, body, self._services.metadata.names_max)
         else:

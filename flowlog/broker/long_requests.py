@@ -8,15 +8,20 @@ one answer. Reading it and writing the answer is left to a thread, which long re
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final
 
 import anyio.to_thread
+from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import Api, Body, Buffer, RequestContext
 from flowlog.broker.handlers.offset_fetch import distinct_groups
+from flowlog.wire.messages import message_classes
+
+logger = logging.getLogger(__name__)
 
 LONG_BYTES: Final = 4096
 """A shorter request has no room for rows that take long."""
@@ -91,12 +96,22 @@ ONCE: Final = frozenset(
         "consumer_group_describe",
         "describe_configs",
         "describe_groups",
+        "describe_producers",
+        "describe_share_group_offsets",
         "describe_transactions",
         "metadata",
+        "read_share_group_state",
         "share_group_describe",
     }
 )
 """Who asks the same twice is told once: a row of few bytes may have an answer of a megabyte."""
+
+KEPT: Final = frozenset(
+    {"consumer_group_heartbeat", "join_group", "share_group_heartbeat", "sync_group"}
+)
+"""What these carry stays in memory with the member, so `message.max.bytes` bounds their size."""
+KEPT_BYTES_MIN: Final = 1024 * 1024
+"""Allowed even where that setting is lower."""
 
 _NAME: Final = attrgetter("name")
 REFUSED_TWICE: Final[Mapping[str, Callable[[Any], Any]]] = {
@@ -118,6 +133,8 @@ async def answer_in_parts(api: Api, body: Buffer, context: RequestContext) -> Bo
         ProtocolError: it cannot be read.
         KafkaError: the handler refuses it without an answer.
     """
+    if api.name in KEPT and (refusal := _refuse_if_large(api, len(body), context)):
+        return api.write(context.version, refusal)
 
     def read() -> tuple[Any, Lists | None]:
         request = api.read(context.version, body)
@@ -145,6 +162,20 @@ async def answer_in_parts(api: Api, body: Buffer, context: RequestContext) -> Bo
     return await anyio.to_thread.run_sync(write, limiter=thread)
 
 
+def _refuse_if_large(api: Api, size_bytes: int, context: RequestContext) -> Any | None:
+    if size_bytes <= max(KEPT_BYTES_MIN, context.services.config.integer("message.max.bytes")):
+        return None
+    logger.warning(
+        "%s of client %s is refused: it has %d bytes. To allow it, start the broker with a higher "
+        "message.max.bytes",
+        api.name,
+        context.client_id,
+        size_bytes,
+    )
+    *_, response = message_classes(api.name, "response").values()
+    return response(error_code=ErrorCode.message_too_large)
+
+
 def _lists(name: str, request: Any) -> Lists | None:
     """Which of the API's lists this version of the request has; None: nothing to divide."""
     return next((one for one in ROWS.get(name, ()) if getattr(request, one[0].split(".")[0])), None)
@@ -163,13 +194,11 @@ def _without_repeats(request: Any, name: str, lists: Lists | None) -> Any:
     """With each row once; or, where that is an error, at most twice, one after the other."""
     if name == "offset_fetch":
         return replace(request, groups=distinct_groups(request.groups))
-    if lists is None or "." in lists[0]:
+    if name in ONCE:
+        return each_row_once(name, request)
+    if lists is None or name not in REFUSED_TWICE:
         return request
     rows = getattr(request, lists[0])
-    if name in ONCE:
-        return replace(request, **{lists[0]: tuple({_key(row): row for row in rows}.values())})
-    if name not in REFUSED_TWICE:
-        return request
     same: dict[Any, list[Any]] = {}
     for row in rows:
         same.setdefault(REFUSED_TWICE[name](row), []).append(row)
@@ -178,8 +207,28 @@ def _without_repeats(request: Any, name: str, lists: Lists | None) -> Any:
     return replace(request, **{lists[0]: (*pairs, *others)})
 
 
+def each_row_once(name: str, request: Any) -> Any:
+    """A request of one of the APIs in `ONCE`, long or short, without repeated rows."""
+    return _merged([request], ROWS[name][0][0].split("."))
+
+
+def _merged(same: Sequence[Any], path: Sequence[str]) -> Any:
+    """One row that asks for all that these rows of one topic or group ask for."""
+    if not path:
+        return same[-1]
+    field, *inner = path
+    by_key: dict[Any, list[Any]] = {}
+    for whole in same:
+        if (rows := getattr(whole, field)) is None:
+            return whole  # It asks for everything.
+        for row in rows:
+            by_key.setdefault(_identity(row, inner[0]) if inner else _key(row), []).append(row)
+    return replace(same[0], **{field: tuple(_merged(rows, inner) for rows in by_key.values())})
+
+
 def _key(row: Any) -> Any:
-    return row if isinstance(row, str) else tuple(getattr(row, name) for name in row.__slots__)
+    """Another leader epoch does not make it another query."""
+    return row if isinstance(row, str | int) else _identity(row, "leader_epoch")
 
 
 def divide(whole: Any, path: Sequence[str]) -> Iterator[tuple[Any, int]]:

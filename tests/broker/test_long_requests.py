@@ -46,6 +46,8 @@ def request_with(name: str, path: str, count: int) -> Any:
                 values[field.name] = (row(field.struct.name, number),)
             elif field.kind == "string" and not field.is_array and not values:
                 values[field.name] = f"{number}"
+            elif field.name == "partition":
+                values[field.name] = number
         return classes[struct](**values)
 
     def fill(whole: Any, struct: str, path: list[str]) -> Any:

@@ -86,7 +86,7 @@ def is_moving(partition: PartitionImage) -> bool:
 def _find(image: MetadataImage, topic: str, index: int) -> tuple[TopicImage, PartitionImage]:
     found = image.topic(topic)
     if found is None or not 0 <= index < len(found.partitions):
-        raise KafkaError(ErrorCode.unknown_topic_or_partition, f"no partition {topic}-{index}")
+        raise KafkaError(ErrorCode.unknown_topic_or_partition, f"no partition {topic:.249}-{index}")
     return found, found.partitions[index]
 
 

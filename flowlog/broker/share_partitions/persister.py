@@ -27,6 +27,16 @@ AVAILABLE: Final = 0
 ACKNOWLEDGED: Final = 2
 ARCHIVED: Final = 4
 
+GROUP_ID_LENGTH_MAX: Final = 1000
+"""The id is hashed, written and kept once for every partition of the group."""
+
+
+def check_group_id(group_id: str) -> None:
+    """Raises KafkaError INVALID_GROUP_ID."""
+    if len(group_id) > GROUP_ID_LENGTH_MAX:
+        message = f"A share group's id has at most {GROUP_ID_LENGTH_MAX} characters."
+        raise KafkaError(ErrorCode.invalid_group_id, message)
+
 
 class SharePartitionKey(NamedTuple):
     """Which share partition."""

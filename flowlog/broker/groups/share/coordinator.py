@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from uuid import UUID
 
 import anyio
+from anyio.lowlevel import checkpoint
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups import views
@@ -31,6 +32,7 @@ from flowlog.broker.share_partitions.persister import (
     SharePartitionKey,
     SharePersister,
     ShareStateSummary,
+    check_group_id,
 )
 from flowlog.errors import KafkaError
 
@@ -73,6 +75,7 @@ R = TypeVar("R")
 
 Shard: TypeAlias = ShardRuntime[GroupShard]
 
+STATES_AT_ONCE: Final = 100
 NOTHING_TO_DELETE: Final = "There is no offset information to delete."
 
 
@@ -99,6 +102,7 @@ class ShareGroupCoordinator:
         answer already says what to consume.
         """
         try:
+            check_group_id(request.group_id)
             shard = self._shard_of(request.group_id)
             answer = shard.write(shard.machine.share_heartbeat(request, shard.now()))
             if not isinstance(answer, Awaitable) and not self._needs_states(shard, request):
@@ -318,8 +322,10 @@ async def ask_for_all(
             answers[key] = error
 
     async with anyio.create_task_group() as tasks:
-        for key in keys:
+        for number, key in enumerate(tuple(keys), 1):
             tasks.start_soon(one, key)
+            if number % STATES_AT_ONCE == 0:
+                await checkpoint()  # Other clients are served in between.
     return answers
 
 
