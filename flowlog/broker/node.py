@@ -18,7 +18,7 @@ import anyio.to_thread
 
 from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
-from flowlog.broker.admin.stray_topics import decide_restored_topics
+from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide_restored_topics
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
 from flowlog.broker.cluster.controller import ClusterController
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -130,6 +130,7 @@ class Node:
                 "with -X %s=true",
                 RESTORE,
             )
+        self._restore_partitions(log, image)
         self._set_up(Controller(log, image, self.reserve.give_up))
         self.partitions.open_all()
         self._skip_used_producer_ids(log, image)
@@ -255,6 +256,22 @@ class Node:
                 "restored %d topic(s); their settings are lost, and they keep all records: %s",
                 len(names),
                 ", ".join(names),
+            )
+
+    def _restore_partitions(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
+        """Serve the partitions that were added after this copy of the metadata was made."""
+        found = [(one.topic_id, one.partition) for one in self.directory.all()]
+        found += [
+            key
+            for key, stray in self.directory.strays().items()
+            if stray.identity.partition == key[1]
+        ]
+        if records := decide_restored_partitions(image, found, self.node_id):
+            self._write(log, image, records)
+            logger.warning(
+                "restored %d partition(s) that the metadata lacked; check the settings of: %s",
+                len(records),
+                ", ".join(sorted({image.topics_by_id[one.topic_id].name for one in records})),
             )
 
     def _skip_used_producer_ids(self, log: PartitionMetadataLog, image: MetadataImage) -> None:

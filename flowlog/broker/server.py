@@ -127,19 +127,18 @@ class BrokerServer:
         if node.quorum is None:
             topics = TopicAdmin(node.controller, self._topic_defaults())
             self._serve_all(node, topics)
+            assert self._coordinators is not None
+            self._tasks.start_soon(self._coordinators.run)
+            if self.config.boolean(START_ANEW):
+                await self._coordinators.load_after_loss()
             self._listener = await self._listen()
             stack.push_async_callback(self._stop_serving)
             await node.register(*self.address)
         else:
             await self._join(node, node.quorum, stack)
-        assert self._coordinators is not None
-        self._tasks.start_soon(self._coordinators.run)
-        if self._cluster is None and self.config.boolean(START_ANEW):
-            await (
-                self._coordinators.load_all()
-            )  # This start may be a short one, and groups are set back.
-        else:
-            self._tasks.start_soon(self._coordinators.load_all)
+            assert self._coordinators is not None
+            self._tasks.start_soon(self._coordinators.run)
+        self._tasks.start_soon(self._coordinators.load_all)
         housekeeping = Housekeeping(node, self._connections, self._request_memory, self._clock)
         self._tasks.start_soon(housekeeping.run)
         if self.config.boolean("log.cleaner.enable"):

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from typing import Any
 
+import anyio
 import pytest
+from kio.schema.errors import ErrorCode
 
+from flowlog.errors import ConfigError
+from flowlog.records.builder import build_batch
+from flowlog.records.record import Record
 from flowlog.wire import messages
 
-from .disk_client import create, produce, read
+from .disk_client import NOW_MS, create, produce, read
+from .local_broker import LocalBroker
 from .raw_client import RawClient
+from .share_partitions.member import ACCEPT, jobs_again, jobs_in
 from .test_data_folders import (
     METADATA,
     NONE,
@@ -33,9 +41,13 @@ async def data(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def remove_partition(data: Path) -> None:
+def partition_folder(data: Path) -> Path:
     [folder] = [path for path in data.glob("*-0") if path.name != METADATA]
-    shutil.rmtree(folder)
+    return folder
+
+
+def remove_partition(data: Path) -> None:
+    shutil.rmtree(partition_folder(data))
 
 
 def copy_of(data: Path) -> Path:
@@ -126,3 +138,115 @@ async def test_a_leader_epoch_does_not_go_back_when_the_metadata_is_lost(data: P
     shutil.rmtree(data / METADATA)
     async with Running(data, settings=START_ANEW | RESTORE) as client:
         assert await leader_epoch(client) > old
+
+
+def restore(folder: Path, backup: Path) -> None:
+    shutil.rmtree(folder)
+    shutil.copytree(backup / folder.name, folder)
+
+
+async def when_loaded(client: RawClient, key: int, version: int, request: Any) -> Any:
+    loading = (ErrorCode.not_coordinator, ErrorCode.coordinator_load_in_progress)
+    with anyio.fail_after(10):
+        while (answer := await client.call(key, version, request)).error_code in loading:
+            pass
+    return answer
+
+
+async def begin_transaction(client: RawClient) -> dict[str, int]:
+    """Write one record to "a" in a transaction; return the producer."""
+    await client.call(10, 3, messages.find_coordinator.FindCoordinatorRequest(key="t", key_type=1))
+    init = messages.init_producer_id.InitProducerIdRequest(
+        transactional_id="t", transaction_timeout_ms=600_000
+    )
+    given = await when_loaded(client, 22, 4, init)
+    producer = {"producer_id": given.producer_id, "producer_epoch": given.producer_epoch}
+    records = [Record(None, b"v", (), NOW_MS)]
+    batch = build_batch(records, base_sequence=0, is_transactional=True, **producer)
+    m = messages.produce
+    rows = [m.PartitionProduceData(index=0, records=batch)]
+    topics = [m.TopicProduceData(name="a", partition_data=rows)]
+    request = m.ProduceRequest(transactional_id="t", acks=-1, topic_data=topics)
+    assert not (await client.call(0, 12, request)).responses[0].partition_responses[0].error_code
+    return producer
+
+
+async def end_transaction(client: RawClient, producer: dict[str, int], *, commit: bool) -> Any:
+    request = messages.end_txn.EndTxnRequest(transactional_id="t", committed=commit, **producer)
+    return (await when_loaded(client, 26, 5, request)).error_code
+
+
+async def test_records_whose_abort_marker_was_lost_are_not_committed_later(data: Path) -> None:
+    folder = partition_folder(data)
+    async with Running(data) as client:
+        producer = await begin_transaction(client)
+        backup = copy_of(data)
+        assert await end_transaction(client, producer, commit=False) is NONE
+    restore(folder, backup)
+    m = messages.fetch
+    rows = [m.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)]
+    request = m.FetchRequest(isolation_level=1, topics=[m.FetchTopic(topic="a", partitions=rows)])
+    for settings in (START_ANEW, None):
+        async with Running(data, settings=settings) as client:
+            producer = await begin_transaction(client)
+            assert await end_transaction(client, producer, commit=True) is NONE
+            row = (await client.call(1, 11, request)).responses[0].partitions[0]
+            assert [aborted.first_offset for aborted in row.aborted_transactions] == [3]
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+async def test_a_transaction_that_lost_records_cannot_commit(data: Path, is_lost: bool) -> None:
+    folder = partition_folder(data)
+    async with Running(data) as client:
+        producer = await begin_transaction(client)
+    if is_lost:
+        shutil.rmtree(folder)
+    async with Running(data, settings=START_ANEW if is_lost else None) as client:
+        assert bool(await end_transaction(client, producer, commit=True)) == is_lost
+
+
+@pytest.mark.parametrize("first_accepted", [0, 1])
+async def test_a_share_group_gets_new_records_at_reused_offsets(
+    tmp_path: Path, first_accepted: int
+) -> None:
+    data = tmp_path / "data"
+    async with LocalBroker(data_dir=data) as broker, jobs_in(broker) as jobs:
+        member = await jobs.member()
+        jobs.write(b"0", b"1")
+        backup = copy_of(data)
+        jobs.write(b"2", b"3")
+        await member.fetch()
+        assert await member.say((first_accepted, 3, ACCEPT)) == 0
+    restore(data / f"{jobs.topic_id}-0", backup)
+    async with Running(data, settings=START_ANEW):
+        pass
+    async with LocalBroker(data_dir=data) as broker, jobs_again(broker, jobs) as jobs:
+        jobs.write(b"new", b"new", b"new")
+        member = await jobs.member()
+        assert (await member.fetch()).offsets == [*range(first_accepted), 2, 3, 4]
+
+
+async def test_partitions_that_older_metadata_lacks_are_served(data: Path) -> None:
+    backup = copy_of(data)
+    m = messages.create_partitions
+    rows = [m.CreatePartitionsTopic(name="a", count=3, assignments=None)]
+    async with Running(data) as client:
+        await client.call(37, 3, m.CreatePartitionsRequest(topics=rows))
+        assert await produce(client, "a", b"v", partition=2) is NONE
+    restore(data / METADATA, backup)
+    for settings in (START_ANEW, None):
+        async with Running(data, settings=settings) as client:
+            assert await read(client, "a", partition=2) == [b"v"]
+
+
+async def test_a_missing_disk_is_noticed_without_the_list_of_its_partitions(data: Path) -> None:
+    second = data.with_name("second")
+    async with Running(data, second) as client:
+        assert await create(client, "b") is NONE
+        assert await produce(client, "b", b"v") is NONE
+    (data / "partition-directories").unlink()
+    with pytest.raises(ConfigError, match="second"):
+        async with Running(data):
+            pass
+    async with Running(data, second) as client:
+        assert await read(client, "b") == [b"v"]

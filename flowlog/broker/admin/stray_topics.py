@@ -11,6 +11,7 @@ from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.records import (
     ConfigRecord,
     MetadataRecord,
+    PartitionRecord,
     TopicRecord,
 )
 
@@ -61,3 +62,16 @@ def decide_restored_topics(
             for key, value in topic.configs.items()
         ]
     return records
+
+
+def decide_restored_partitions(
+    image: MetadataImage, logs: Iterable[tuple[UUID, int]], node_id: int
+) -> list[PartitionRecord]:
+    """The partitions that known topics lack for their logs: the metadata is older than those."""
+    last_indexes = dict(sorted(logs))
+    return [
+        new_partition(image, topic_id, index, (node_id,))
+        for topic_id, last in last_indexes.items()
+        if (topic := image.topics_by_id.get(topic_id)) is not None
+        for index in range(len(topic.partitions), last + 1)
+    ]

@@ -26,13 +26,13 @@ from flowlog.broker.groups.coordinator import GroupCoordinator
 from flowlog.broker.node import Node
 from flowlog.broker.shard_runtime.shards import Coordinator
 from flowlog.broker.share_partitions.persister import SharePersister
-from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.transactions.coordinator import TransactionCoordinator
 from flowlog.broker.transactions.markers import MarkerPort
 from flowlog.clock import Clock
 
 from .groups import ImageTopics, SettingsCache, group_config, group_settings
 from .internal_topics import OFFSETS, TRANSACTIONS
+from .open_transactions import abort_open_transactions
 from .share import partition_exists, share_partitions, share_state_coordinator
 from .transactions import (
     BrokerMarkers,
@@ -86,14 +86,6 @@ class Coordinators:
             coordinator_epoch=coordinator_epoch(partitions),
             expiry=node.expiry,
         )
-        self._new_ends: Mapping[tuple[str, int], int] = {}
-        """Where partitions end that may have lost something, before anybody writes to them."""
-        if cluster is None and config.boolean(START_ANEW):
-            self._new_ends = {
-                (topic, index): partition.log.log_end_offset
-                for topic in image.topics
-                for index, partition in partitions.of_topic(topic).items()
-            }
         # In the order of loading: transactions that were ending have markers for groups.
         self._by_topic: Mapping[str, Coordinator[Any]] = {
             SHARE_STATE_TOPIC: self.share_states,
@@ -113,8 +105,14 @@ class Coordinators:
         for topic, coordinator in self._by_topic.items():
             for index in tuple(self._partitions.of_topic(topic)):
                 await coordinator.load(index)
-        if self._new_ends:
-            await self.groups.set_back(self._new_ends)
+
+    async def load_after_loss(self) -> None:
+        """As `load_all`, and fit the state to logs that lost records. No client may be served yet."""
+        ends = [(one, one.log.log_end_offset) for one in self._partitions]
+        await self.load_all()
+        await abort_open_transactions(self.transactions, self._partitions, self.markers)
+        await self.groups.set_back({(one.topic, one.index): end for one, end in ends})
+        await self.share_states.set_back({(one.log.topic_id, one.index): end for one, end in ends})
 
     async def follow(self, topic: str | None, index: int) -> None:
         """A partition has changed: of a coordinator's topic, take over what is led here now."""

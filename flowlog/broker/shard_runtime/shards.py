@@ -219,6 +219,11 @@ class Coordinator(Generic[M]):
         """Give up all partitions, so that no connection is kept open by a parked request."""
         self._shards.unload_all()
 
+    @property
+    def has_all_partitions(self) -> bool:
+        """Whether every partition of the topic is loading or served here."""
+        return len(list(self._shards)) == (self._partition_count() or 0)
+
     def partition_for(self, key: str) -> int:
         """The partition that holds a group, a transactional id, or a share partition's state."""
         return partition_for(key, self._partition_count() or self._default_count)

@@ -127,6 +127,13 @@ class LogPlaces:
                 for directory in directories
                 for key, offset in directory.flushed_logs().items()
             }
+            away = [path for name, path in self._known.items() if name not in here]
+            if away and self._places and not self._newest:
+                raise refusal(
+                    f"{away[0]} is missing, and so is {self._path}, which lists its partitions",
+                    "mount or name that directory",
+                    here.values(),
+                )
         holders = self._holders()
         self.gone = {n: path for n, path in self._known.items() if n in holders - here.keys()}
         new = self._newest

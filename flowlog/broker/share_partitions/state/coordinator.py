@@ -6,7 +6,7 @@ Its shards are those of `__share_group_state`, which is made when a state is fir
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
 from uuid import UUID
@@ -29,6 +29,7 @@ from flowlog.broker.share_partitions.persister import (
     ShareState,
     ShareStateSummary,
     ShareStateUpdate,
+    check_group_id,
 )
 from flowlog.broker.storage.files.text_formats import decode_topic_id, encode_topic_id
 from flowlog.clock import Clock
@@ -110,7 +111,8 @@ Decide = Callable[[ShareStateShard, Now], Decision[R, StateRecord]]
 
 
 def coordinator_key(key: SharePartitionKey) -> str:
-    """What FindCoordinator is asked for: `group:topic id:partition`."""
+    """What FindCoordinator is asked for: `group:topic id:partition`. Raises KafkaError."""
+    check_group_id(key.group_id)
     return f"{key.group_id}:{encode_topic_id(key.topic_id)}:{key.partition}"
 
 
@@ -199,6 +201,17 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                 await result_of(shard.write(decision))
                 for record in decision.records:
                     self._tell(record.key)
+
+    async def set_back(self, ends: Mapping[tuple[UUID, int], int]) -> None:
+        """Partitions end there now, by topic id and index; groups may have been further."""
+        for shard in self._shards:
+            with suppress(KafkaError):
+                decision = shard.machine.set_back(ends, shard.now())
+                await result_of(shard.write(decision))
+                for record in decision.records:
+                    logger.warning(
+                        "groups.anew: share group %s goes on at the end of %s-%d", *record.key
+                    )
 
     # `SharePersister`.
 

@@ -9,7 +9,7 @@ Source: `ShareCoordinatorShard` in apache/kafka.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 from uuid import UUID
@@ -236,6 +236,18 @@ class ShareStateShard:
         gone = (key for key in self.states if key.topic_id == topic_id)
         return Decision(None, tuple(SnapshotRecord(key, None) for key in gone))
 
+    def set_back(
+        self, ends: Mapping[tuple[UUID, int], int], now: Now
+    ) -> Decision[None, StateRecord]:
+        """Partitions lost their ends: forget the offsets that new records will get again."""
+        snapshots = []
+        for key, state in self.states.items():
+            end_offset = ends.get((key.topic_id, key.partition))
+            used_to = state.batches[-1].last_offset + 1 if state.batches else state.start_offset
+            if end_offset is not None and used_to > end_offset:
+                snapshots.append(SnapshotRecord(key, _truncated(state, end_offset, now)))
+        return Decision(None, tuple(snapshots))
+
     def summary(self, key: SharePartitionKey) -> ShareStateSummary:
         self._check_partition(key)
         state = self.states.get(key)
@@ -277,6 +289,22 @@ def _updated(state: StoredState, update: StoredUpdate) -> StoredState:
         start_offset=start_offset,
         batches=combine(state.batches, update.batches, start_offset),
         complete_count=update.complete_count,
+    )
+
+
+def _truncated(state: StoredState, end_offset: int, now: Now) -> StoredState:
+    batches = tuple(
+        batch._replace(last_offset=min(batch.last_offset, end_offset - 1))
+        for batch in state.batches
+        if batch.first_offset < end_offset
+    )
+    complete = (batch for batch in batches if batch.delivery_state != AVAILABLE)
+    return state._replace(
+        snapshot_epoch=state.snapshot_epoch + 1,
+        start_offset=min(state.start_offset, end_offset),
+        batches=batches,
+        complete_count=sum(batch.last_offset - batch.first_offset + 1 for batch in complete),
+        written_ms=now.wall_ms,
     )
 
 
