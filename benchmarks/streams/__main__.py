@@ -50,7 +50,8 @@ class Benchmark:
     def _run_one(self, framework: Framework, job: str) -> None:
         if job == RESTORE:
             before_s = self._server_cpu_s()
-            done = restore(framework, self._bootstrap, self._key_count, deadline_s=self._deadline_s)
+            keys = max(1_000, int(self._key_count * framework.share))
+            done = restore(framework, self._bootstrap, keys, deadline_s=self._deadline_s)
             server_s = self._server_cpu_s() - before_s if self._server_pid else None
         else:
             done = drain(
