@@ -190,7 +190,7 @@ class Connection(asyncio.Protocol):
                 self.client.host,
                 self.client.port,
                 size_bytes,
-                "does not go on" if is_stalled else f"is not there after {PATIENCE_MS // 1000} s",
+                "does not go on" if is_stalled else f"is incomplete after {PATIENCE_MS // 1000} s",
             )
             self.abort()
 

@@ -31,7 +31,7 @@ class ConnectionQuota:
         if self._counts[address] >= self._per_address_max:
             return f"{address} has {self._per_address_max} (max.connections.per.ip)"
         if is_remote and self._remote_count >= self._remote_max:
-            return f"{self._remote_max} are open, and the last are for this machine"
+            return f"{self._remote_max} are open, and the rest are reserved for local clients"
         self._counts[address] += 1
         self._count += 1
         self._remote_count += is_remote

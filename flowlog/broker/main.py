@@ -72,8 +72,8 @@ def run_broker(properties: Mapping[str, str]) -> int:
         raise FlowlogError(
             f"{config.data_dir}: {error}",
             code="STORAGE",
-            hint="all that is in it must belong to the user that runs the broker, who may write to it; "
-            "after a start with sudo that is not so",
+            hint="its contents must be owned and writable by the user that runs the broker;"
+            " starting with sudo changes the owner",
             try_command=f"sudo chown -R $(id -un) {folder} && chmod -R u+rwX {folder}",
         ) from None
     except OSError as error:
@@ -113,8 +113,8 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
     host, port = server.address
     if not ipaddress.ip_address(host.partition("%")[0]).is_loopback:
         logger.warning(
-            "other machines can connect, and nobody has to log in: "
-            "who reaches port %d can read, change and delete everything",
+            "other machines can connect without authentication: anyone who reaches port %d can"
+            " read, change and delete everything",
             port,
         )
     address = address_in_words(config, host, port, here=server.bootstrap)

@@ -125,9 +125,9 @@ class Node:
             self._restore_topics(log, image)
         elif config.boolean(START_ANEW) and not image.topics and directory.strays():
             logger.warning(
-                "storage.anew: the metadata begins anew, and the logs of all topics are set aside. To have "
-                "them back with their groups and transactions, stop now, before clients write, and start "
-                "with -X %s=true",
+                "storage.anew: the metadata is reset, and the logs of all topics are set aside."
+                " To restore them with their groups and transactions, stop now, before clients"
+                " write, and start with -X %s=true",
                 RESTORE,
             )
         self._restore_partitions(log, image)
@@ -225,7 +225,7 @@ class Node:
         if log.is_empty and len(directory.log_keys()) > 1 and not self.config.boolean(START_ANEW):
             raise refusal(
                 f"the metadata log in {directory.paths[0]} is empty, and there are logs of topics",
-                "bring its folder back from a copy",
+                "restore its folder from a backup",
                 directory.paths,
             )
         directory.settle_identity(log.read_cluster_id() or directory.cluster_id)
@@ -282,7 +282,9 @@ class Node:
         used = (entry.producer_id for one in self.directory.all() for entry in one.producers)
         last_id = max(used, default=-1)
         if last_id >= image.next_producer_id:
-            logger.warning("producer ids up to %d are in use, which the metadata forgot", last_id)
+            logger.warning(
+                "producer ids up to %d are in use, but the metadata has no record of them", last_id
+            )
             next_id = last_id + 1 + SILENT_PRODUCERS
             self._write(log, image, [producer_ids_record(image, self.node_id, next_id)])
 
@@ -335,7 +337,7 @@ class Node:
     def _open(cls, config: BrokerConfig, clock: Clock, files: FileSystem | None) -> Node:
         starts_anew = config.boolean(START_ANEW)
         if starts_anew:
-            logger.warning("%s is for one start: leave it out afterwards", START_ANEW)
+            logger.warning("%s is for one start only: remove it afterwards", START_ANEW)
         for path in config.data_dirs:
             Reserve(files or OsFiles(), os.path.abspath(path)).give_up_if_full()
         plan = descriptors.plan(descriptors.descriptor_limit(), len(config.data_dirs))
@@ -374,9 +376,10 @@ class Node:
             paths = shlex.quote(",".join(directory.paths))
             refused = DirectoriesError(
                 str(error),
-                hint=f"nothing was changed. Bring {folder} back from a copy of the last stop. If there "
-                "is none, start once as below: topics, records and committed offsets come back; "
-                "topics' settings, quotas and feature levels do not. Then start as always",
+                hint=f"nothing was changed. Restore {folder} from a backup of the last shutdown."
+                " If there is none, start once as below: topics, records and committed offsets"
+                " come back; topics' settings, quotas and feature levels do not. Then start"
+                " normally",
                 try_command=f"flowlog broker --data-dir {paths} -X {START_ANEW}=true -X {RESTORE}=true",
             )
             refused.code = error.code
@@ -420,8 +423,8 @@ class Node:
             if error.errno not in NO_SPACE or self.node_id not in self.controller.image.brokers:
                 raise
             logger.error(
-                "storage.full: the disk of %s has no room at all: records can be read, and nothing "
-                "else. Remove other files from it, and topics can be deleted again",
+                "storage.full: the disk of %s is completely full: only reads work. Remove other"
+                " files from it, and topics can be deleted again",
                 self.directory.paths[0],
             )
 

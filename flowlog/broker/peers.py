@@ -97,7 +97,7 @@ class Peer:
             raise PeerError(f"an answer of {size} bytes")
         answer = memoryview(await self._reader.readexactly(size))
         if int.from_bytes(answer[:SIZE_BYTES], "big") != number:
-            raise PeerError("an answer to another request")
+            raise PeerError("a response to another request")
         has_tags = api_key != API_VERSIONS_KEY and is_flexible(api_key, version)
         return answer[SIZE_BYTES + has_tags :]
 

@@ -51,7 +51,7 @@ PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
 @click.group("app", cls=Group)
 def command() -> None:
-    """Look at what an app has on a cluster, reset it, rebuild it."""
+    """Inspect, reset or rebuild an app."""
 
 
 command.add_command(rebuild_command)
@@ -113,22 +113,22 @@ def describe_command(app: str) -> None:
     default="start",
     show_default=True,
     metavar="POSITION",
-    help="Where to begin in the topics that it reads: start, end or @TIME.",
+    help="Where to start in the input topics: start, end or @TIME.",
 )
 @click.option(
     "--state-dir",
     default="flowlog-state",
     show_default=True,
     metavar="DIR",
-    help="Where the workers of this machine keep their tables.",
+    help="State directory of the workers on this machine.",
 )
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: bool) -> None:
-    """Have APP compute all of its tables anew; shows the plan and asks to type the name.
+    """Reset APP so that it recomputes its tables; shows the plan and asks for confirmation.
 
     Its workers must have stopped. Its offsets, changelogs and repartition topics are deleted. Topics
-    that it writes for others stay as they are: its results are written to them once more.
+    that it writes output to are kept, and its results are written to them again.
     """
     from flowlog.client.positions import Anchor, parse_position
     from flowlog.clock import SystemClock
@@ -153,7 +153,7 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
     if inventory.unused_topics:
         chosen.note(
-            "left alone, no step uses them; unless another app does: "
+            "unused topics are kept; if no other app uses them: "
             + chosen.completed(f"flowlog topics delete {' '.join(inventory.unused_topics)}")
         )
     if begin.anchor is Anchor.START:
@@ -161,7 +161,7 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
     if dry_run:
         return
     if not yes:
-        confirm(name, f"resetting {name} deletes its tables, to be computed anew")
+        confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
     execute_reset(cluster, plan)
     chosen.note(f"reset {name}; its next worker begins at {position}")
 

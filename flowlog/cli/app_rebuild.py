@@ -33,7 +33,7 @@ PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
     default="flowlog-state",
     show_default=True,
     metavar="DIR",
-    help="Where the workers of this machine keep their tables.",
+    help="State directory of the workers on this machine.",
 )
 @click.option(
     "--http",
@@ -43,17 +43,15 @@ PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 )
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
-@click.option(
-    "--abort", is_flag=True, help="Give up a rebuild that was begun, and delete its things."
-)
+@click.option("--abort", is_flag=True, help="Abort a rebuild in progress and delete its state.")
 def rebuild_command(
     app: str, state_dir: str, http: str, yes: bool, dry_run: bool, abort: bool
 ) -> None:
     """Compute the tables of APP's new version beside the old one, then switch over.
 
     APP is the new code (module:attr or file.py[:attr]) with a higher version, as in
-    fl.App("shop", version=2). The old version goes on until the new one has caught up. Then the new
-    one writes and answers, the workers of the old one end, and what they had is deleted.
+    fl.App("shop", version=2). The old version runs until the new one has caught up. Then the new
+    one takes over output and queries, the old workers stop, and their state is deleted.
     """
     from flowlog.streams.runtime.versions.rebuild import Rebuild
 
@@ -111,9 +109,9 @@ def _plan_rows(plan: RebuildPlan) -> list[dict[str, Any]]:
 def _abort(chosen: options.Options, rebuild: Rebuild, *, dry_run: bool) -> None:
     versions = rebuild.versions()
     if not versions.next:
-        chosen.note(f"nothing to give up: version {versions.live} of {rebuild.app} is live")
+        chosen.note(f"nothing to abort: version {versions.live} of {rebuild.app} is live")
     elif dry_run:
-        chosen.note(f"would delete what version {versions.next} of {rebuild.app} has")
+        chosen.note(f"would delete the state of version {versions.next} of {rebuild.app}")
     else:
         rebuild.abort()
         chosen.note(f"version {versions.next} of {rebuild.app} is given up")
@@ -164,7 +162,7 @@ def _run(
             chosen.note(f"version {plan.version} of {plan.app} is live")
             _clean_up(chosen, rebuild, app)
             command = chosen.completed(f"flowlog worker {app}")
-            chosen.note(f"this worker goes on until there is another one: {command}")
+            chosen.note(f"this worker keeps running until another one starts: {command}")
             while not stop.is_set() and not rebuild.has_other_workers():
                 beside.pause(1.0)
         except KeyboardInterrupt:
@@ -192,7 +190,7 @@ def _give_up(chosen: options.Options, rebuild: Rebuild, app: str) -> None:
             chosen.note("given up; the old version goes on")
     except FlowlogError as error:
         command = chosen.completed(f"flowlog app rebuild {app} --abort")
-        chosen.note(f"the old version goes on; to delete what there is of the new one: {command}")
+        chosen.note(f"the old version goes on; to delete the state of the new one: {command}")
         chosen.note(f"it was not deleted yet: {error}")
 
 

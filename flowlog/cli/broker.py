@@ -102,7 +102,7 @@ def _text(path: Path, name: str, value: Any, environ: Mapping[str, str]) -> str:
         return str(value)
     if isinstance(value, list):
         return ",".join(_text(path, name, item, environ) for item in value)
-    raise ConfigError(f"{path}: {name}: {value!r} is not a setting's value")
+    raise ConfigError(f"{path}: {name}: {value!r} is not a valid value")
 
 
 def _variable(path: Path, name: str, variable: str, environ: Mapping[str, str]) -> str:
@@ -116,37 +116,40 @@ _ANY: Final = ("", "0.0.0.0", "::")
 
 @click.command("broker", cls=ProcessCommand)
 @click.option(
-    "--config", "file", metavar="FILE", help="Settings under [broker]; flowlog.toml if it is there."
+    "--config",
+    "file",
+    metavar="FILE",
+    help="TOML file with a [broker] table (default flowlog.toml, if it exists).",
 )
-@click.option("--node-id", type=click.IntRange(min=0), help="This node's number (default 1).")
+@click.option("--node-id", type=click.IntRange(min=0), help="This node's id (default 1).")
 @click.option(
     "--listen",
     metavar="HOST:PORT",
     help="Where to listen (default 127.0.0.1:9092); port 0 takes a free one.",
 )
 @click.option(
-    "--advertise", metavar="HOST:PORT", help="The address that clients are told, if another."
+    "--advertise", metavar="HOST:PORT", help="Address advertised to clients, if different."
 )
 @click.option(
     "--data-dir",
     metavar="DIR[,DIR]",
-    help="Where the data is (default flowlog-data); one directory for each disk.",
+    help="Data directory (default flowlog-data); give one per disk.",
 )
 @click.option(
     "--voters",
     metavar="ID@HOST:PORT,...",
-    help="The nodes of the cluster that keep its metadata, three or five; the same list for each.",
+    help="Voters of the metadata quorum, three or five; use the same list on every node.",
 )
 @click.option(
     "--join",
     metavar="HOST:PORT,...",
-    help="Be one more broker of the cluster that these nodes are of.",
+    help="Join the cluster that these nodes belong to.",
 )
 @click.option(
     "--processes",
     type=click.IntRange(min=1),
     default=1,
-    help="So many brokers as one cluster on this machine, one for each core; the next ports are theirs.",
+    help="Run a local cluster of this many brokers, one per core, on consecutive ports.",
 )
 @click.option(
     "-X",
@@ -154,10 +157,10 @@ _ANY: Final = ("", "0.0.0.0", "::")
     "properties",
     multiple=True,
     metavar="KEY=VALUE",
-    help="A setting in Kafka's spelling.",
+    help="A setting, by its Kafka name.",
 )
 @click.option(
-    "--insecure", is_flag=True, help="Allow to listen beyond this machine without authentication."
+    "--insecure", is_flag=True, help="Allow a non-loopback listener without authentication."
 )
 def command(
     file: str | None,
@@ -173,13 +176,13 @@ def command(
 ) -> int:
     """Run a broker until SIGTERM or Ctrl-C.
 
-    Settings: the command line goes before FLOWLOG_BROKER__… variables, these before the file.
+    Settings: the command line overrides FLOWLOG_BROKER__… variables, which override the file.
     Prints a line beginning with "ready" on standard error once it serves.
     """
     from flowlog.client.settings import parse_property
 
     if voters is not None and join is not None:
-        raise click.UsageError("--voters and --join exclude each other")
+        raise click.UsageError("--voters and --join are mutually exclusive")
     children.end_with_parent()
     given = [parse_property(text) for text in properties]
     given += _flags(
@@ -256,7 +259,7 @@ def refuse_open_listener(settings: Mapping[str, str]) -> None:
         host = listener.rpartition("://")[2].rpartition(":")[0].strip("[]")
         if listener.strip() and not _is_loopback(host):
             raise ConfigError(
-                f"{listener.strip()} lets other machines in, and nobody has to log in",
+                f"{listener.strip()} accepts remote connections without authentication",
                 hint="listen on 127.0.0.1, or add --insecure if the network is trusted",
             )
 

@@ -75,7 +75,7 @@ PLAN_COLUMNS = (
 
 @click.group("cluster", cls=Group)
 def command() -> None:
-    """Look at brokers, and move leaders and partitions between them."""
+    """Inspect brokers, and move leaders and partitions between them."""
 
 
 @contextmanager
@@ -88,7 +88,7 @@ def _admin(chosen: Options) -> Iterator[ClusterAdmin]:
 
 @command.command("info")
 def info_command() -> None:
-    """Show the brokers, what each one leads and has, and what is wrong."""
+    """Show the brokers, their leader and replica counts, and any problems."""
     chosen = options.current()
     with _admin(chosen) as admin:
         state = admin.describe()
@@ -147,19 +147,17 @@ def _info(state: ClusterState) -> dict[str, Any]:
 
 
 @command.command("health")
-@click.option(
-    "--watch", is_flag=True, help="Go on looking, and tell in a line whenever it changes."
-)
-@click.option("--exit-when-healthy", is_flag=True, help="With --watch: end once all is well.")
+@click.option("--watch", is_flag=True, help="Keep checking, and print a line on each change.")
+@click.option("--exit-when-healthy", is_flag=True, help="With --watch: exit once healthy.")
 @click.option(
     "--within",
     "limit_s",
     type=click.FloatRange(min=0),
     metavar="SECONDS",
-    help="With --watch: end after so long.",
+    help="With --watch: exit after this time.",
 )
 def health_command(watch: bool, exit_when_healthy: bool, limit_s: float | None) -> int:
-    """Tell what is wrong with the cluster; end with 0 if nothing is, else with 6."""
+    """Check the cluster's health; exit with 0 if it is healthy, else with 6."""
     chosen = options.current()
     if (exit_when_healthy or limit_s is not None) and not watch:
         raise click.UsageError("--exit-when-healthy and --within need --watch")
@@ -203,7 +201,7 @@ def _tell_health(chosen: Options, problems: Sequence[Problem]) -> None:
     if rows or chosen.output in ("json", "csv"):
         emit(chosen, PROBLEM_COLUMNS, rows)
     if not rows:
-        chosen.note("healthy: every broker is there, and every partition has all its copies")
+        chosen.note("healthy: all brokers are up and all replicas are in sync")
 
 
 @command.command("quorum")
@@ -211,9 +209,9 @@ def _tell_health(chosen: Options, problems: Sequence[Problem]) -> None:
 @click.argument("node", type=int, required=False)
 @click.option("--apply", is_flag=True, help="Change it; without this only the plan is shown.")
 def quorum_command(change: str | None, node: int | None, apply: bool) -> None:
-    """Show the nodes that keep the metadata, and how far each one is behind.
+    """Show the metadata quorum and each node's lag.
 
-    add NODE has a broker keep it, too, that has joined; remove NODE has one keep it no more.
+    add NODE makes a broker that has joined a voter; remove NODE removes a voter.
     """
     chosen = options.current()
     if change is None:
@@ -221,7 +219,7 @@ def quorum_command(change: str | None, node: int | None, apply: bool) -> None:
             raise click.UsageError("--apply needs add NODE or remove NODE")
         _show_quorum(chosen)
     elif node is None:
-        raise click.UsageError(f"{change} needs the number of a NODE")
+        raise click.UsageError(f"{change} needs a NODE id")
     else:
         _change_quorum(chosen, node, is_added=change == "add", apply=apply)
 
@@ -233,7 +231,7 @@ def _change_quorum(chosen: Options, node: int, *, is_added: bool, apply: bool) -
         voter = next((one for one in quorum.members if one.is_voter and one.node_id == node), None)
         other = next((one for one in quorum.members if one.node_id == node and one != voter), None)
         if is_added and (voter is not None and other is None):
-            chosen.note(f"node {node} keeps the metadata already")
+            chosen.note(f"node {node} is already a voter")
             return
         if voter is None and not (is_added and other):
             raise FlowlogError(
@@ -323,7 +321,7 @@ def _show_quorum(chosen: Options) -> None:
 @command.command("leaders")
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 def leaders_command(dry_run: bool) -> None:
-    """Give partitions back to the first of their replicas, so that load is spread as planned."""
+    """Elect each partition's preferred (first) replica as its leader, to balance the load."""
     chosen = options.current()
     with _admin(chosen) as admin:
         wanted = {
@@ -355,7 +353,7 @@ _wait_option = click.option(
 @click.option("--plan", is_flag=True, help="Only show what would move.")
 @_wait_option
 def drain_command(node: int, plan: bool, wait: bool) -> None:
-    """Move everything that broker NODE leads and has to the others, so that it can go for good."""
+    """Move all leaders and replicas off broker NODE, so that it can be removed."""
     chosen = options.current()
     with _admin(chosen) as admin:
         state = admin.describe()
@@ -375,15 +373,18 @@ def drain_command(node: int, plan: bool, wait: bool) -> None:
 @command.command("reassign")
 @click.option("--plan", is_flag=True, help="Show what would move (default).")
 @click.option("--apply", is_flag=True, help="Move it.")
-@click.option("--cancel", is_flag=True, help="Call off the moves that are going on.")
+@click.option("--cancel", is_flag=True, help="Cancel the reassignments in progress.")
 @click.option(
-    "--copies", type=click.IntRange(min=1), default=1, help="Partitions with fewer get so many."
+    "--copies",
+    type=click.IntRange(min=1),
+    default=1,
+    help="Add replicas to partitions that have fewer.",
 )
 @_wait_option
 def reassign_command(plan: bool, apply: bool, cancel: bool, copies: int, wait: bool) -> None:
     """Spread partitions evenly over brokers and racks, moving as little as possible."""
     if plan + apply + cancel > 1:
-        raise click.UsageError("--plan, --apply and --cancel exclude each other")
+        raise click.UsageError("--plan, --apply and --cancel are mutually exclusive")
     chosen = options.current()
     with _admin(chosen) as admin:
         if cancel:
@@ -417,9 +418,9 @@ def _plan(
 
     if state.moves:
         raise FlowlogError(
-            f"{plural(len(state.moves), 'partition')} on the move already",
+            f"{plural(len(state.moves), 'partition')} already being reassigned",
             code="MOVES_GOING_ON",
-            hint="wait for them, or call them off with flowlog cluster reassign --cancel",
+            hint="wait for them, or cancel them with flowlog cluster reassign --cancel",
         )
     racks = {
         broker.node_id: broker.rack
@@ -469,10 +470,10 @@ def _carry_out(
 @click.argument("node", type=int)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def unregister_command(node: int, yes: bool) -> None:
-    """Have the cluster forget broker NODE, which is gone for good."""
+    """Unregister broker NODE, which has left permanently."""
     chosen = options.current()
     with _admin(chosen) as admin:
         if not yes:
-            confirm(str(node), f"the cluster is to forget broker {node}")
+            confirm(str(node), f"this unregisters broker {node}")
         admin.unregister(node)
     chosen.note(f"broker {node} is forgotten")

@@ -144,7 +144,7 @@ def confirm(name: str, warning: str) -> None:
         FlowlogError: CONFIRMATION_NEEDED.
     """
     if sys.stdin.isatty():
-        print(f"{warning}; type {name!r} to go on: ", end="", file=sys.stderr, flush=True)
+        print(f"{warning}; type {name!r} to continue: ", end="", file=sys.stderr, flush=True)
         if sys.stdin.readline().strip() == name:
             return
     raise FlowlogError(

@@ -122,7 +122,7 @@ def _close_if_reached(
     "-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after N records."
 )
 @click.option(
-    "-e", "--exit-at-end", is_flag=True, help="Stop at the end as it is now; starts at the start."
+    "-e", "--exit-at-end", is_flag=True, help="Read from the start and stop at the current end."
 )
 @click.option("-g", "--group", help="Read as a member of this group and commit.")
 @click.option(
@@ -136,7 +136,7 @@ def _close_if_reached(
 @click.option("--key", help="Only records with exactly this key.")
 @click.option("--grep", metavar="REGEX", help="Only records whose key or value matches.")
 @click.option(
-    "--uncommitted", is_flag=True, help="Also records of transactions that are open or aborted."
+    "--uncommitted", is_flag=True, help="Include records of open and aborted transactions."
 )
 @click.option(
     "-f",
@@ -158,10 +158,10 @@ def command(
     uncommitted: bool,
     form: str | None,
 ) -> int:
-    """Print the records of topics as they come, from the end unless told otherwise.
+    """Print records as they arrive, starting at the end by default.
 
-    Only the value is printed when piped, where it came from too on a terminal; see -f and -o.
-    Ctrl-C ends it and says how many records came, and how fast.
+    Prints only the value when piped, and also its origin on a terminal; see -f and -o.
+    Ctrl-C stops it and prints the record count and rate.
     """
     from flowlog.client.consuming import RecordReader
 
@@ -169,7 +169,7 @@ def command(
     tail = Tail(count, _filter(key, grep), record_printer(chosen, form))
     if group is not None and (start or stop or numbers):
         raise click.UsageError(
-            "-g reads where the group stands: --from, --to and -p do not go with it",
+            "-g reads from the group's offsets and cannot be used with --from, --to or -p",
         )
     cluster = chosen.cluster()
     wanted = _partitions(cluster, topics, numbers)

@@ -33,19 +33,19 @@ APP = "flowlog.demo.flights:app"
     "--speed",
     type=click.FloatRange(min=0, min_open=True),
     metavar="N",
-    help="How many times faster than the flights left.",
+    help="Replay speed, as a multiple of real time.",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
     default=0,
-    help="Of the broker; a free one if not given.",
+    help="The broker's port (default: a free one).",
 )
 def command(seconds: float | None, speed: float | None, port: int) -> int:
     """Watch a month of real flights being counted by a Python function.
 
     Starts a broker and a worker with temporary data, replays departures from New York and shows
-    the answers while they come. Ctrl-C ends it.
+    the results live. Ctrl-C stops it.
     """
     from flowlog.demo import view
 

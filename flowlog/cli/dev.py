@@ -86,7 +86,7 @@ class Watcher:
     type=click.IntRange(0, 65535),
     default=9092,
     show_default=True,
-    help="Of the first broker; 0 takes a free one.",
+    help="The first broker's port; 0 takes a free one.",
 )
 @click.option(
     "--data", "data_dir", metavar="DIR", help="Keep the data here; a temporary folder if not given."
@@ -96,7 +96,7 @@ class Watcher:
     type=click.IntRange(min=1),
     default=1,
     show_default=True,
-    help="How many brokers, as one cluster; with 3 one may die.",
+    help="Number of brokers in the cluster; 3 tolerate one failure.",
 )
 @click.option(
     "-X",
@@ -104,7 +104,7 @@ class Watcher:
     "properties",
     multiple=True,
     metavar="KEY=VALUE",
-    help="A broker setting in Kafka's spelling.",
+    help="A broker setting, by its Kafka name.",
 )
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
 def command(
@@ -117,7 +117,7 @@ def command(
 ) -> int:
     """Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.
 
-    Ctrl-C stops everything in order; pressed twice, at once.
+    Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
     from flowlog.client.settings import parse_property
 

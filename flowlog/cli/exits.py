@@ -65,7 +65,7 @@ def error_lines(error: BaseException) -> list[str]:
     return _lines(
         "INTERNAL",
         f"{type(error).__name__}: {error}",
-        "this is a mistake in flowlog; add -vv for the traceback",
+        "this is a bug in flowlog; add -vv for the traceback",
         "",
     )
 

@@ -42,7 +42,7 @@ RESET_COLUMNS = (
 
 @click.group("groups", cls=Group)
 def command() -> None:
-    """Look at consumer groups, their lag, and reset them."""
+    """Inspect consumer groups and their lag, and reset offsets."""
 
 
 @command.command("list")
@@ -99,7 +99,7 @@ def describe_command(group: str) -> None:
 @command.command("members")
 @click.argument("group")
 def members_command(group: str) -> None:
-    """Show who reads which partitions."""
+    """Show the members and their assigned partitions."""
     from flowlog.client.groups import describe_group
 
     chosen = options.current()
@@ -109,7 +109,7 @@ def members_command(group: str) -> None:
 
 @command.command("lag")
 @click.argument("group")
-@click.option("-w", "--watch", is_flag=True, help="Again every 2 seconds, until Ctrl-C.")
+@click.option("-w", "--watch", is_flag=True, help="Refresh every 2 seconds, until Ctrl-C.")
 def lag_command(group: str, watch: bool) -> None:
     """Show how far a group is behind: in records, and by the age of the oldest unread one."""
     chosen = options.current()
@@ -136,10 +136,12 @@ def lag_command(group: str, watch: bool) -> None:
     "--topic",
     "topics",
     multiple=True,
-    help="Only this topic; needed for one never committed.",
+    help="Only this topic; required if it has no committed offsets.",
 )
-@click.option("--execute", is_flag=True, help="Do it; without this only the plan is shown.")
-@click.option("--force", is_flag=True, help="Also if it is the group of a flowlog app.")
+@click.option(
+    "--execute", is_flag=True, help="Apply the change; without this only the plan is shown."
+)
+@click.option("--force", is_flag=True, help="Reset even if the group belongs to a flowlog app.")
 def reset_command(
     group: str, position: str, topics: tuple[str, ...], execute: bool, force: bool
 ) -> None:
@@ -178,7 +180,7 @@ def reset_command(
 @click.argument("groups", nargs=-1, required=True, metavar="GROUP...")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def delete_command(groups: tuple[str, ...], yes: bool) -> None:
-    """Forget groups and their offsets; asks to type each name."""
+    """Delete groups and their offsets; asks you to confirm each name."""
     from flowlog.client.groups import delete_group, describe_group
 
     chosen = options.current()
@@ -186,7 +188,7 @@ def delete_command(groups: tuple[str, ...], yes: bool) -> None:
     for group in groups:
         describe_group(cluster, group)
         if not yes:
-            confirm(group, f"deleting group {group} forgets where it stood")
+            confirm(group, f"deleting group {group} deletes its committed offsets")
         delete_group(cluster, group)
         chosen.note(f"deleted group {group}")
 

@@ -28,11 +28,11 @@ COMMANDS: Final = {
         "flowlog.cli.worker",
         "Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C.",
     ),
-    "app": ("flowlog.cli.app", "Look at what an app has on a cluster, reset it, rebuild it."),
+    "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
     "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),
     "cluster": (
         "flowlog.cli.cluster",
-        "Look at brokers, and move leaders and partitions between them.",
+        "Inspect brokers, and move leaders and partitions between them.",
     ),
     "produce": (
         "flowlog.cli.produce",
@@ -40,13 +40,13 @@ COMMANDS: Final = {
     ),
     "consume": (
         "flowlog.cli.consume",
-        "Print the records of topics as they come, from the end unless told otherwise.",
+        "Print records as they arrive, starting at the end by default.",
     ),
-    "groups": ("flowlog.cli.groups", "Look at consumer groups, their lag, and reset them."),
-    "txn": ("flowlog.cli.txn", "Look at transactions, find those that hang, and abort them."),
-    "state": ("flowlog.cli.state", "Look into a running app's tables."),
-    "bench": ("flowlog.cli.bench.command", "Measure how fast a cluster takes and gives records."),
-    "log": ("flowlog.cli.log.command", "Look into log files, and check them, without a broker."),
+    "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
+    "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
+    "state": ("flowlog.cli.state", "Query a running app's tables."),
+    "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
+    "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),
     "topology": ("flowlog.cli.topology", "Show an app's graph without connecting anywhere."),
 }
 

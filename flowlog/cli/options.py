@@ -146,7 +146,7 @@ def connection_options() -> list[click.Parameter]:
             "--bootstrap",
             metavar="HOST:PORT,...",
             envvar="FLOWLOG_BOOTSTRAP",
-            help="Brokers to ask first (default 127.0.0.1:9092).",
+            help="Bootstrap brokers (default 127.0.0.1:9092).",
         ),
         _option(
             "properties",

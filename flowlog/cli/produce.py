@@ -118,7 +118,7 @@ def _converter(
 
     if form == "jsonl":
         if key is not None or separator is not None or tombstone:
-            raise click.UsageError("-k, -K and --tombstone do not go with --format jsonl")
+            raise click.UsageError("-k, -K and --tombstone cannot be used with --format jsonl")
         return lambda line: parse_json_record(line.decode())
     fixed_key = None if key is None else key.encode()
     if tombstone:
@@ -126,7 +126,7 @@ def _converter(
     if separator is None:
         return lambda line: OutgoingRecord(fixed_key, line)
     if fixed_key is not None:
-        raise click.UsageError("-k and -K do not go together")
+        raise click.UsageError("-k and -K are mutually exclusive")
     return _splitter(unescape(separator).encode())
 
 

@@ -42,7 +42,7 @@ class StateGroup(Group):
 
 @click.group("state", cls=StateGroup)
 def command() -> None:
-    """Look into a running app's tables."""
+    """Query a running app's tables."""
 
 
 @command.command("stores")
@@ -64,12 +64,15 @@ def question_options(command: Callable[..., None]) -> Callable[..., None]:
     """What can be said with every question."""
     for option in (
         click.option(
-            "--wait", default="5s", show_default=True, help="How long, for a table that is moving."
+            "--wait",
+            default="5s",
+            show_default=True,
+            help="How long to wait for a table during a rebalance.",
         ),
         click.option(
-            "--stale-ok", is_flag=True, help="Where a worker is away, take what a copy says."
+            "--stale-ok", is_flag=True, help="Read from a standby if the owner is unavailable."
         ),
-        click.option("--until", metavar="TIME", help="Windows that begin before that."),
+        click.option("--until", metavar="TIME", help="Windows that start before this time."),
         click.option(
             "--since", metavar="TIME", help="Windows that end after -1h, or another time."
         ),
@@ -104,7 +107,7 @@ def get_command(
     "--limit", type=click.IntRange(min=1), default=100, show_default=True, help="At most so many."
 )
 @click.option("--all", "wants_all", is_flag=True, help="However many there are.")
-@click.option("--after", metavar="PLACE", help="Go on from where an earlier scan has ended.")
+@click.option("--after", metavar="PLACE", help="Continue an earlier scan from this cursor.")
 @http_option
 def scan_command(
     table: str,
@@ -179,7 +182,7 @@ def ask(http: str, path: str, query: Mapping[str, str] | None = None, *, timeout
         raise FlowlogError(
             f"cannot connect to {address}: {reason.lower()}",
             code="CANNOT_CONNECT",
-            hint="is a worker running there? its --http says where it answers",
+            hint="is a worker running there? its --http option sets the address",
             try_command="flowlog worker APP",
         ) from None
     except ValueError:

@@ -133,7 +133,7 @@ def command() -> None:
 
 
 @command.command("list")
-@click.option("-i", "--internal", is_flag=True, help="Also those that begin with two underscores.")
+@click.option("-i", "--internal", is_flag=True, help="Include internal topics (named __*).")
 def list_command(internal: bool) -> None:
     """List the topics."""
     from flowlog.client.topics import list_topics
@@ -153,7 +153,7 @@ def list_command(internal: bool) -> None:
 
 @command.command("describe")
 @click.argument("topic")
-@click.option("--all-settings", is_flag=True, help="Also the settings that are at their default.")
+@click.option("--all-settings", is_flag=True, help="Include default settings.")
 @click.option("--groups/--no-groups", default=True, help="Look for groups that read the topic.")
 def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
     """Show a topic's settings, partitions, and the groups that read it with their lag."""
@@ -169,8 +169,8 @@ def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
 @click.option("-p", "--partitions", type=click.IntRange(min=1))
 @click.option("-r", "--replication-factor", type=click.IntRange(min=1))
 @click.option("-c", "--config", "settings", multiple=True, metavar="KEY=VALUE", help="A setting.")
-@click.option("--if-not-exists", is_flag=True, help="Leave a topic that is there as it is.")
-@click.option("--dry-run", is_flag=True, help="Only check that it could be made.")
+@click.option("--if-not-exists", is_flag=True, help="Skip topics that already exist.")
+@click.option("--dry-run", is_flag=True, help="Only check that it could be created.")
 def create_command(
     topics: tuple[str, ...],
     partitions: int | None,
@@ -196,7 +196,7 @@ def create_command(
         except FlowlogError as error:
             if error.code != "TOPIC_ALREADY_EXISTS" or not if_not_exists:
                 raise
-            chosen.note(f"topic {name} is already there")
+            chosen.note(f"topic {name} already exists")
         else:
             chosen.note(f"{'could create' if dry_run else 'created'} topic {name}")
 
@@ -224,7 +224,7 @@ def config_command(topic: str) -> None:
 def alter_command(
     topic: str, to_set: tuple[str, ...], to_reset: tuple[str, ...], dry_run: bool
 ) -> None:
-    """Change a topic's settings; what is not named stays."""
+    """Change a topic's settings; other settings are kept."""
     from flowlog.client.configs import ResourceKind, alter_settings
     from flowlog.client.settings import parse_property
 
@@ -257,7 +257,7 @@ def partitions_command(topic: str, total: int, dry_run: bool) -> None:
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def delete_command(topics: tuple[str, ...], yes: bool) -> None:
-    """Delete topics and all their records; asks to type each name."""
+    """Delete topics and all their records; asks you to confirm each name."""
     from flowlog.client.topics import delete_topic, describe_topic
 
     chosen = options.current()
@@ -283,7 +283,9 @@ def delete_command(topics: tuple[str, ...], yes: bool) -> None:
 @click.option(
     "-p", "--partition", "numbers", type=int, multiple=True, help="Only these partitions."
 )
-@click.option("--execute", is_flag=True, help="Do it; without this only the plan is shown.")
+@click.option(
+    "--execute", is_flag=True, help="Apply the change; without this only the plan is shown."
+)
 def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: bool) -> None:
     """Drop a topic's records before a position; shows the plan unless --execute is given."""
     from flowlog.client.offsets import offset_ranges, partitions_of

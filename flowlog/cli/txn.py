@@ -51,7 +51,7 @@ MAX_TIMEOUT_S = 900.0
 
 @click.group("txn", cls=Group)
 def command() -> None:
-    """Look at transactions, find those that hang, and abort them."""
+    """Inspect transactions; find and abort hanging ones."""
 
 
 @command.command("list")
@@ -60,7 +60,7 @@ def command() -> None:
 @click.option(
     "--longer-than", type=click.FloatRange(min=0), metavar="SECONDS", help="Running for longer."
 )
-@click.option("--match", "pattern", metavar="REGEX", help="Whose name is like this.")
+@click.option("--match", "pattern", metavar="REGEX", help="Only ids that match this pattern.")
 def list_command(
     states: tuple[str, ...],
     producer_ids: tuple[int, ...],
@@ -116,17 +116,17 @@ def describe_producers_command(topic: str, partition: int | None) -> None:
 
 
 @command.command("find-hanging")
-@click.option("-t", "--topic", "topics", multiple=True, help="Only this topic; all without.")
+@click.option("-t", "--topic", "topics", multiple=True, help="Only this topic (default: all).")
 @click.option(
     "--max-timeout",
     type=click.FloatRange(min=0),
     default=MAX_TIMEOUT_S,
     show_default=True,
     metavar="SECONDS",
-    help="Only what has been silent for longer, as no transaction may be.",
+    help="Only transactions idle for longer than this maximum transaction timeout.",
 )
 def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
-    """Find transactions that no coordinator will end: they hold committed readers back."""
+    """Find transactions that no coordinator will end: they block read_committed consumers."""
     from flowlog.client.transactions import hanging, old_enough, still_open
 
     chosen = options.current()
@@ -150,7 +150,7 @@ def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
 @click.argument("partition", type=click.IntRange(min=0))
 @click.argument("start_offset", type=click.IntRange(min=0))
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@click.option("--force", is_flag=True, help="Also one that its coordinator knows of.")
+@click.option("--force", is_flag=True, help="Abort even if its coordinator knows it.")
 def abort_command(topic: str, partition: int, start_offset: int, yes: bool, force: bool) -> None:
     """Abort the transaction that is open in a partition from START_OFFSET on.
 

@@ -40,7 +40,7 @@ class WorkerCommand(ProcessCommand):
     type=click.IntRange(min=1),
     default=1,
     show_default=True,
-    help="How many; they share the partitions.",
+    help="Number of worker processes; they share the partitions.",
 )
 @click.option("--state-dir", metavar="DIR", help="Where the tables are kept between runs.")
 @click.option(
@@ -59,7 +59,7 @@ class WorkerCommand(ProcessCommand):
 @click.option(
     "--standbys",
     is_flag=True,
-    help="Keep copies of the tables that come here when another worker dies.",
+    help="Keep standby replicas of the tables that this worker would take over.",
 )
 def command(
     app: str,

@@ -114,7 +114,9 @@ class ClusterState:
     def problems(self, now_ms: int) -> list[Problem]:
         """What somebody should look at; replicas that a move adds are not missed yet."""
         if self.quorum is None:
-            detail = "no majority of the voters is there: nothing can be created, moved or elected"
+            detail = (
+                "a majority of the voters is unavailable: nothing can be created, moved or elected"
+            )
             found = [Problem("no-controller", "metadata", detail)]
         else:
             found = self.quorum.problems(now_ms)
@@ -129,7 +131,7 @@ class ClusterState:
             missing = set(one.replicas) - set(one.in_sync)
             missing -= set(adding.get((one.topic, one.partition), ()))
             if one.leader is None:
-                detail = f"nobody leads it; replicas on {_numbers(one.replicas)}"
+                detail = f"no leader; replicas on {_numbers(one.replicas)}"
                 found.append(Problem("offline", name, detail))
             elif missing:
                 detail = f"not in sync: {_numbers(missing)}"

@@ -68,10 +68,10 @@ _HINTS: Final[Mapping[str, str]] = {
     TIMED_OUT: "the broker was reached but did not finish in time; raise --timeout",
     TOPIC_NOT_FOUND: "topic names are case-sensitive",
     GROUP_NOT_EMPTY: "the group still has members; stop them first",
-    "TOPIC_ALREADY_EXISTS": "choose another name, or change the one that is there",
+    "TOPIC_ALREADY_EXISTS": "choose another name, or change the existing one",
     "POLICY_VIOLATION": "the cluster's policy refuses this",
     "RECORD_TOO_LARGE": "raise max.message.bytes of the topic and message.max.bytes (-X)",
-    "INVALID_REPLICATION_FACTOR": "the cluster has fewer brokers than copies asked for",
+    "INVALID_REPLICATION_FACTOR": "the replication factor exceeds the number of brokers",
     "UNSUPPORTED_VERSION": "this broker does not offer the request that the command needs",
 }
 
@@ -115,7 +115,7 @@ def reading_error(error: KafkaError) -> ClientError:
         return client_error(
             error,
             "read records",
-            hint="raise receive.message.max.bytes of this client (-X), or go on behind that offset",
+            hint="raise receive.message.max.bytes of this client (-X), or skip that offset",
         )
     return client_error(error, "read records")
 

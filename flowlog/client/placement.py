@@ -34,7 +34,7 @@ def plan_placement(
         count = max(copies, len(now[topic, index]))
         if count > len(racks):
             raise FlowlogError(
-                f"{topic}-{index}: {count} copies, and only {len(racks)} broker(s) that could have them",
+                f"{topic}-{index}: {count} replicas, but only {len(racks)} eligible broker(s)",
                 code="NOT_ENOUGH_BROKERS",
                 hint="add a broker first",
             )

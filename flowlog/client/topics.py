@@ -130,7 +130,7 @@ def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicId
 
 
 def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = False) -> None:
-    """Make the topic, or only check that it could be made.
+    """Make the topic, or only check that it could be created.
 
     Raises:
         ClientError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_CONFIG and so on.

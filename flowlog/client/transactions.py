@@ -100,7 +100,7 @@ class TransactionAdmin:
             check(answer.error_code, "list transactions")
             if answer.unknown_state_filters:
                 raise ClientError(
-                    f"no transaction is ever {', '.join(answer.unknown_state_filters)}",
+                    f"unknown transaction state: {', '.join(answer.unknown_state_filters)}",
                     code="UNKNOWN_STATE",
                     hint="Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit, "
                     "CompleteAbort",

@@ -141,7 +141,7 @@ def _tls_of(properties: Mapping[str, str]) -> ssl.SSLContext | None:
         return None
     if protocol != "ssl":
         raise ConfigError(
-            f"this command does not speak security.protocol={protocol}",
+            f"this command does not support security.protocol={protocol}",
             hint="use a listener with plaintext or ssl",
         )
     context = ssl.create_default_context(cafile=properties.get("ssl.ca.location"))

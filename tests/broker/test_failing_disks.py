@@ -160,7 +160,7 @@ async def test_the_log_names_the_folder_the_topic_and_what_to_do(
         await client.call(1, 13, m.FetchRequest(max_wait_ms=0, min_bytes=0, topics=[wanted]))
     [line] = said(caplog, "storage.offline")
     assert str(tmp_path) in line
-    assert line.endswith("See that the disk is well, then restart the broker")
+    assert line.endswith("Check the disk, then restart the broker")
     assert len(said(caplog, "orders-0: cannot read")) == 1
 
 

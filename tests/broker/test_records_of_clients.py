@@ -203,7 +203,7 @@ async def test_a_consumer_that_cannot_get_past_a_batch_hears_why(
     (line,) = [r.getMessage() for r in caplog.records if "unreadable" in r.getMessage()]
     assert "topic-0" in line
     assert "offsets 3 to 102" in line
-    assert "go on at 103" in line
+    assert "resume at 103" in line
 
 
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="memory is read from /proc")

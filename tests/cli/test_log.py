@@ -286,8 +286,8 @@ def test_verify_prints_a_line_for_each_finding_and_ends_with_1(
     code, out, err = run("log", "verify", str(data))
     assert code == 1
     assert out.splitlines() == [
-        f"{orders}/notes.txt: is no file of a partition",
-        f"{log}:0: checksum differs in the batch at offset 0",
+        f"{orders}/notes.txt: is not a partition file",
+        f"{log}:0: checksum mismatch in the batch at offset 0",
     ]
     assert "2 findings" in err
 
@@ -298,7 +298,7 @@ def test_verify_as_json_and_jsonl(run: Run, orders: Path) -> None:
     finding = {
         "file": str(log),
         "position": 0,
-        "what": "checksum differs in the batch at offset 0",
+        "what": "checksum mismatch in the batch at offset 0",
     }
     assert json.loads(run("log", "verify", "-o", "json", str(log))[1]) == [finding]
     code, out, _err = run("log", "verify", "-o", "jsonl", str(log))
@@ -354,7 +354,7 @@ def test_verify_runs_beside_the_owner_of_the_lock(run: Run, data: Path) -> None:
     code, out, err = run("log", "verify", str(data))
     assert (code, out) == (0, "")
     assert "in use" in err
-    assert "may be in motion" in err
+    assert "may be incomplete" in err
     directory.close()
 
 

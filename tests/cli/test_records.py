@@ -175,7 +175,7 @@ def test_a_group_goes_on_where_it_stood(ask: Ask, topic: str) -> None:
 def test_a_group_and_a_position_do_not_go_together(run: Run) -> None:
     code, _out, err = run("consume", "t", "-g", "g", "--from", "start")
     assert code == 2
-    assert err.startswith("error[USAGE]: -g reads where the group stands")
+    assert err.startswith("error[USAGE]: -g reads from the group's offsets")
 
 
 def test_a_closed_pipe_ends_it_quietly(ask: Ask, flowlog_broker: Broker, topic: str) -> None:

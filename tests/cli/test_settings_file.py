@@ -87,7 +87,7 @@ def test_the_file_in_the_current_folder_is_read_without_being_named(
                  "PLAINTEXT://[::]:9092", "PLAINTEXT://example.org:9092"],
 )  # fmt: skip
 def test_a_listener_that_others_reach_needs_insecure(listener: str) -> None:
-    with pytest.raises(ConfigError, match="lets other machines in"):
+    with pytest.raises(ConfigError, match="accepts remote connections"):
         refuse_open_listener({"listeners": listener})
 
 

@@ -49,7 +49,7 @@ def test_each_process_has_a_number_a_port_and_a_folder_of_its_own() -> None:
 
 
 def test_processes_are_no_part_of_a_larger_cluster() -> None:
-    with pytest.raises(ConfigError, match="cluster of its own"):
+    with pytest.raises(ConfigError, match="its own cluster"):
         run_several(2, {"controller.quorum.voters": "1@a:1,2@b:1,3@c:1"}, [])
 
 

@@ -73,5 +73,5 @@ def test_only_what_a_leaving_broker_has_moves(
 
 
 def test_more_copies_than_brokers_are_refused() -> None:
-    with pytest.raises(FlowlogError, match="3 copies, and only 2 broker"):
+    with pytest.raises(FlowlogError, match="3 replicas, but only 2 eligible broker"):
         plan_placement({("t", 0): (1, 2, 3)}, {1: None, 2: None})

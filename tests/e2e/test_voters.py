@@ -185,7 +185,7 @@ def test_a_voter_with_an_empty_disk_gets_its_vote_anew(flowlog_cluster: ClusterP
         shutil.rmtree(third.data_dir)
         third.start()
         flowlog(first, "cluster", "quorum", "add", "3", "--apply")
-        assert "3 keeps the metadata already" in flowlog(first, "cluster", "quorum", "add", "3")
+        assert "3 is already a voter" in flowlog(first, "cluster", "quorum", "add", "3")
         third.kill()
     third.start()
     [state] = third.data_dir.rglob("quorum-state")

@@ -86,7 +86,7 @@ def check_alterations(alterations: Sequence[Alteration]) -> None:
     times = Counter(change.name for change in alterations)
     for change in alterations:
         if times[change.name] > 1:
-            raise invalid_request(f"setting {change.name!r} stands twice")
+            raise invalid_request(f"setting {change.name!r} appears twice")
         if change.text is None and change.operation is not Operation.DELETE:
             raise invalid_request(f"setting {change.name!r}: null is not a value")
 

@@ -59,9 +59,9 @@ def decide_feature(image: MetadataImage, update: FeatureUpdate) -> list[Metadata
         raise _refused(update, "it cannot go back")
     now = level(image, update.name)
     if update.level < now and update.upgrade_type == UpgradeType.UPGRADE:
-        raise _refused(update, f"it is at level {now}; a downgrade must be asked for as such")
+        raise _refused(update, f"it is at level {now}; a downgrade must be requested explicitly")
     if update.level > now and update.upgrade_type != UpgradeType.UPGRADE:
-        raise _refused(update, f"it is at level {now}; that would be no downgrade")
+        raise _refused(update, f"it is at level {now}; that is not a downgrade")
     if update.name == KRAFT_VERSION and update.level != now:
         raise _refused(update, "the quorum cannot change it yet")  # It is no record of this kind.
     return [] if update.level == now else [FeatureLevelRecord(update.name, update.level)]

@@ -66,7 +66,7 @@ def quota_filter(components: Sequence[tuple[str, int, str | None]], *, strict: b
     present: set[str] = set()
     for kind, how, name in components:
         if not kind or kind in exact or kind in present:
-            raise _invalid(f"kind {kind!r} is empty or stands twice in the filter")
+            raise _invalid(f"kind {kind!r} is empty or appears twice in the filter")
         if kind not in (USER, CLIENT, IP):
             raise KafkaError(ErrorCode.unsupported_version, f"there are no quotas by {kind!r}")
         if (name is not None) != (how == MatchType.EXACT) or how not in tuple(MatchType):
@@ -99,7 +99,7 @@ def decide_quotas(image: MetadataImage, change: QuotaChange) -> list[MetadataRec
     seen: set[str] = set()
     for key, value in change.limits:
         if key in seen:
-            raise _invalid(f"quota {key!r} stands twice")
+            raise _invalid(f"quota {key!r} appears twice")
         seen.add(key)
         if value is not None:
             _check_value(allowed, key, value)
@@ -113,7 +113,7 @@ def decide_quotas(image: MetadataImage, change: QuotaChange) -> list[MetadataRec
 def _allowed_keys(entity: Entity) -> Mapping[str, type]:
     kinds = [kind for kind, _ in entity]
     if not kinds or len(set(kinds)) != len(kinds):
-        raise _invalid("an entity needs kinds, each once")
+        raise _invalid("an entity needs at least one type, without duplicates")
     unknown = [kind for kind in kinds if kind not in (USER, CLIENT, IP)]
     if unknown:
         raise _invalid(f"there are no quotas by {unknown[0]!r}")
@@ -128,7 +128,7 @@ def _allowed_keys(entity: Entity) -> Mapping[str, type]:
 
 def _check_kinds(kinds: Sequence[str]) -> None:
     if IP in kinds and len(kinds) > 1:
-        raise _invalid("an address goes with neither a user nor a client id")
+        raise _invalid("an IP address cannot be combined with a user or client id")
 
 
 def _check_address(text: str | None) -> None:
@@ -183,7 +183,7 @@ class QuotaAdmin:
             for change in changes:
                 try:
                     if entities.count(change.entity) > 1:
-                        raise _invalid("the entity stands twice in the request")
+                        raise _invalid("the entity appears twice in the request")
                     records += decide_quotas(image, change)
                 except KafkaError as error:
                     outcomes.append(error)

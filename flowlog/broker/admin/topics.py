@@ -162,7 +162,7 @@ def decide_topic(
     if new.name in INTERNAL_TOPICS and not new.is_internal:
         raise KafkaError(
             ErrorCode.invalid_topic_exception,
-            f"{new.name} is the broker's own: it is made when it is first needed",
+            f"{new.name} is an internal topic: it is created on first use",
         )
     if other := image.colliding_topic(new.name):
         raise _collision(new.name, other)
@@ -191,8 +191,8 @@ def decide_more_partitions(
     if name in INTERNAL_TOPICS:
         raise KafkaError(
             ErrorCode.invalid_topic_exception,
-            f"{name} cannot get more partitions: their number says which one holds the state of a "
-            "group or transaction, and what is there now would not be found again",
+            f"{name} cannot get more partitions: the partition count determines where a group's or"
+            " transaction's state is stored, so existing state would not be found",
         )
     now = len(topic.partitions)
     if count <= now:
@@ -280,7 +280,7 @@ def _checked_replicas(image: MetadataImage, replicas: tuple[int, ...]) -> tuple[
     unknown = [node for node in replicas if node not in image.brokers]
     if not replicas or unknown or len(set(replicas)) != len(replicas):
         raise KafkaError(
-            ErrorCode.invalid_replica_assignment, f"{list(replicas)} is no set of live brokers"
+            ErrorCode.invalid_replica_assignment, f"{list(replicas)} is not a set of live brokers"
         )
     return replicas
 
@@ -334,7 +334,7 @@ class TopicAdmin:
                 try:
                     if times[wish.name] > 1:
                         raise KafkaError(
-                            ErrorCode.invalid_request, f"topic {wish.name!r} stands twice"
+                            ErrorCode.invalid_request, f"topic {wish.name!r} appears twice"
                         )
                     if other := taken.get(metric_name(wish.name)):
                         raise _collision(wish.name, other)
@@ -349,8 +349,8 @@ class TopicAdmin:
                 if partition_count > PARTITIONS_MAX:
                     raise KafkaError(
                         ErrorCode.policy_violation,
-                        f"more than {PARTITIONS_MAX} partitions in one request: ask for the topics "
-                        "in several",
+                        f"more than {PARTITIONS_MAX} partitions in one request: split it into "
+                        "several requests",
                     )
             return [] if validate_only else records
 

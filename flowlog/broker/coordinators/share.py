@@ -117,7 +117,7 @@ def ensure_share_state_topic(
             return
         (outcome,) = await topics.create([SHARE_STATES.as_new(config)])
         if isinstance(outcome, KafkaError) and image.topic(SHARE_STATE_TOPIC) is None:
-            logger.info("%s cannot be made: %s", SHARE_STATE_TOPIC, outcome, extra=RARELY)
+            logger.info("%s cannot be created: %s", SHARE_STATE_TOPIC, outcome, extra=RARELY)
             raise KafkaError(ErrorCode.coordinator_not_available, outcome.message) from outcome
 
     return ensure

@@ -27,7 +27,9 @@ async def handle(request: Any, context: RequestContext) -> Any:
     errors: dict[tuple[str, int], KafkaError] = {}
 
     def decide(image: MetadataImage) -> Sequence[MetadataRecord]:
-        records: dict[tuple[str, int], MetadataRecord] = {}  # one for a partition that stands twice
+        records: dict[
+            tuple[str, int], MetadataRecord
+        ] = {}  # one for a partition that appears twice
         for topic in request.topics:
             for row in topic.partitions:
                 key = topic.name, row.partition_index

@@ -21,12 +21,12 @@ VERSIONS: Final = (0, 3)
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.create_partitions
     names = [topic.name for topic in request.topics]
-    rows = {}  # one for a name that stands twice
+    rows = {}  # one for a name that appears twice
     for topic in request.topics:
         row = m.CreatePartitionsTopicResult(name=topic.name)
         try:
             if names.count(topic.name) > 1:
-                raise KafkaError(ErrorCode.invalid_request, f"{topic.name!r} stands twice")
+                raise KafkaError(ErrorCode.invalid_request, f"{topic.name!r} appears twice")
             await context.services.topics.grow(
                 topic.name,
                 topic.count,

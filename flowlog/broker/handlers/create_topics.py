@@ -27,7 +27,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
     wishes = [_wish(topic, context) for topic in request.topics]
     outcomes = await context.services.topics.create(wishes, validate_only=request.validate_only)
     settings = cache(partial(_settings, context))  # Mostly those of all topics are the same.
-    rows = {  # one for a name that stands twice
+    rows = {  # one for a name that appears twice
         wish.name: _refused(wish.name, outcome)
         if isinstance(outcome, KafkaError)
         else _created(wish, outcome, settings)

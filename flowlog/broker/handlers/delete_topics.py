@@ -24,7 +24,7 @@ BY_ID_SINCE: Final = 6
 
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.delete_topics
-    rows = {}  # one for a topic that stands twice
+    rows = {}  # one for a topic that appears twice
     if context.version < BY_ID_SINCE:
         wanted: list[tuple[str | None, UUID | None]] = [
             (name, None) for name in request.topic_names
@@ -35,7 +35,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
         row = m.DeletableTopicResult(name=name, topic_id=topic_id)
         try:
             if wanted.count((name, topic_id)) > 1:
-                raise KafkaError(ErrorCode.invalid_request, f"{name or topic_id} stands twice")
+                raise KafkaError(ErrorCode.invalid_request, f"{name or topic_id} appears twice")
             row.name, row.topic_id = await _delete(name, topic_id, context)
         except KafkaError as error:
             row.error_code, row.error_message = error.error_code, error.message

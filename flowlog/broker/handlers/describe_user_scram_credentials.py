@@ -25,7 +25,7 @@ def handle(request: Any, context: RequestContext) -> Any:
     for user, times in Counter(row.name for row in request.users or ()).items():
         error, message = ErrorCode.resource_not_found, f"user {user!r} has no SCRAM credentials"
         if times > 1:
-            error, message = ErrorCode.duplicate_resource, f"user {user!r} stands twice"
+            error, message = ErrorCode.duplicate_resource, f"user {user!r} appears twice"
         rows.append(
             m.DescribeUserScramCredentialsResult(user=user, error_code=error, error_message=message)
         )

@@ -93,9 +93,9 @@ class Housekeeping:
         if self._is_ahead and not was_ahead:
             logger.log(
                 logging.INFO if was_ahead is None else logging.WARNING,  # Weekends are no trouble.
-                "clock.ahead: the clock went ahead by %.1f hours, or the broker was off so long. "
-                "Nothing is deleted for its age yet; in an hour the clock is believed. If it is "
-                "wrong, set it right before",
+                "clock.ahead: the clock jumped ahead by %.1f hours, or the broker was down that"
+                " long. Deletion by age is paused for an hour. If the clock is wrong, correct it"
+                " before then",
                 (now_ms - expiry_ms) / HOUR_MS,
             )
             note = partial(

@@ -175,7 +175,7 @@ class Shards(Generic[M]):
         try:
             shard.on_timer()
         except Exception:
-            logger.exception("%s: a timer failed, this is a mistake in flowlog", shard.name)
+            logger.exception("%s: a timer failed, this is a bug in flowlog", shard.name)
             return False
         return True
 

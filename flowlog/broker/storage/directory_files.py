@@ -139,7 +139,7 @@ def read_identity(files: FileSystem, directory: str) -> dict[str, str] | None:
     except CorruptCheckpointError as error:
         raise ConfigError(
             f"{path} is damaged: {error}",
-            hint="remove it: it is made again from what the metadata log says",
+            hint="remove it: it is recreated from the metadata log",
         ) from None
 
 
@@ -162,7 +162,7 @@ def open_identity(
     if cluster_id is not None:
         _check(path, properties, "cluster.id", cluster_id)
     if not properties.get("cluster.id"):
-        raise ConfigError(f"{path} names no cluster.id", hint="remove it: it is made again")
+        raise ConfigError(f"{path} names no cluster.id", hint="remove it: it is recreated")
     if not properties.get("directory.id"):
         properties["directory.id"] = encode_topic_id(uuid.uuid4())
         write_identity(files, directory, properties)

@@ -172,8 +172,8 @@ def refusal(
     """Why a broker does not start from these directories, and both ways out."""
     return DirectoriesError(
         f"log.dirs: {problem}",
-        hint=f"nothing was changed. {way_back[0].upper()}{way_back[1:]}; then start again. If that is "
-        f"not possible, start anew, once: old logs are kept as ...-stray; with -X {RESTORE}=true, "
-        "too, they are topics again",
+        hint=f"nothing was changed. {way_back[0].upper()}{way_back[1:]}; then start again. If that"
+        " is not possible, start once as below: old logs are kept as ...-stray; with -X"
+        f" {RESTORE}=true they are also restored as topics",
         try_command=f"flowlog broker --data-dir {shlex.quote(','.join(paths))} {command_options}",
     )

@@ -47,7 +47,7 @@ class GroupCommit:
         """
         while log.recovery_point < offset:
             if log.log_end_offset < offset:
-                raise StorageError(f"{log.name} was cut below {offset} before it was flushed")
+                raise StorageError(f"{log.name} was truncated below {offset} before it was flushed")
             waiting = self._rounds.get(log)
             if waiting is None:
                 self._begin(log, up_to=offset)

@@ -235,8 +235,8 @@ class LogDirectory:
         files.make_dirs(root)
         if files.is_open_to_others(root):
             logger.warning(
-                "storage.permissions: every user of this machine may look into %s; to end that: "
-                "chmod -R o= %s",
+                "storage.permissions: every user of this machine can read %s; to prevent that:"
+                " chmod -R o= %s",
                 root,
                 shlex.quote(root),
             )
@@ -397,7 +397,7 @@ class LogDirectory:
         """A log goes on where it ends now: longer copies of it are others from now on."""
         log = self._logs[key]
         logger.warning(
-            "storage.anew: %s ends at offset %d now; what came after is given up",
+            "storage.anew: %s ends at offset %d now; later records are discarded",
             log.name,
             log.log_end_offset,
         )
@@ -475,7 +475,7 @@ class LogDirectory:
                 identity = self._read_identity(path) or _unnamed(stray_key)
                 self._note_stray(stray_key, StrayLog(path, identity))
             else:
-                logger.warning("storage.directory: %s is nobody's log and is left alone", path)
+                logger.warning("storage.directory: %s is not a known log and is ignored", path)
         if self.damaged:
             self._keep_losses()
         # Not before: a start that fails half way must not forget what was there.
@@ -503,7 +503,7 @@ class LogDirectory:
         if closed == df.NOT_CLOSED:
             written = self._written.found.get(key, NOT_KNOWN)
         if identity is None:
-            logger.warning("storage.directory: %s has no good %s", path, PARTITION_METADATA)
+            logger.warning("storage.directory: %s has no valid %s", path, PARTITION_METADATA)
             identity = _unnamed(key)
         recover = partial(
             LogRecovery,

@@ -192,7 +192,7 @@ class LogManager:
                 raise refusal(
                     f"the metadata log in {self._directories[METADATA_DIRECTORY].path} is of another "
                     f"cluster ({cluster_id}) than {directory.path} ({directory.cluster_id})",
-                    "bring the right one back from a copy",
+                    "restore the right one from a backup",
                     self.paths,
                 )
         self.cluster_id = cluster_id

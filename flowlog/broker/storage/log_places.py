@@ -176,12 +176,12 @@ class LogPlaces:
         if key == METADATA_LOG or own is None or own.flushed_to < place.flushed_to:
             raise refusal(
                 f"{self._directory} is an older copy: {log.name} {reason}",
-                "bring the newer copy of that directory back",
+                "restore the newer copy of that directory",
                 paths,
             )
         logger.error(
-            "storage.older: %s is offline: it %s. %s seems to be an older copy: bring the newer one "
-            "back and start again; if it is lost for good, start once with -X %s=true",
+            "storage.older: %s is offline: it %s. %s seems to be an older copy: restore the newer"
+            " one and restart; if it is permanently lost, start once with -X %s=true",
             log.name,
             reason,
             directory.path,
@@ -264,9 +264,9 @@ def report_missing_folder(files: FileSystem, name: str, directory: str, key: df.
     """One line for people: a partition is offline whose directory is here."""
     path = f"{directory}/{directory_name(*key)}"
     logger.error(
-        "storage.missing: %s is offline: its folder %s is %s. Put the folder back there, or into "
-        "another of log.dirs, and start again; if it is lost for good, delete the topic, or start once "
-        "with -X %s=true",
+        "storage.missing: %s is offline: its folder %s is %s. Put the folder back there, or into"
+        " another of log.dirs, and start again; if it is permanently lost, delete the topic, or"
+        " start once with -X %s=true",
         name,
         path,
         "no folder, and links are not followed" if files.exists(path) else "missing",
@@ -277,8 +277,8 @@ def report_missing_folder(files: FileSystem, name: str, directory: str, key: df.
 def report_missing(paths: Iterable[str], lost_count: int) -> None:
     """One line for people: what is not here, and what to do."""
     logger.error(
-        "storage.offline: %s is missing; %d partitions with records are offline until it is "
-        "back. Mount or name it and start again; if it is lost for good, start once with -X %s=true",
+        "storage.offline: %s is missing; %d partitions with records are offline until it is back."
+        " Mount or name it and start again; if it is permanently lost, start once with -X %s=true",
         ", ".join(paths),
         lost_count,
         df.START_ANEW,

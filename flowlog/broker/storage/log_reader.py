@@ -430,7 +430,7 @@ class LogReader:
             try:
                 transactions.index = _read_transaction_index(segment)
             except CorruptIndexError as error:
-                logger.warning("storage.txnindex: %s is made anew: %s", transactions.path, error)
+                logger.warning("storage.txnindex: %s is rebuilt: %s", transactions.path, error)
                 index = rebuild_transactions(self._log.snapshots, self._segments, segment)
                 transactions.replace(index)
                 return index

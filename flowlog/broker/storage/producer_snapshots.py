@@ -82,7 +82,7 @@ def decode_snapshot(data: bytes, *, now_ms: int) -> ProducerStateTable:
     if version != VERSION:
         raise CorruptSnapshotError(f"snapshot version {version} is unknown")
     if crc32c(memoryview(data)[CRC_END:]) != crc:
-        raise CorruptSnapshotError("a snapshot's checksum differs")
+        raise CorruptSnapshotError("a snapshot's checksum mismatch")
     if count < 0 or len(data) != HEADER.size + count * ENTRY.size:
         raise CorruptSnapshotError(f"{count} entries do not make {len(data)} bytes")
     table = ProducerStateTable()

@@ -260,8 +260,8 @@ def check_in_thread(batches: Buffer, *, max_decompressed_bytes: int) -> None:
                 pass
     except CorruptBatchError as error:
         raise CorruptBatchError(
-            f"the records at offsets {batch.base_offset} to {batch.last_offset} are unreadable "
-            f"({error}); consumers can go on at {batch.next_offset}"
+            f"the records at offsets {batch.base_offset} to {batch.last_offset} are unreadable"
+            f" ({error}); consumers can resume at {batch.next_offset}"
         ) from None
 
 

@@ -186,7 +186,7 @@ class LogRecovery:
             self._put_back = put_back(names, self._closed)
         except ValueError as error:
             raise self._damaged(error) from error
-        logger.warning("storage.recovery: %s is longer than it was closed", self._directory)
+        logger.warning("storage.recovery: %s is longer than it was at shutdown", self._directory)
         self._is_clean = self._was_closed = False
         self._closed_at, self._closed = 0, ""
 
@@ -262,8 +262,8 @@ class LogRecovery:
         segment.lost_bytes = had_bytes - segment.size_bytes
         segment.rebuild_indexes()
         logger.error(
-            "storage.missing: %s had %d bytes, %d are left: put it back from a copy, and start "
-            "again. %s",
+            "storage.missing: %s had %d bytes, %d are left: restore it from a backup, and start"
+            " again. %s",
             segment.log.path,
             had_bytes,
             segment.size_bytes,
@@ -442,7 +442,7 @@ class LogRecovery:
         segment = scan.segment
         position, size_bytes = segment.size_bytes, scan.size_bytes
         logger.warning(
-            "storage.recovery: %s is cut at position %d of %d: %s",
+            "storage.recovery: %s is truncated at position %d of %d: %s",
             segment.log.path,
             position,
             size_bytes,
@@ -463,7 +463,9 @@ class LogRecovery:
             copy_bytes(self._environment.files, segment.log, path, position, size_bytes)
         except OSError as error:
             raise self._damaged(f"{path} cannot be written: {error.strerror}") from error
-        logger.error("storage.recovery: what was cut away may hold records, it is kept as %s", path)
+        logger.error(
+            "storage.recovery: the truncated bytes may hold records and are kept as %s", path
+        )
 
     def _check_flushed(self, end_offset: int, reason: object) -> None:
         """Raises DamagedLogError if there was more, and it was not deleted."""
@@ -526,6 +528,6 @@ class LogRecovery:
 
 def _is_too_short(end_offset: int, had: int) -> str:
     return (
-        f"the log ends at {end_offset}, it had {had}. Put the newer files back, and start again; "
-        f"or, to give the rest up, start once with -X {START_ANEW}=true"
+        f"the log ends at {end_offset}, it had {had}. Put the newer files back, and start again;"
+        f" or, to accept the loss, start once with -X {START_ANEW}=true"
     )

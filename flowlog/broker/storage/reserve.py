@@ -46,8 +46,8 @@ class Reserve:
         except OSError:
             return False
         logger.error(
-            "storage.reserve: the disk of %s is full. The broker gave up its reserve of %d MiB, so that "
-            "topics can be deleted; make more room, or the next change will fail",
+            "storage.reserve: the disk of %s is full. The broker released its reserve of %d MiB,"
+            " so that topics can be deleted; free more space, or the next change will fail",
             self._directory,
             SIZE_BYTES >> 20,
         )

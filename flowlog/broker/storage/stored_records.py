@@ -60,7 +60,7 @@ class StoredRecords:
         except OSError as error:
             raise self._on_error(error) from error
         if len(data) < size or self._segment.checked.generation != self._generation:
-            raise StorageError(f"{self._segment.log.path} was cut while it was read")
+            raise StorageError(f"{self._segment.log.path} was truncated during the read")
         self._position += size
         self._size_bytes -= size
         return data

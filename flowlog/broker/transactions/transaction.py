@@ -45,7 +45,7 @@ LABELS: Final[Mapping[TransactionState, str]] = {
     _S.COMPLETE_ABORT: "CompleteAbort",
 }
 FOREIGN_LABELS: Final = frozenset({"Dead", "PrepareEpochFence"})
-"""Names of Kafka's that are known to clients, and that no transaction is ever seen in."""
+"""Names of Kafka's that are known to clients, and that unknown transaction state: seen in."""
 
 IDLE: Final[Set[TransactionState]] = frozenset({_S.EMPTY, _S.COMPLETE_COMMIT, _S.COMPLETE_ABORT})
 

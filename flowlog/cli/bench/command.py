@@ -28,7 +28,7 @@ partitions_option = click.option(
     "--partitions",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Make the topic with N partitions if it does not exist.",
+    help="Create the topic with N partitions if it does not exist.",
 )
 interval_option = click.option(
     "--reporting-interval",
@@ -36,14 +36,14 @@ interval_option = click.option(
     default=5000,
     show_default=True,
     metavar="MS",
-    help="How often to say how it goes, on standard error.",
+    help="How often to report progress on standard error.",
 )
 warmup_option = click.option(
     "--warmup-records",
     type=click.IntRange(min=0),
     default=0,
     metavar="N",
-    help="The first N records do not count.",
+    help="Exclude the first N records from the results.",
 )
 
 
@@ -57,7 +57,7 @@ def producer_props(function: Callable[..., Any]) -> Callable[..., Any]:
         "props",
         multiple=True,
         metavar="KEY=VALUE",
-        help="The same as -X, by the name that Kafka's tools give it.",
+        help="Alias of -X, as in Kafka's tools.",
     )(function)
 
 
@@ -96,7 +96,7 @@ _SIZE_DEFAULT: Final = 100
 
 @click.group("bench", cls=Group)
 def command() -> None:
-    """Measure how fast a cluster takes and gives records."""
+    """Measure a cluster's throughput and latency."""
 
 
 @command.command("produce")
@@ -106,7 +106,7 @@ def command() -> None:
     "--record-size",
     type=click.IntRange(min=0),
     metavar="BYTES",
-    help="Of each value (default 100).",
+    help="Size of each value (default 100).",
 )
 @click.option(
     "--throughput",
@@ -114,7 +114,7 @@ def command() -> None:
     default=-1,
     show_default=True,
     metavar="N",
-    help="At most N records a second; -1: as fast as it goes.",
+    help="At most N records a second; -1: unlimited.",
 )
 @click.option(
     "--payload-file", metavar="FILE", help="Take the values from a file, in random order."
@@ -140,9 +140,9 @@ def produce_command(
     partitions: int | None,
     props: tuple[str, ...],
 ) -> int:
-    """Write records and say how many a second, and how long each waited for its answer.
+    """Produce records and report throughput and acknowledgement latency.
 
-    A megabyte is 1,048,576 bytes, as in Kafka's tools. Python's own share is about two
+    A megabyte is 1,048,576 bytes, as in Kafka's tools. Python's overhead is about two
     microseconds a record.
     """
     from .loads import ProduceLoad
@@ -176,8 +176,10 @@ def produce_command(
 @command.command("consume")
 @topic_option
 @click.option("--num-records", "--messages", type=click.IntRange(min=1), required=True, metavar="N")
-@click.option("--group", help="Read as a member of this group; else each partition by itself.")
-@click.option("--from-latest", is_flag=True, help="Only what comes from now on.")
+@click.option(
+    "--group", help="Read as a member of this group; by default, assign partitions directly."
+)
+@click.option("--from-latest", is_flag=True, help="Read only new records.")
 @interval_option
 @producer_props
 def consume_command(
@@ -188,7 +190,7 @@ def consume_command(
     reporting_interval: int,
     props: tuple[str, ...],
 ) -> int:
-    """Read records from the start and say how many a second.
+    """Consume records from the start and report throughput.
 
     With fewer records than asked for, it ends --timeout after the last one, with exit code 5.
     """
@@ -231,7 +233,7 @@ def consume_command(
     default=10,
     show_default=True,
     metavar="N",
-    help="Written before the measured ones; the first waits for connections.",
+    help="Warm-up records, not measured; the first waits for connections.",
 )
 @partitions_option
 @producer_props
@@ -244,7 +246,7 @@ def latency_command(
     partitions: int | None,
     props: tuple[str, ...],
 ) -> int:
-    """Write a record, read it, write the next: how long each took from end to end."""
+    """Measure end-to-end latency, one record at a time."""
     from .loads import latency_load
 
     chosen = options.current()
@@ -271,7 +273,7 @@ def _payloads(
 
     if sum((record_size is not None, file is not None, monotonic)) > 1:
         raise click.UsageError(
-            "--record-size, --payload-file and --payload-monotonic do not go together"
+            "--record-size, --payload-file and --payload-monotonic are mutually exclusive"
         )
     if file is not None:
         return file_payloads(file, unescape(delimiter))

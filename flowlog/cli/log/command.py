@@ -24,14 +24,14 @@ class LogGroup(Group):
 
 @click.group("log", cls=LogGroup)
 def command() -> None:
-    """Look into log files, and check them, without a broker."""
+    """Inspect and verify log files without a broker."""
 
 
 @command.command("dump")
 @path_argument
-@click.option("-r", "--records", is_flag=True, help="Also the records of each batch.")
-@click.option("--offsets", is_flag=True, help="Records as __consumer_offsets means them.")
-@click.option("--metadata", is_flag=True, help="Records as the metadata log means them.")
+@click.option("-r", "--records", is_flag=True, help="Include the records of each batch.")
+@click.option("--offsets", is_flag=True, help="Decode __consumer_offsets records.")
+@click.option("--metadata", is_flag=True, help="Decode metadata log records.")
 def dump_command(paths: tuple[str, ...], records: bool, offsets: bool, metadata: bool) -> int:
     """Print what is in segments, indexes, snapshots and checkpoints.
 
@@ -45,7 +45,7 @@ def dump_command(paths: tuple[str, ...], records: bool, offsets: bool, metadata:
 
     chosen = options.current()
     if offsets and metadata:
-        raise click.UsageError("--offsets and --metadata do not go together")
+        raise click.UsageError("--offsets and --metadata are mutually exclusive")
     decoder = decode_offsets if offsets else decode_metadata if metadata else None
     show = section_printer(chosen)
     files = ReadOnlyFiles()
@@ -74,8 +74,8 @@ def verify_command(paths: tuple[str, ...], records: bool, compacted: bool) -> in
     """Check files, partitions' folders or data directories; exits with 1 if anything is wrong.
 
     Prints a line for each finding: file, position in bytes, what. Reads every batch's checksum,
-    and holds offsets, leader epochs, indexes, snapshots and checkpoints against the batches.
-    Changes nothing and takes no lock, so a broker may go on running.
+    and checks offsets, leader epochs, indexes, snapshots and checkpoints against the batches.
+    Changes nothing and takes no lock, so the broker can keep running.
     """
     from flowlog.broker.storage.inspect.findings import Tally
 
@@ -99,21 +99,23 @@ def verify_command(paths: tuple[str, ...], records: bool, compacted: bool) -> in
         )
     if tally.lost:
         chosen.note(
-            "readers of lost offsets get CORRUPT_MESSAGE and can go on behind them: flowlog groups "
-            "reset; flowlog log salvage takes the damage out for good"
+            "readers of lost offsets get CORRUPT_MESSAGE and can skip them with flowlog groups"
+            " reset; flowlog log salvage removes the damage permanently"
         )
     return ExitCode.FAILED if count else ExitCode.OK
 
 
 @command.command("salvage")
 @path_argument
-@click.option("--execute", is_flag=True, help="Do it; without this only the damage is shown.")
+@click.option(
+    "--execute", is_flag=True, help="Apply the change; without this only the damage is shown."
+)
 def salvage_command(paths: tuple[str, ...], execute: bool) -> int:
-    """Give up what is damaged in logs, so that readers pass over it and compaction goes on.
+    """Remove damaged batches from logs, so that consumers skip them and compaction resumes.
 
     PATH is a data directory or a partition's folder in one. Its broker has to be stopped: the
-    logs are opened as the broker opens them. With --execute damaged segments are written anew with
-    all that is good of them; the damaged bytes are kept beside them, in .cut files.
+    logs are opened as the broker opens them. With --execute damaged segments are rewritten with
+    their valid batches; the damaged bytes are kept beside them, in .cut files.
     """
     from flowlog.cli.output import emit
 
@@ -123,10 +125,10 @@ def salvage_command(paths: tuple[str, ...], execute: bool) -> int:
     rows = [row for path in _absolute(paths) for row in salvage(path, execute=execute)]
     emit(chosen, COLUMNS, rows)
     if execute:
-        chosen.note("the damage was taken out" if rows else "there was nothing to do")
+        chosen.note("the damage was removed" if rows else "there was nothing to do")
         return ExitCode.OK
     chosen.note(
-        "nothing was changed; add --execute to give these offsets up" if rows else "no damage"
+        "nothing was changed; add --execute to discard these offsets" if rows else "no damage"
     )
     return ExitCode.FAILED if rows else ExitCode.OK
 

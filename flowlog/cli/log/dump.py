@@ -44,7 +44,7 @@ def sections(
     section = file_section(files, path, with_records=with_records, decoder=decoder)
     if section is None:
         raise ConfigError(
-            f"the name of {path} does not say what is in it",
+            f"cannot tell the file type of {path} from its name",
             hint="as in 00000000000000000000.log, .index, .timeindex, .snapshot, .txnindex",
         )
     yield section

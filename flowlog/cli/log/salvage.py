@@ -38,7 +38,7 @@ def salvage(path: str, *, execute: bool) -> Iterator[dict[str, Any]]:
         home = path
     properties = f"{home}/{df.META_PROPERTIES}"
     if not files.exists(properties):
-        raise ConfigError(f"{path} is no data directory, and no partition's folder in one")
+        raise ConfigError(f"{path} is neither a data directory nor a partition folder in one")
     node_id = int(decode_properties(read_file(files, properties)).get("node.id", "1"))
     directory = LogDirectory.open(home, files=files, node_id=node_id)
     try:
@@ -50,7 +50,7 @@ def salvage(path: str, *, execute: bool) -> Iterator[dict[str, Any]]:
             if found and is_metadata and execute:
                 raise ConfigError(
                     f"{log.directory} is the metadata log: topics would be lost with its records",
-                    hint="bring the data folder back from a copy",
+                    hint="restore the data directory from a backup",
                 )
             for damage in found:
                 yield {

@@ -52,8 +52,8 @@ def findings(
         topics = None if home is None else read_topics(files, home)
         if home is not None and not files.exists(f"{home}/{df.CLEAN_MARKER}"):
             chosen.note(
-                f"{home} is in use, or was not stopped cleanly: "
-                "the growing ends of its logs may be in motion"
+                f"{home} is in use, or was not stopped cleanly: the ends of its logs may be"
+                " incomplete"
             )
         yield from verify_path(
             files, path, is_directory=os.path.isdir(path), topics=topics, common=common

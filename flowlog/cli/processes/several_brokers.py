@@ -32,7 +32,7 @@ def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]
     for name in QUORUM:
         if settings.get(name):
             raise ConfigError(
-                f"--processes makes a cluster of its own, and {name} is set",
+                f"--processes creates its own cluster, but {name} is set",
                 hint="give each process of a larger cluster its own command",
             )
     check_folders(count, settings)

@@ -156,7 +156,7 @@ def test_a_topic_grows_and_never_shrinks() -> None:
 @pytest.mark.parametrize("name", sorted(INTERNAL_TOPICS))
 def test_internal_topics_are_made_by_the_broker_alone_and_keep_their_size(name: str) -> None:
     """Their number of partitions says where a group's offsets are."""
-    with pytest.raises(KafkaError, match="broker's own"):
+    with pytest.raises(KafkaError, match="internal topic"):
         decide_topic(image_of(1), NewTopic(name), DEFAULTS, TOPIC_ID)
     image = made(image_of(1), NewTopic(name, partition_count=3, is_internal=True))
     with pytest.raises(KafkaError, match="more partitions"):

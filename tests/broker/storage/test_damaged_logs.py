@@ -258,7 +258,7 @@ def test_what_a_sealed_segment_lost_while_nobody_served_is_refused_until_it_is_b
         assert log is not None
         assert (log.log_start_offset, log.log_end_offset) == (0, 7 + start)
         assert {o for o in range(7 + start) if is_refused(log, o)} == lost
-        assert "put it back" in caplog.text
+        assert "restore it" in caplog.text
         assert path in caplog.text
         log.append_as_leader(BATCH, leader_epoch=0, now_ms=NOW_MS)
         log.apply_retention(NOW_MS, log.log_end_offset)

@@ -217,7 +217,7 @@ async def test_waiting_for_what_was_cut_away_is_an_error(
     log = memory_home.open()
     end_offset = append(log, make_batch)
     log.truncate_to(0)
-    with pytest.raises(StorageError, match="cut"):
+    with pytest.raises(StorageError, match="truncated"):
         await GroupCommit().wait_flushed(log, end_offset)
 
 

@@ -78,8 +78,8 @@ class FreeSpace:
     def _become(self, *, is_full: bool) -> None:
         if is_full and not self.is_full:
             logger.error(
-                "storage.full: less than %d bytes, or no inodes, are left on %s; records of "
-                "clients are refused until there is more room, reads go on",
+                "storage.full: less than %d bytes, or no inodes, are left on %s; client writes"
+                " are rejected until space is freed; reads continue",
                 self._floor_bytes,
                 self._path,
             )
@@ -129,8 +129,8 @@ class DirectoryHealth:
     def take_offline(self, error: OSError) -> None:
         if self.failure is None:
             logger.error(
-                "storage.offline: nothing in %s is served any more: %s. See that the disk is well, "
-                "then restart the broker",
+                "storage.offline: nothing in %s is served any more: %s. Check the disk, then"
+                " restart the broker",
                 self.directory,
                 error,
             )

@@ -61,7 +61,7 @@ def decode_checkpoint(data: bytes, *, fields: int) -> list[list[str]]:
     if version == str(VERSION).encode():
         checksum, _, body = body.partition(b"\n")
         if checksum != _checksum(body).encode():
-            raise CorruptCheckpointError("its checksum differs")
+            raise CorruptCheckpointError("checksum mismatch")
     elif version != str(VERSION_WITHOUT_CHECKSUM).encode():
         raise CorruptCheckpointError(f"version {version[:20]!r} is unknown")
     try:
@@ -71,9 +71,9 @@ def decode_checkpoint(data: bytes, *, fields: int) -> list[list[str]]:
         raise CorruptCheckpointError("no count at the start") from None
     rows = [line.split(" ") for line in lines[1:]]
     if len(rows) != count or count > LINES_MAX or not body.endswith(b"\n"):
-        raise CorruptCheckpointError(f"{count} rows promised, {len(rows)} there")
+        raise CorruptCheckpointError(f"expected {count} rows, found {len(rows)}")
     if any(len(row) != fields for row in rows):
-        raise CorruptCheckpointError(f"a row that has not {fields} fields")
+        raise CorruptCheckpointError(f"a row does not have {fields} fields")
     return rows
 
 
@@ -91,7 +91,7 @@ def decode_epochs(data: bytes) -> list[tuple[int, int]]:
     try:
         entries = [(int(e), int(o)) for e, o in decode_checkpoint(data, fields=2)]
     except ValueError:
-        raise CorruptCheckpointError("an epoch or offset that is no number") from None
+        raise CorruptCheckpointError("an epoch or offset is not a number") from None
     for (epoch, start), (next_epoch, next_start) in pairwise(entries):
         if next_epoch <= epoch or next_start <= start:
             raise CorruptCheckpointError("leader epochs do not ascend")
@@ -108,7 +108,7 @@ def encode_topic_id(topic_id: uuid.UUID) -> str:
 def decode_topic_id(text: str) -> uuid.UUID:
     """Raises ValueError."""
     if len(text) != 22:
-        raise ValueError(f"{text!r} is no topic id")
+        raise ValueError(f"{text!r} is not a topic id")
     return uuid.UUID(bytes=base64.urlsafe_b64decode(text + "=="))
 
 
@@ -144,12 +144,12 @@ def decode_properties(data: bytes) -> dict[str, str]:
     """`key=value` lines; `#` starts a comment line. A file without a checksum is believed.
 
     Raises:
-        CorruptCheckpointError: a line of another shape, or the checksum differs.
+        CorruptCheckpointError: a line of another shape, or a checksum mismatch.
     """
     properties = {}
     before, mark, checksum = data.rpartition(f"{CHECKSUM}=".encode())
     if mark and checksum.strip() != _checksum(before).encode():
-        raise CorruptCheckpointError("its checksum differs")
+        raise CorruptCheckpointError("checksum mismatch")
     try:
         for line in (before if mark else data).decode().splitlines():
             if line.strip() and not line.startswith("#"):

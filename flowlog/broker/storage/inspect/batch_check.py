@@ -29,7 +29,7 @@ def check_content(file: ReadableFile, batch: ScannedBatch, *, decode_records: bo
     """What is wrong with the batch itself; "" if nothing is."""
     header = batch.header
     if not batch.crc_ok:
-        return f"checksum differs in the batch at offset {header.base_offset}"
+        return f"checksum mismatch in the batch at offset {header.base_offset}"
     if header.last_offset_delta < 0 or not 0 <= header.record_count <= header.last_offset_delta + 1:
         return f"{header.record_count} records over an offset delta of {header.last_offset_delta}"
     if header.attributes & CODEC_MASK > Codec.ZSTD:
@@ -96,7 +96,7 @@ class OffsetCheck:
         self._alternative = expected + header.last_offset_delta + 1 if wrong_base else None
         self._is_unsure = False
         if wrong_base:
-            return f"base offset {header.base_offset} where {expected} was to come"
+            return f"base offset {header.base_offset} where {expected} was expected"
         if header.last_offset - segment_base > RELATIVE_OFFSET_MAX:
             return f"offset {header.last_offset} is too far from the segment's {segment_base}"
         # With neither records nor a time it stands for what was given up in a salvage.
@@ -160,7 +160,7 @@ class EpochCheck:
             elif self._is_compacted or start_offset == log_end_offset:
                 continue
             elif first is None:
-                yield f"epoch {epoch} starts at {start_offset}, but no batch is of it"
+                yield f"epoch {epoch} starts at {start_offset}, but no batch has that epoch"
             elif start_offset != first and not (i == 0 and self._may_begin(start_offset, first)):
                 yield f"epoch {epoch} starts at {start_offset}, its first batch is at {first}"
 

@@ -97,7 +97,7 @@ def _decode(data: bytes) -> Offsets:
             value = int(offset)
         except ValueError:
             row = f"{text} {partition} {offset}"
-            raise CorruptCheckpointError(f"no topic id, partition and offset: {row!r}") from None
+            raise CorruptCheckpointError(f"not a topic id, partition and offset: {row!r}") from None
         if key in offsets or key[1] < 0 or value < 0:
             raise CorruptCheckpointError(f"partition {partition} of {text} twice, or negative")
         offsets[key] = value
@@ -111,5 +111,5 @@ def _topic_id(text: str) -> uuid.UUID:
     except binascii.Error as error:
         raise ValueError(str(error)) from None
     if encode_topic_id(topic_id) != text:
-        raise ValueError(f"{text!r} is no topic id")
+        raise ValueError(f"{text!r} is not a topic id")
     return topic_id

@@ -88,10 +88,10 @@ class PartitionCheck:
                 yield Finding(path, None, "a folder in a partition's folder")
             elif name.endswith((*LEFTOVER_SUFFIXES, SWAP)):
                 if not self._known.is_in_use:
-                    yield Finding(path, None, "left half way by a process that was stopped")
+                    yield Finding(path, None, "left over from an interrupted operation")
             elif parsed is not None and parsed[1] == LOST:
                 log = file_name(parsed[0], LOG)
-                yield Finding(path, None, f"{log} has lost records: put it back from a copy")
+                yield Finding(path, None, f"{log} has lost records: restore it from a backup")
             elif parsed is not None and parsed[1] in SEGMENT_SUFFIXES:
                 if parsed[0] not in bases and not self._known.is_in_use:
                     yield Finding(path, None, "belongs to no segment")
@@ -102,7 +102,7 @@ class PartitionCheck:
             elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID, QUORUM_STATE) and (
                 parsed is None or parsed[1] not in PARTITION_SUFFIXES
             ):
-                yield Finding(path, None, "is no file of a partition")
+                yield Finding(path, None, "is not a partition file")
 
     def _check_metadata(self, names: dict[str, DirEntry]) -> Iterator[Finding]:
         path = f"{self._directory}/{PARTITION_METADATA}"
@@ -172,7 +172,7 @@ class PartitionCheck:
             return
         end = self.log_end_offset
         if end is not None and parsed[0] > end and not self._known.is_in_use:
-            yield Finding(path, None, f"lies behind the log's end, {end}")
+            yield Finding(path, None, f"is past the log's end, {end}")
         yield from check_snapshot(path, data, end_offset=parsed[0])
 
     def _check_end(self, bases: list[int]) -> Iterator[Finding]:

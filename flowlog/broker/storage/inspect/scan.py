@@ -152,7 +152,7 @@ def scan(
 def _why_unreadable(head: bytes, left_bytes: int) -> str:
     """Why no batch can start with `head`; "" if one can."""
     if len(head) < HEADER_BYTES:
-        return f"{left_bytes} bytes at the end are no whole batch"
+        return f"{left_bytes} bytes at the end are not a whole batch"
     if not any(head):
         return f"zeros where a batch belongs, {left_bytes} bytes before the end"
     header = RecordBatchView(head)

@@ -85,13 +85,13 @@ class OffsetIndexCheck:
     def finish(self, *, is_whole: bool) -> Iterator[Finding]:
         """The log file is over; not `is_whole`: it could not be read to its end."""
         for entry in self._open if is_whole else ():
-            yield self._finding(entry, f"position {entry.position} lies behind the log file's end")
+            yield self._finding(entry, f"position {entry.position} is past the log file's end")
         for before, entry in zip(self._in_order, self._in_order[1:], strict=False):
             if entry.last_offset <= before.last_offset or entry.position <= before.position:
                 yield self._finding(entry, "does not ascend from the entry before it")
         if self._odd_bytes:
             at = self._size - self._odd_bytes
-            yield Finding(self._path, at, f"{self._odd_bytes} bytes are no whole index entry")
+            yield Finding(self._path, at, f"{self._odd_bytes} bytes are not a whole index entry")
 
     def _finding(self, entry: OffsetEntry, what: str) -> Finding:
         return Finding(self._path, entry.at, f"index entry: {what}")
@@ -128,7 +128,7 @@ class TimeIndexCheck:
     def finish(self, *, is_whole: bool) -> Iterator[Finding]:
         """The log file is over; not `is_whole`: it could not be read to its end."""
         for entry in self._open if is_whole else ():
-            yield self._finding(entry, f"offset {entry.last_offset} lies behind the segment's end")
+            yield self._finding(entry, f"offset {entry.last_offset} is past the segment's end")
         for before, entry in zip(self._in_order, self._in_order[1:], strict=False):
             if entry.timestamp_ms <= before.timestamp_ms or entry.last_offset <= before.last_offset:
                 yield self._finding(entry, "does not ascend from the entry before it")
@@ -141,7 +141,7 @@ class TimeIndexCheck:
             )
         if self._odd_bytes:
             at = self._size - self._odd_bytes
-            yield Finding(self._path, at, f"{self._odd_bytes} bytes are no whole index entry")
+            yield Finding(self._path, at, f"{self._odd_bytes} bytes are not a whole index entry")
 
     def _finding(self, entry: TimeEntry, what: str) -> Finding:
         return Finding(self._path, entry.at, f"time index entry: {what}")

@@ -79,7 +79,7 @@ def check_snapshot(path: str, data: bytes, *, end_offset: int) -> Iterator[Findi
     if version != VERSION:
         yield Finding(path, 0, f"snapshot version {version} is not {VERSION}")
     if crc32c(memoryview(data)[CRC_END:]) != crc:
-        yield Finding(path, 2, "checksum differs")
+        yield Finding(path, 2, "checksum mismatch")
         return
     if count < 0 or len(data) != HEADER.size + count * ENTRY.size:
         yield Finding(path, CRC_END, f"{count} entries do not make {len(data)} bytes")
@@ -104,7 +104,7 @@ def check_aborted(path: str, data: bytes, *, base_offset: int) -> Iterator[Findi
         last_offset = entry.last_offset
     odd_bytes = len(data) % TRANSACTION_ENTRY.size
     if odd_bytes:
-        yield Finding(path, len(data) - odd_bytes, f"{odd_bytes} bytes are no whole entry")
+        yield Finding(path, len(data) - odd_bytes, f"{odd_bytes} bytes are not a whole entry")
 
 
 def check_epochs(path: str, data: bytes) -> tuple[list[tuple[int, int]] | None, list[Finding]]:
@@ -134,4 +134,4 @@ def check_spelling(path: str, data: bytes, expected: bytes) -> Iterator[Finding]
         return
     pairs = enumerate(zip(data, expected, strict=False))
     at = next((i for i, (there, wanted) in pairs if there != wanted), min(len(data), len(expected)))
-    yield Finding(path, at, "is not spelt as it would be written")
+    yield Finding(path, at, "is not in canonical form")

@@ -134,8 +134,8 @@ class DirectoryCheck:
                 yield Finding(
                     path,
                     None,
-                    "is a log that is not served: its topic is not known. The broker makes one "
-                    f"when it starts with -X {RESTORE}=true",
+                    "is a log that is not served: its topic is not known. The broker creates the"
+                    f" topic when it starts with -X {RESTORE}=true",
                 )
             elif key is None and not is_deleted_name(entry.name):
                 yield Finding(path, None, "is no partition's folder")
@@ -143,9 +143,9 @@ class DirectoryCheck:
                 yield Finding(path, None, "belongs to no topic that the metadata log knows")
         elif entry.name.endswith(TEMPORARY_SUFFIX):
             if self._facts.is_at_rest:
-                yield Finding(path, None, "left half way by a process that was stopped")
+                yield Finding(path, None, "left over from an interrupted operation")
         elif entry.name not in KNOWN_FILES and not entry.name.startswith(f"{WRITTEN_LOGS}."):
-            yield Finding(path, None, "is no file of a data directory")
+            yield Finding(path, None, "does not belong in a data directory")
 
     def _is_nobodys(self, topic_id: UUID) -> bool:
         if self._topics is None or not self._facts.is_at_rest:

@@ -78,7 +78,7 @@ class TransactionIndex:
     def decode(cls, data: bytes, *, base_offset: int, next_offset: int) -> TransactionIndex:
         """Raises CorruptIndexError when these bytes cannot index a segment of that extent."""
         if len(data) % ENTRY.size:
-            raise CorruptIndexError(f"{len(data)} bytes are no whole number of transactions")
+            raise CorruptIndexError(f"{len(data)} bytes are not a whole number of transactions")
         index = cls()
         ends: dict[int, int] = {}
         before = AbortedTransaction(-1, -1, base_offset - 1, 0)
@@ -139,7 +139,7 @@ class SegmentTransactions:
         except FileNotFoundError:
             raise CorruptIndexError(f"{self.path} is gone") from None
         if not data:
-            raise CorruptIndexError("it is empty, and there is none where nothing was aborted")
+            raise CorruptIndexError("it is empty, but is only written when a transaction aborts")
         return TransactionIndex.decode(data, base_offset=base_offset, next_offset=next_offset)
 
     def write(self) -> None:

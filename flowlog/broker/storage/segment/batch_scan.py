@@ -83,7 +83,7 @@ def scan_batches(file: Readable, end: int, position: int = 0) -> Iterator[Locate
     """As `walk_headers`, with each batch's checksum verified.
 
     Raises:
-        CorruptBatchError: as above, or a checksum differs.
+        CorruptBatchError: as above, or a checksum mismatch.
     """
     window = _Window(file, end, SCAN_CHUNK_BYTES)
     while position < end:
@@ -95,7 +95,7 @@ def scan_batches(file: Readable, end: int, position: int = 0) -> Iterator[Locate
         else:
             crc = crc_of_file(file, position + ATTRIBUTES_POSITION, located.end)
         if crc != located.header.crc:
-            raise CorruptBatchError(f"checksum differs at position {position}")
+            raise CorruptBatchError(f"checksum mismatch at position {position}")
         position = located.end
         yield located
 

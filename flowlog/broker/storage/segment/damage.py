@@ -32,8 +32,8 @@ class DamagedOffsetsError(CorruptBatchError):
 
     def __init__(self, damage: DamagedRange) -> None:
         super().__init__(
-            f"{damage}; readers can go on at {damage.end_offset} (flowlog groups reset), "
-            "or flowlog log salvage takes the damage out"
+            f"{damage}; consumers can resume at {damage.end_offset} (flowlog groups reset), or"
+            " flowlog log salvage removes the damage"
         )
 
 

@@ -92,7 +92,7 @@ class OffsetIndex:
     def decode(cls, base_offset: int, data: bytes, *, log_size_bytes: int) -> OffsetIndex:
         """Raises CorruptIndexError when these bytes cannot index a log file of that size."""
         if len(data) % OFFSET_ENTRY_BYTES:
-            raise CorruptIndexError(f"{len(data)} bytes are no whole number of index entries")
+            raise CorruptIndexError(f"{len(data)} bytes are not a whole number of index entries")
         index = cls(base_offset)
         entries = array("i", data)
         if sys.byteorder == "little":
@@ -155,7 +155,9 @@ class TimeIndex:
     def decode(cls, base_offset: int, data: bytes) -> TimeIndex:
         """Raises CorruptIndexError when these bytes cannot be a time index."""
         if len(data) % TIME_ENTRY.size:
-            raise CorruptIndexError(f"{len(data)} bytes are no whole number of time index entries")
+            raise CorruptIndexError(
+                f"{len(data)} bytes are not a whole number of time index entries"
+            )
         index = cls(base_offset)
         for timestamp_ms, relative in TIME_ENTRY.iter_unpack(data):
             index.timestamps.append(timestamp_ms)

@@ -48,7 +48,7 @@ def check_range(file: Readable, start: int, end: int, *, next_offset: int) -> Ch
         next_offset: where the batch before ends; none of these may start below it.
 
     Raises:
-        CorruptBatchError: a checksum differs, or offsets do not ascend.
+        CorruptBatchError: a checksum mismatch, or offsets do not ascend.
         OSError: the file cannot be read.
     """
     position = start
@@ -94,7 +94,7 @@ def _check_batches(data: bytes, at: int, end: int, next_offset: int) -> tuple[in
         if position + size > size_bytes:
             return position, next_offset
         if crc32c(view[position + ATTRIBUTES_POSITION : position + size]) != crc:
-            raise CorruptBatchError(f"checksum differs at position {at + position}")
+            raise CorruptBatchError(f"checksum mismatch at position {at + position}")
         position += size
         next_offset = base_offset + last_offset_delta + 1
     if at + size_bytes >= end and position < size_bytes:
@@ -109,7 +109,7 @@ def _check_large(file: Readable, data: bytes, position: int, next_offset: int) -
     base_offset, length, _, crc, last_offset_delta = _START.unpack_from(data)
     size = LENGTH_PREFIX_BYTES + length
     if crc_of_file(file, position + ATTRIBUTES_POSITION, position + size) != crc:
-        raise CorruptBatchError(f"checksum differs at position {position}")
+        raise CorruptBatchError(f"checksum mismatch at position {position}")
     return size, base_offset + last_offset_delta + 1
 
 

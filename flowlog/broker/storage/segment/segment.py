@@ -241,7 +241,7 @@ class LogSegment:
         time_index = TimeIndex.decode(base_offset, time_data)
         for index in (offset_index, time_index):
             if len(index) and base_offset + index.offsets[-1] >= self.next_offset:
-                raise CorruptIndexError("an index entry lies behind its segment")
+                raise CorruptIndexError("an index entry is past the end of its segment")
         if not len(time_index) and self.first_batch_timestamp() not in (None, NO_TIMESTAMP):
             raise CorruptIndexError("the time index is empty, the segment is not")
         return offset_index, time_index

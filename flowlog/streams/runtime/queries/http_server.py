@@ -111,7 +111,7 @@ def listen(address: str) -> socket.socket:
                 log.info("port %d is taken", port)
                 continue
             raise ConfigError(
-                f"cannot answer questions at {Address(host, port)}:"
+                f"cannot serve queries at {Address(host, port)}:"
                 f" {(error.strerror or str(error)).lower()}",
                 hint=f"--http {Address(host, port)}+ takes the next free port",
             ) from None

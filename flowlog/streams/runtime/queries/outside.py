@@ -32,7 +32,7 @@ class Outside:
     def global_rows(self) -> GlobalRows:
         raise ConfigError(
             "global tables are in the workers",
-            hint="ask them in a step, or read their topics",
+            hint="query them in a step, or read their topics",
         )
 
     def running(self) -> Mapping[TaskId, Task]:

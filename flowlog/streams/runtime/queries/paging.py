@@ -43,7 +43,7 @@ class Cursor:
         except ValueError:
             found = None
         if found is None or str(found) != text:
-            raise ConfigError(f"{text!r} is no place to go on from", hint="give `next` as it came")
+            raise ConfigError(f"{text!r} is not a valid cursor", hint="pass `next` unchanged")
         return found
 
 

@@ -92,11 +92,11 @@ def key_range_question(
         prefix = prefix or b""
         return Question(node.name, prefix, prefix_end(prefix))
     if prefix:
-        raise ConfigError("ask for a prefix, or for keys in between, not for both")
+        raise ConfigError("give a prefix or a key range, not both")
     if node.state_key_serde not in (STR, BYTES):
         raise ConfigError(
             f"the keys of table {node.name} are {node.state_key_serde.name}, and not kept in order",
-            hint="only keys that are str or bytes can be asked by from_key and to_key",
+            hint="only keys that are str or bytes can be queried by from_key and to_key",
         )
     return Question(node.name, from_key or b"", to_key)
 

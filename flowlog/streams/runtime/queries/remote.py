@@ -141,9 +141,9 @@ class RoutedTables(LocalTables):
             options.stale_ok,
         )
         if owner is None:
-            found: Page | str = owners.problem or "no worker has said that it has it"
+            found: Page | str = owners.problem or "its owner is not known"
         elif not owner:
-            found = "its worker answers no questions: start it with --http"
+            found = "its worker does not serve queries: start it with --http"
         elif owner == self._worker.own_address:
             found = "it is being read or restored here"
         else:
@@ -160,13 +160,13 @@ class RoutedTables(LocalTables):
         self, options: ReadOptions, question: Question, partition: int, reason: str
     ) -> TableMovingError:
         sub_topology, _ = self.node(question.table)
-        kept = ", and no worker has a copy" if options.stale_ok else ""
+        kept = ", and no worker has a standby" if options.stale_ok else ""
         return TableMovingError(
             f"partition {partition} of table {question.table!r} is away: {reason}{kept};"
             f" waited {options.wait_s:g} s",
             owner=self._worker.owners.get(TaskId(sub_topology.number, partition)),
             hint="wait for longer with wait="
-            + ("" if options.stale_ok else ", or take what a copy has with stale_ok="),
+            + ("" if options.stale_ok else ", or read from a standby with stale_ok="),
         )
 
     def _topic_id(self, sub_topology: SubTopology) -> str:

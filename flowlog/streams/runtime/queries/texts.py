@@ -108,7 +108,9 @@ def key_from_text(serde: Serde[Any], text: str) -> bytes:
             return serde.encode(serde.type(text))
     except Exception:  # the same
         pass
-    raise ConfigError(f"{text!r} is no key of this table", hint=f"its keys are {serde.name}")
+    raise ConfigError(
+        f"{text!r} is not a valid key for this table", hint=f"its keys are {serde.name}"
+    )
 
 
 def _text_field(name: str, data: bytes) -> dict[str, str]:

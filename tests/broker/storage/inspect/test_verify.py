@@ -308,7 +308,7 @@ BATCH_5 = "leader epoch 5, the checkpoint has {} for offset 21"
             [(3, 0), (4, 20), (5, 21)],
             [
                 "leader epoch 3, the checkpoint has 4 for offset 20",
-                "epoch 4 starts at 20, but no batch is of it",
+                "epoch 4 starts at 20, but no batch has that epoch",
             ],
             id="one too many",
         ),
@@ -353,8 +353,8 @@ def test_a_checkpoint_of_other_epochs_is_found(
         pytest.param((ID, -1, 5), "twice, or negative", id="no partition"),
         pytest.param((ID, 1, -5), "twice, or negative", id="no offset"),
         pytest.param((ID, 0, 5), "twice, or negative", id="a partition that is there"),
-        pytest.param((ID[1:], 1, 5), "no topic id", id="no topic"),
-        pytest.param((ID, 1, "x"), "no topic id", id="no number"),
+        pytest.param((ID[1:], 1, 5), "not a topic id", id="no topic"),
+        pytest.param((ID, 1, "x"), "not a topic id", id="no number"),
     ],
 )
 def test_a_checkpoint_with_an_impossible_row_is_found(
@@ -388,7 +388,7 @@ def test_gaps_are_findings_unless_the_topic_is_compacted(place: Place) -> None:
     place.write(path, data[: second.position] + data[second.position + second.size_bytes :])
     for suffix in (".index", ".timeindex"):
         place.files.remove(place.names(suffix)[0])
-    assert any("was to come" in finding.what for finding in place.findings())
+    assert any("was expected" in finding.what for finding in place.findings())
     left = {finding.what for finding in place.findings(is_compacted=True)}
     assert left == {"is missing"}
 

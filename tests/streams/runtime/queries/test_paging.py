@@ -114,5 +114,5 @@ def test_a_row_says_its_key_and_window() -> None:
 
 @pytest.mark.parametrize("text", ["", "1", "x.YQ", "1.YQ==", "1.é", "-1.a b"])
 def test_what_is_no_cursor_is_refused(text: str) -> None:
-    with pytest.raises(ConfigError, match="no place to go on from"):
+    with pytest.raises(ConfigError, match="not a valid cursor"):
         Cursor.parse(text)
