@@ -232,18 +232,6 @@ class SpanTable(WindowedFold):
                         span.value = IN_STORE
         self._expire(stream_time_ms)
 
-    def touch(self, stored_key: bytes) -> None:
-        """Have the next commit write the window again, as it is; the key is the store's."""
-        if stored_key >= HIDDEN_END:  # a note about a waiting window
-            self._noted[stored_key] = (-1, b"")
-            return
-        _, _, key = split_span_store_key(unflagged(stored_key))
-        listed = (span for span in self._spans.get(key, ()) if stored_key in span.stored)
-        span = next(listed, None) or self._unlisted(stored_key)
-        if not span.is_dirty:
-            span.is_dirty = True
-            self._dirty.append(span)
-
     def _flush_span(self, flushed: Flushed, span: Span) -> None:
         key = span_store_key(span.key, span.start_ms, span.end_ms)
         if span.is_hidden:
