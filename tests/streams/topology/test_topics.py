@@ -1,0 +1,50 @@
+"""How `ts=` reads event time, and how names are checked."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, TypedDict
+
+import pytest
+
+from flowlog.errors import ConfigError
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.topics import timestamp_reader
+
+AT = datetime.fromtimestamp(12.345, UTC)
+
+
+@dataclass
+class Event:
+    ms: int
+    at: datetime
+
+    @property
+    def derived(self) -> datetime:
+        return self.at
+
+
+class EventDict(TypedDict):
+    at: datetime
+
+
+@pytest.mark.parametrize(
+    ("ts", "value_type", "value"),
+    [
+        *((ts, Event, Event(12_345, AT)) for ts in ("ms", "at", "derived", lambda e: e.at)),
+        ("at", object, Event(0, AT)),
+        ("at", EventDict, {"at": AT}),
+        ("at", dict[str, Any], {"at": AT}),
+    ],
+)
+def test_event_time_is_read_in_milliseconds(ts: Any, value_type: Any, value: Any) -> None:
+    read = timestamp_reader(ts, value_type)
+    assert read is not None
+    assert read(value) == 12_345
+
+
+@pytest.mark.parametrize("name", ["", ".", "..", "a b", "a" * 250], ids=lambda name: name[:3])
+def test_names_that_kafka_rejects_are_rejected(name: str) -> None:
+    with pytest.raises(ConfigError):
+        checked_name(name, "topic")
