@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -11,6 +12,7 @@ from .errors import ClientError, client_error
 from .records import OutgoingRecord
 
 _QUEUE_POLL_S: Final = 0.1
+_CONNECT_S: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,7 @@ class RecordWriter:
         self._timeout_s = cluster.timeout_s
         self._on_delivery = on_delivery
         self._producer = _producer(cluster)
+        _connect(self._producer, topic)
 
     def __enter__(self) -> RecordWriter:
         return self
@@ -103,6 +106,19 @@ class RecordWriter:
             self.first_error = self.first_error or delivery.error
         if self._on_delivery is not None:
             self._on_delivery(delivery)
+
+
+def _connect(producer: Any, topic: str) -> None:
+    """Get a producer id now, instead of after librdkafka's retry delay of 0.5 to 1 s.
+
+    librdkafka asks for the id after a metadata response. The first one comes over the bootstrap
+    connection, which it then closes, so it takes two. Errors are left to the delivery reports.
+    """
+    from confluent_kafka import KafkaException
+
+    with suppress(KafkaException):
+        for _ in range(2):
+            producer.list_topics(topic, timeout=_CONNECT_S)
 
 
 def _placement(record: OutgoingRecord) -> dict[str, int]:
