@@ -8,6 +8,7 @@ and not what causes it.
 
 from __future__ import annotations
 
+import gc
 import signal
 from pathlib import Path
 
@@ -33,9 +34,14 @@ settings.load_profile("default")
 
 
 def pytest_configure() -> None:
+    gc.set_threshold(20_000)  # With the default, collections take up to a fifth of the CPU time.
     # A shell that starts the suite in its background leaves it deaf to Ctrl-C, and what it starts.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()  # Modules and collected tests stay to the end: do not scan them again.
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -2,11 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import os
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 
 import pytest
 
 from .local_broker import LocalBroker
+
+RAM_DISK = "/dev/shm"
+RAM_DISK_FREE_BYTES = 4 * 1024**3
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _ram_disk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep temporary files in memory if there is room, unless TMPDIR is set.
+
+    Waiting for fsync proves nothing here: power cuts are simulated with `MemoryFiles`.
+    """
+    tmp_path_factory.getbasetemp()  # Chosen at its first use; it outlives the run, so keep it on disk.
+    is_usable = "TMPDIR" not in os.environ and os.access(RAM_DISK, os.W_OK)
+    with pytest.MonkeyPatch.context() as patch:
+        if is_usable and shutil.disk_usage(RAM_DISK).free >= RAM_DISK_FREE_BYTES:
+            patch.setattr(tempfile, "tempdir", RAM_DISK)
+        yield
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """Like pytest's, but on the RAM disk and removed after the test."""
+    with tempfile.TemporaryDirectory(prefix="flowlog-test-") as folder:
+        yield Path(folder).resolve()
 
 
 @pytest.fixture

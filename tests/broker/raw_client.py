@@ -20,7 +20,7 @@ class RawClient:
     def __init__(self, stream: SocketStream) -> None:
         self.stream = stream
         self._correlation_id = 0
-        self._received = b""
+        self._received = bytearray()
 
     @classmethod
     async def connect(cls, bootstrap: str) -> Self:
@@ -75,5 +75,6 @@ class RawClient:
     async def _take(self, size: int) -> bytes:
         while len(self._received) < size:
             self._received += await self.stream.receive()
-        taken, self._received = self._received[:size], self._received[size:]
+        taken = bytes(self._received[:size])
+        del self._received[:size]
         return taken

@@ -53,6 +53,7 @@ def main() -> int:
     options = _parser().parse_args()
     tests = options.tests or sorted({str(path) for path in map(_tests_of, options.paths)})
     with tempfile.TemporaryDirectory() as folder:
+        os.environ["TMPDIR"] = tempfile.tempdir = folder  # Killed tests do not clean up.
         return int(
             pytest.main(
                 [
@@ -222,7 +223,7 @@ class Mutants:
             if row.get("end") == "out of time":
                 return {"verdict": UNNOTICED, "by": "out of time"}
             if "end" in row or not row["is_good"]:
-                return {"verdict": NOTICED, "by": row["test"]}
+                return {"verdict": NOTICED, "by": f"{row['test']} {row.get('end', 'failed')}"}
         return {"verdict": UNNOTICED, "by": f"{len(items)} tests"}
 
 

@@ -38,8 +38,9 @@ def wrong_fold(state: int, name: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def mypy_cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return tmp_path_factory.mktemp("mypy")
+def mypy_cache() -> Path:
+    """Kept between runs: mypy then checks only the modules that changed."""
+    return HERE.parents[1] / ".mypy_cache" / "user-programs"
 
 
 def check(path: Path, cache: Path) -> str:
