@@ -35,6 +35,7 @@ Row = dict[str, Any]
 def live_functions() -> dict[tuple[str, str, int], list[FunctionType]]:
     """All functions of the product there are, by file, qualified name and line."""
     found: dict[tuple[str, str, int], list[FunctionType]] = {}
+    gc.unfreeze()  # Frozen objects are not listed.
     for value in gc.get_objects():
         if type(value) is FunctionType and value.__code__.co_filename.startswith(PRODUCT):
             code = value.__code__

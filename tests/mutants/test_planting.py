@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
 
+from flowlog.records.builder import build_batch
 from tests.mutants.planting import Module
+from tests.mutants.running import live_functions
 
 BEFORE = '''
 class Counter:
@@ -71,3 +74,9 @@ def test_a_change_is_known_by_its_function_and_line_wherever_they_are(tmp_path: 
         (tmp_path / name).write_text(source)
         known.append({change.key for change in Module(tmp_path / name).changes})
     assert known[0] < known[1]
+
+
+def test_functions_are_found_although_the_suite_freezes_them() -> None:
+    gc.freeze()
+    assert [build_batch] in live_functions().values()
+    gc.freeze()
