@@ -12,7 +12,7 @@ from flowlog.broker.groups.consumer.group import ConsumerGroup
 from flowlog.broker.groups.records.consumer import partitions_of
 from flowlog.broker.groups.records.modern import NOTHING, Target
 from flowlog.broker.groups.share.group import ShareGroup
-from flowlog.broker.groups.share.simple import SIMPLE
+from flowlog.broker.groups.share.simple_assignor import SIMPLE
 
 from .context import Topics
 from .group import Rebalance

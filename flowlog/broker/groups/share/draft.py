@@ -25,7 +25,7 @@ from flowlog.broker.share_partitions.persister import SharePartitionKey
 from flowlog.errors import KafkaError
 
 from .group import ShareGroup, ShareGroupState, ShareRecord, assignable, partitions_in
-from .simple import assign
+from .simple_assignor import assign
 
 
 class ShareDraft(ModernDraft[ShareMember, ShareAssignment, StatePartitionsRecord]):

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.broker.groups.records.share import Target
-from flowlog.broker.groups.share.simple import assign
+from flowlog.broker.groups.share.simple_assignor import assign
 
 A, B, C = (UUID(int=number) for number in (1, 2, 3))
 PARTITIONS = st.dictionaries(
