@@ -101,3 +101,9 @@ def test_a_record_longer_than_a_chunk_is_passed_over() -> None:
     assert [has_key for _, _, has_key in scan_records(pieces(body, 1000), 3)] == [True, False, True]
     with pytest.raises(CorruptBatchError):
         list(scan_records(pieces(body[: 4 * JOINED_BYTES_MAX], 1000), 3))
+
+
+def test_scanning_stops_at_a_header_that_runs_past_its_record() -> None:
+    body = build_batch([Record(None, None, (("name", b"v"),), 0)] * 2)[HEADER_BYTES:]
+    with pytest.raises(CorruptBatchError, match="headers do not fit"):
+        list(scan_records([body.replace(b"name\x02", b"name\x04", 1)], 2))

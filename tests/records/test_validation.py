@@ -154,3 +154,11 @@ def test_no_batch_that_a_client_can_fill_has_too_many_records(codec: Codec, size
     records = [Record(None, bytes(size), (), NOW_MS)] * (1 if size else 20_000)
     encoded = build_batch(records, codec=codec)
     check(encoded, limits=BatchLimits(max_message_bytes=200_000))
+
+
+@pytest.mark.parametrize(("epoch", "sequence"), [(-1, 0), (0, -1)])
+def test_producer_id_zero_needs_an_epoch_and_a_sequence(epoch: int, sequence: int) -> None:
+    records = [Record(b"k", b"v", (), NOW_MS)]
+    check(build_batch(records, producer_id=0, producer_epoch=0, base_sequence=0))
+    with pytest.raises(KafkaError, match="without sequence number or epoch"):
+        check(build_batch(records, producer_id=0, producer_epoch=epoch, base_sequence=sequence))

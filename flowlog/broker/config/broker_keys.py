@@ -284,7 +284,7 @@ _OWN = [
         "log.stray.restore",
         ConfigType.BOOLEAN,
         "false",
-        "flowlog's own, for one start: make topics again of the logs that are kept as ...-stray.",
+        "flowlog's own, for one start: restore topics from the logs that are kept as ...-stray.",
     ),
     ConfigKey(
         "log.dir.free.bytes.floor",
@@ -294,7 +294,7 @@ _OWN = [
         "and a recovery still can; -1 is 1% of the file system, at most 64 MiB.",
         low=-1,
     ),
-    ConfigKey("cluster.id", ConfigType.STRING, "", "The cluster's id; made when left empty."),
+    ConfigKey("cluster.id", ConfigType.STRING, "", "The cluster's id; generated when left empty."),
     ConfigKey("broker.rack", ConfigType.STRING, "", "The rack that this broker stands in."),
     ConfigKey(
         "replica.selector.class",
@@ -305,20 +305,20 @@ _OWN = [
         choices=("", RACK_AWARE),
     ),
     ConfigKey(
-        "num.partitions", ConfigType.INT, "1", "Partitions of a topic made without a number.", low=1
+        "num.partitions", ConfigType.INT, "1", "Default partition count of new topics.", low=1
     ),
     ConfigKey(
         "default.replication.factor",
         ConfigType.INT,
         "1",
-        "Replicas of a topic made without a number.",
+        "Default replication factor of new topics.",
         low=1,
     ),
     ConfigKey(
         "auto.create.topics.enable",
         ConfigType.BOOLEAN,
         "true",
-        "Whether asking for an unknown topic makes it.",
+        "Whether a request for an unknown topic creates it.",
     ),
     ConfigKey("delete.topic.enable", ConfigType.BOOLEAN, "true", "Whether topics can be deleted."),
     ConfigKey(

@@ -252,3 +252,8 @@ def test_an_entity_without_limits_is_none() -> None:
     assert image.quotas == {user: {"consumer_byte_rate": 2000.0}}
     image.apply(ClientQuotaRecord(user, "consumer_byte_rate", 0.0, remove=True))
     assert image.quotas == {}
+
+
+def test_a_partition_change_for_an_unknown_topic_is_a_storage_error() -> None:
+    with pytest.raises(StorageError, match="does not have"):
+        MetadataImage().apply(PartitionChangeRecord(0, CLICKS, leader=1))

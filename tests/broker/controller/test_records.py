@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.broker.controller.record_fields import Tagged
+from flowlog.broker.controller.record_fields import INT8, Tagged, array
 from flowlog.broker.controller.records import (
     CODECS,
     BrokerEndpoint,
@@ -27,6 +27,7 @@ from flowlog.broker.controller.records import (
     encode_record,
 )
 from flowlog.errors import StorageError
+from flowlog.wire.primitives import ProtocolError
 
 T2 = UUID("437bc51c-d2c2-4948-8fe3-d903aa560eaa")
 DIRECTORY = UUID("cad6552d-ffbb-4815-9993-860f6f740a5c")
@@ -185,3 +186,10 @@ def test_what_an_older_version_did_not_have_gets_its_default() -> None:
 def test_what_is_not_known_is_refused_rather_than_skipped(encoded: str) -> None:
     with pytest.raises(StorageError):
         decode_record(bytes.fromhex(encoded))
+
+
+def test_an_array_may_end_exactly_at_the_end_of_its_field() -> None:
+    assert array(INT8).read(bytes([1]), 0, 1) == ((), 1)
+    assert array(INT8).read(bytes([3, 7, 8]), 0, 3) == ((7, 8), 3)
+    with pytest.raises(ProtocolError):
+        array(INT8).read(bytes([3, 7, 8]), 0, 2)

@@ -215,3 +215,8 @@ def test_a_damaged_snapshot_is_refused_or_says_the_same(data: st.DataObject) -> 
     encoded[position] ^= 1 << data.draw(st.integers(0, 7))
     with contextlib.suppress(StorageError):
         assert decode_snapshot(snapshot.id, bytes(encoded)) == snapshot
+
+
+def test_brokers_count_as_registered_at_the_last_offset_of_the_snapshot() -> None:
+    image = snapshot_of(image_at(len(HISTORY))).image()
+    assert {broker.offset for broker in image.brokers.values()} == {len(HISTORY) - 1}

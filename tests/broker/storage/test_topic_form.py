@@ -10,6 +10,11 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.broker.storage.record_reading import (
+    RECORDS_HERE_MAX,
+    TooLongHereError,
+    conform_in_thread,
+)
 from flowlog.errors import KafkaError
 from flowlog.records.batch import Codec, RecordBatchView
 from flowlog.records.builder import build_batch
@@ -55,3 +60,13 @@ def test_a_compacted_topic_refuses_records_without_key_and_writes_nothing() -> N
         append(log, Record(None, b"v", timestamp_ms=NOW_MS))
     assert caught.value.error_code is ErrorCode.invalid_record
     assert log.log_end_offset == 0
+
+
+def test_a_large_batch_is_appended_after_it_was_checked_in_a_thread() -> None:
+    log = log_with(LogConfig(cleanup_policy=frozenset({"compact"})))
+    batch = build_batch([Record(b"k", b"v", (), NOW_MS)] * (RECORDS_HERE_MAX + 1))
+    with pytest.raises(TooLongHereError):
+        log.append_as_leader(batch, leader_epoch=0, now_ms=NOW_MS)
+    checked = conform_in_thread(batch, log.config, NOW_MS)
+    log.append_as_leader(checked, leader_epoch=0, now_ms=NOW_MS, is_conformed=True)
+    assert log.log_end_offset == RECORDS_HERE_MAX + 1

@@ -139,3 +139,10 @@ def test_the_store_is_read_only_after_the_cache_overflows(create: partial[Table]
             table.commit(20, b"a", b"b")
             assert (get.called, table.stored()) == (reads, {total})
             get.reset_mock()
+
+
+def test_a_failed_first_record_creates_no_window(create: partial[Table]) -> None:
+    table = create(replace(count("n"), function=Mock(side_effect=ValueError)))
+    table.commit(20, b"k")
+    table.commit(100)
+    assert (table.failed.call_count, table.stored(), table.values) == (1, set(), [])

@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.topology.stream_time import StreamTime, WriterTimes, pack_mark
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.topology.stream_time import (
+    HEADER,
+    WRITERS_MAX,
+    StreamTime,
+    WriterTimes,
+    pack_mark,
+    time_in,
+    with_time,
+)
 
 TOPIC = "clicks-by-page"
 
@@ -129,3 +139,17 @@ def test_a_writer_of_which_nothing_comes_is_not_waited_for_for_ever() -> None:
     time.end_doubts()
     time.marked(TOPIC, pack_mark(0, 901, False), 61)
     assert settled(time) == 901
+
+
+def test_more_writers_than_fit_in_a_commit_are_rejected() -> None:
+    WriterTimes("t", WRITERS_MAX)
+    with pytest.raises(TopologyError):
+        WriterTimes("t", WRITERS_MAX + 1)
+
+
+def test_the_time_header_is_removed_and_the_users_headers_are_kept() -> None:
+    own = [("trace", b"12345678")]
+    assert time_in(with_time(own, 9), 5) == (9, own)
+    assert time_in(with_time(None, 3), 5) == (5, None)
+    assert time_in(own, 5) == (5, own)
+    assert time_in([(HEADER, None)], 5) == (5, [(HEADER, None)])

@@ -18,7 +18,7 @@ from flowlog.streams.windows.keys import (
     unflagged,
 )
 from flowlog.streams.windows.kinds import HoppingWindow, SlidingWindow, WindowKind
-from flowlog.streams.windows.stored import StoredWindow, find_windows, stored_starts
+from flowlog.streams.windows.stored import TIME_MAX_MS, StoredWindow, find_windows, stored_starts
 
 GRID, SPAN = HoppingWindow(2, 1, 1), SlidingWindow(2, 1)
 STARTS = [0, 1, 2, 4]
@@ -72,3 +72,9 @@ def test_a_scan_without_matches_yields_one_cursor_per_window(
 
 def test_each_start_is_listed_once() -> None:
     assert list(stored_starts(filled(GRID)[0])) == STARTS
+
+
+@pytest.mark.parametrize("start_ms", [2**48, TIME_MAX_MS])
+def test_flags_keep_every_bit_of_the_time(start_ms: int) -> None:
+    key = store_key(b"k", start_ms)
+    assert unflagged(flagged(key, HIDDEN | WAITING)) == key

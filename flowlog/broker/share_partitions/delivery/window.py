@@ -153,8 +153,8 @@ class Window:
                 return max(run.first, from_offset)
         return None
 
-    def trim(self) -> bool:
-        """Let go of what has come to its end before everything else; whether there was any."""
+    def trim(self) -> None:
+        """Drop the finished runs at the start, and advance the start offset past them."""
         count = 0
         for run in self.runs:
             if not run.is_final:
@@ -162,7 +162,6 @@ class Window:
             self.start_offset = run.last + 1
             count += 1
         del self.runs[:count]
-        return count > 0
 
     def drop_before(self, offset: int) -> bool:
         """Forget everything before `offset`, whatever its state; whether that moved the start."""

@@ -8,7 +8,10 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.context import FixedTopics, GroupConfig, Topic
+from flowlog.broker.groups.group import GroupKind
 from flowlog.broker.groups.modern_draft import HeartbeatResult
+from flowlog.broker.groups.records.modern import TargetEpochRecord
+from flowlog.broker.groups.shard import replay_modern
 from flowlog.broker.groups.share import draft as states
 from flowlog.broker.groups.share.group import ShareGroup, missing
 from flowlog.broker.groups.share.heartbeat import ShareHeartbeat
@@ -152,3 +155,19 @@ def test_an_empty_group_stays_until_it_is_deleted(world: World) -> None:
     world.tick(30 * 24 * 3_600_000)
     assert group_of(world).state.states.initialized[A].partitions == {0, 1, 2, 3}
     assert group_of(world).delete_error() is ErrorCode.none
+
+
+def test_a_leftover_tombstone_does_not_create_a_group(world: World) -> None:
+    replay_modern(world.shard, TargetEpochRecord(GroupKind.SHARE, GROUP, None))
+    assert GROUP not in world.shard.groups
+
+
+def test_a_topic_change_is_noticed_again_after_a_failed_write(world: World) -> None:
+    beat(world, "m", 0, TOPICS)
+    make_states(world)
+    epoch = beat(world, "m", 2).member_epoch
+    world.shard.context.topics = FixedTopics([Topic("a", A, 5)], version=1)
+    request = ShareHeartbeat(GROUP, "m", epoch, "client", "/host", None)
+    failed = world.shard.share_heartbeat(request, world.now)
+    failed.on_written(ErrorCode.not_coordinator, world.now)
+    assert world.shard.share_heartbeat(request, world.now).records == failed.records != ()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from flowlog.broker.storage.compaction.batch_cleaning import AbortedData, BatchCleaner
 from flowlog.broker.storage.compaction.job import CleaningJob
 from flowlog.broker.storage.compaction.offset_map import OffsetMap
 from flowlog.records.batch import RecordBatchView
 from flowlog.records.builder import build_batch
+from flowlog.records.markers import ControlType, EndTransactionMarker, build_end_marker
 from flowlog.records.record import Record, iter_records
 
 JOB = CleaningJob(
@@ -53,3 +55,26 @@ def test_what_is_left_of_a_batch_keeps_its_times_and_the_largest_of_them(
     assert cleaned.max_timestamp_ms == 300
     assert cleaned.has_delete_horizon == (value is None)
     assert (cleaned.base_offset, cleaned.last_offset) == (0, 2)
+
+
+def test_a_marker_expires_only_after_its_records_are_gone() -> None:
+    producer = {"producer_id": 7, "producer_epoch": 0}
+    record = Record(b"k", b"v", (), 1)
+    data = build_batch([record], base_sequence=0, is_transactional=True, **producer)
+    commit = build_end_marker(
+        EndTransactionMarker(ControlType.COMMIT, 0), timestamp_ms=1, **producer
+    )
+    marker = (1).to_bytes(8) + commit[8:]
+    offsets = OffsetMap(0, keys_max=10, max_decompressed_bytes=10_000)
+    for batch in (data, build_batch([Record(b"other", b"v", (), 1)], base_offset=2)):
+        offsets.note(RecordBatchView(batch))
+    offsets.finish()
+
+    def clean(now_ms: int, *batches: bytes) -> list[bytes]:
+        cleaner = BatchCleaner(replace(JOB, now_ms=now_ms), offsets, AbortedData(()))
+        return [bytes(new) for old in batches if (new := cleaner.clean(RecordBatchView(old)))]
+
+    assert clean(0, data, marker) == [data, marker]
+    [expiring] = clean(0, marker)
+    assert clean(JOB.delete_retention_ms - 1, expiring) == [expiring]
+    assert clean(JOB.delete_retention_ms, expiring) == []

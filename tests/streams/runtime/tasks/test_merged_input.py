@@ -175,3 +175,12 @@ def test_what_is_done_is_not_done_again_after_a_restart(
     for writer in range(3):
         own = [int(one[2:]) for one in done if one[0] == str(writer)]
         assert all(earlier < later for earlier, later in pairwise(own))
+
+
+def test_clearing_forgets_the_marks_that_were_not_processed() -> None:
+    log, topic = Log(), merged(1)
+    log.record(0, 4)
+    log.mark(0, 4, AT_END)
+    topic.add(log.read())
+    topic.clear()
+    assert (len(topic), topic.next_offset, topic.until_ms) == (0, 0, -1)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flowlog.streams.runtime.tasks.pace import FIRST, MOST, Pace
+from flowlog.streams.runtime.tasks.pace import FIRST, MOMENT_S, MOST, Pace
 from flowlog.streams.runtime.tasks.task import TaskId
 
 TASK = TaskId(0, 0)
@@ -36,3 +36,10 @@ def test_async_steps_are_filled_until_that_takes_too_long() -> None:
     assert pace.may_fill_steps(TASK)
     pace.note(TASK, 16, 16 * 30.0)
     assert not pace.may_fill_steps(TASK)
+
+
+def test_a_full_batch_grows_if_the_larger_one_would_still_be_quick() -> None:
+    for count, share, limit in [(FIRST, 0.24, 4 * FIRST), (FIRST, 0.25, FIRST), (99, 0.1, FIRST)]:
+        pace = Pace()
+        pace.note(TASK, count, share * MOMENT_S)
+        assert pace.limit(TASK) == limit
