@@ -259,7 +259,7 @@ class RaftMachine:
 
     @property
     def is_voter(self) -> bool:
-        return self.voters.get(self.me.node_id) == self.me
+        return self.voters.get(self._me.node_id) == self.me
 
     @property
     def is_alone(self) -> bool:
@@ -367,7 +367,8 @@ class RaftMachine:
             self.outbox.append((key.node_id, vote))
 
     def _other_voters(self) -> list[Key]:
-        return [key for key in self.voters.values() if key != self.me]
+        me = self.me
+        return [key for key in self.voters.values() if key != me]
 
     def on_vote(self, vote: Vote, now_ms: float) -> Answer:
         """Another node asks for this one's vote; whether it is a voter the candidate may know better."""
