@@ -20,6 +20,10 @@ class MemoryCommitLog:
         self._held = False
         self._moved = anyio.Event()
 
+    @property
+    def end_offset(self) -> int:
+        return len(self.records)
+
     def append(self, entries: Sequence[LogEntry]) -> int:
         if self.append_error is not None:
             raise self.append_error

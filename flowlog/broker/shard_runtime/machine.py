@@ -100,6 +100,11 @@ LogEntry: TypeAlias = CoordinatorRecord | CoordinatorMarker
 class CommitLog(Protocol):
     """An append-only log with one writer. Offsets count records; end offsets are exclusive."""
 
+    @property
+    def end_offset(self) -> int:
+        """Behind the last record, committed or not."""
+        ...
+
     def append(self, entries: Sequence[LogEntry]) -> int:
         """Append all entries, or none; return the log end offset behind the last of them.
 

@@ -25,6 +25,10 @@ class PartitionCommitLog:
         self._partition = partition
         self._clock = clock
 
+    @property
+    def end_offset(self) -> int:
+        return self._partition.log.log_end_offset
+
     def append(self, entries: Sequence[LogEntry]) -> int:
         """Append the records as one batch, or the marker; return the offset after the last.
 

@@ -164,7 +164,10 @@ class ShardRuntime(Generic[M]):
         return Now(self._clock.monotonic_ms(), self._clock.now_ms())
 
     async def load(self) -> None:
-        """Replay the log from its start, then serve.
+        """Replay the log from its start; serve once all of it is committed.
+
+        A new leader's log may end with records that the next leader does not have. This does not wait
+        for their commit, which may need metadata that the caller has yet to apply.
 
         Raises:
             ValueError: a record is not what its version says; the shard stays unserved.
@@ -179,12 +182,18 @@ class ShardRuntime(Generic[M]):
             count += 1
             if count % REPLAY_SLICE == 0:
                 await checkpoint()
-        if self.state is ShardState.LOADING:  # else it was closed while we slept
+        logger.debug("%s loaded, %d records", self.name, count)
+        loaded = Write(self._log.end_offset, self._activate)
+        if self._log.is_committed(loaded.end_offset):
+            self._finish(loaded, ErrorCode.none)
+        else:
+            self._await_commit(loaded)
+
+    def _activate(self, _: ErrorCode, now: Now) -> None:
+        if self.state is ShardState.LOADING:  # else it was closed meanwhile
             self.state = ShardState.ACTIVE
             self._loaded.set()
-            self.machine.on_loaded(self.now())
-            self._look_at_deadline()
-            logger.debug("%s loaded, %d records", self.name, count)
+            self.machine.on_loaded(now)
 
     async def wait_loaded(self) -> None:
         """Return once the shard is active or closed."""

@@ -153,7 +153,7 @@ class Shards(Generic[M]):
                 self._tasks = None
 
     def _next_deadline_ms(self) -> int | None:
-        deadlines = (shard.machine.next_deadline_ms() for shard in self)
+        deadlines = (s.machine.next_deadline_ms() for s in self if s.state is ShardState.ACTIVE)
         return min((d for d in deadlines if d is not None), default=None)
 
     async def _serve_deadlines(self) -> None:

@@ -366,3 +366,23 @@ async def test_timed_work_on_a_log_that_commits_later_leaves_nothing_behind() ->
         log.release()
         await anyio.wait_all_tasks_blocked()
         assert shard.read("at once") == "at once"
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+async def test_a_new_coordinator_acts_only_on_committed_records(is_committed: bool) -> None:
+    """Else it writes the markers of a commit that the next coordinator does not have, and aborts."""
+    log = MemoryCommitLog()
+    log.hold()
+    log.append([CoordinatorRecord(b"n", b"5")])
+    async with running(log) as shards:
+        [shard] = shards
+        assert not shard.machine.loaded
+        with pytest.raises(KafkaError) as raised:
+            shards.get(0)
+        assert raised.value.error_code is ErrorCode.coordinator_load_in_progress
+        if is_committed:
+            log.release()
+        else:
+            log.fail_commits(KafkaError(ErrorCode.not_leader_or_follower))
+        await shards.wait_loaded(0)
+        assert shard.machine.loaded == is_committed

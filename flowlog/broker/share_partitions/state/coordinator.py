@@ -76,6 +76,10 @@ class PrunableLog:
         self._end_offset = 0
         self._snapshots = SnapshotOffsets()
 
+    @property
+    def end_offset(self) -> int:
+        return self._log.end_offset
+
     def append(self, entries: Sequence[LogEntry]) -> int:
         end_offset = self._log.append(entries)
         for offset, entry in enumerate(entries, end_offset - len(entries)):
