@@ -23,6 +23,11 @@ from .cluster import Cluster
 WRITE_MARKERS, WRITE_MARKERS_VERSION = 27, 2
 ADD_PARTITIONS, ADD_PARTITIONS_VERSION = 24, 5
 TIMEOUT_S: Final = 10.0
+FOR_PRODUCERS: Final = {
+    ErrorCode.producer_fenced: ErrorCode.invalid_producer_epoch,
+    # The coordinator does not know another topic of the request yet.
+    ErrorCode.operation_not_attempted: ErrorCode.coordinator_not_available,
+}
 
 Outcomes = Mapping[TopicPartition, ErrorCode]
 
@@ -162,7 +167,7 @@ def _admissions(response: Any, partitions: Collection[TopicPartition]) -> Outcom
         for topic in transaction.topic_results:
             for row in topic.results_by_partition:
                 found[topic.name, row.partition_index] = ErrorCode(row.partition_error_code)
-    return found
+    return {key: FOR_PRODUCERS.get(error, error) for key, error in found.items()}
 
 
 def leader_of(image: MetadataImage, topic: str, index: int, *, or_else: int) -> int:

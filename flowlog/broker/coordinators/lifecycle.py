@@ -6,6 +6,7 @@ They come with the partitions of their topics, and go with the broker.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 from uuid import UUID
@@ -76,7 +77,7 @@ class Coordinators:
         self.markers: MarkerPort = BrokerMarkers(image, partitions, self.groups, clock)
         """Those of partitions here; the coordinator also reaches the others."""
         self.transactions = TransactionCoordinator(
-            transaction_config(config),
+            replace(transaction_config(config), can_be_deposed=cluster is not None),
             clock,
             TRANSACTIONS.open_log(partitions, clock),
             partition_count=partial(image.partition_count, TRANSACTIONS_TOPIC),

@@ -76,19 +76,30 @@ def _rows(request: Any, context: RequestContext) -> Iterator[CommitRow]:
 
 
 async def _admit(request: Any, context: RequestContext) -> ErrorCode:
-    """Whether the offsets are part of the producer's transaction."""
+    """Whether the offsets are part of the producer's transaction, whose coordinator may be remote.
+
+    A marker can overtake its answer. Nothing would end offsets written after that, so it is asked again.
+    """
     if not request.group_id:
         return ErrorCode.invalid_group_id
     services = context.services
-    partition = (OFFSETS_TOPIC, services.groups.partition_for(request.group_id))
-    errors = await services.transactions.admit(
-        request.transactional_id,
-        producer_id=request.producer_id,
-        producer_epoch=request.producer_epoch,
-        partitions=(partition,),
-        is_implicit=context.version >= IMPLICIT_SINCE,
-    )
-    error = errors[partition]
+    assert services.transaction_gate is not None
+    index = services.groups.partition_for(request.group_id)
+    while True:
+        partition = services.partitions.of_topic(OFFSETS_TOPIC).get(index)
+        if partition is None:
+            return ErrorCode.not_coordinator
+        may_have_ended = partition.watch_markers(request.producer_id)
+        errors = await services.transaction_gate.admit(
+            request.transactional_id,
+            producer_id=request.producer_id,
+            producer_epoch=request.producer_epoch,
+            partitions=((OFFSETS_TOPIC, index),),
+            is_implicit=context.version >= IMPLICIT_SINCE,
+        )
+        if not may_have_ended():
+            break
+    error = errors[OFFSETS_TOPIC, index]
     if error is ErrorCode.transaction_abortable and context.version < ABORTABLE_SINCE:
         return ErrorCode.invalid_txn_state
     return error

@@ -7,6 +7,7 @@ it; with more of them, once all that are in sync have it (`Replicas`).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from uuid import UUID
 
@@ -215,10 +216,12 @@ class Partition:
         `is_conformed`: the batch is what `log.conform` made of a client's.
 
         Raises:
-            KafkaError: the batch breaks a rule; nothing was written.
+            KafkaError: the batch breaks a rule, or another broker leads; nothing was written.
             TooLongHereError: `log.conform` has to read it first; nothing was written.
             OSError: the disk failed.
         """
+        if not self.is_led_here:
+            raise KafkaError(ErrorCode.not_leader_or_follower)
         if verification is not None:
             self._check_verified(RecordBatchView(batches), verification)
         result = self.log.append_as_leader(
@@ -245,6 +248,11 @@ class Partition:
         if self.log.producers.has_open_transaction(batch.producer_id, batch.producer_epoch):
             return ONGOING
         return self._verifications.begin(batch, is_implicit=is_implicit)
+
+    def watch_markers(self, producer_id: int) -> Callable[[], bool]:
+        """A function that tells whether a transaction of the producer may have ended here since."""
+        has_marker = self._verifications.watch(producer_id)
+        return lambda: has_marker() or not self.is_led_here
 
     def _check_verified(self, batch: RecordBatchView, verification: Verification) -> None:
         """Raises KafkaError INVALID_TXN_STATE or OUT_OF_ORDER_SEQUENCE_NUMBER."""
@@ -274,6 +282,8 @@ class Partition:
                 a newer coordinator did. Nothing was written.
             OSError: the disk failed.
         """
+        if not self.is_led_here:
+            raise KafkaError(ErrorCode.not_leader_or_follower)
         outcome = ControlType.COMMIT if committed else ControlType.ABORT
         result = self.log.append_marker(
             EndTransactionMarker(outcome, coordinator_epoch),
@@ -283,7 +293,10 @@ class Partition:
             leader_epoch=self.leader_epoch,
             now_ms=now_ms,
         )
-        self._verifications.end(producer_id)
+        if transaction_version >= 2:
+            self._verifications.end_before(producer_id, producer_epoch)
+        else:
+            self._verifications.end(producer_id)
         if not self.log.flusher.must_flush_before_ack:
             self._advance_high_watermark()
         if self._append_waiters:

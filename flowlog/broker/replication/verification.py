@@ -9,6 +9,7 @@ Source: KIP-890; VerificationStateEntry and ProducerAppendInfo.checkSequence in 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from kio.schema.errors import ErrorCode
@@ -55,12 +56,21 @@ class Verifications:
         known = self._by_producer.get(batch.producer_id)
         if known is None or known.producer_epoch < batch.producer_epoch:
             known = Verification(batch.producer_epoch, batch.base_sequence, is_implicit=is_implicit)
-            self._by_producer[batch.producer_id] = known
-            if len(self._by_producer) > VERIFICATIONS_MAX:
-                del self._by_producer[next(iter(self._by_producer))]
+            self._remember(batch.producer_id, known)
         elif known.producer_epoch == batch.producer_epoch:
             known.lowest_sequence = min(known.lowest_sequence, batch.base_sequence)
         return known
+
+    def watch(self, producer_id: int) -> Callable[[], bool]:
+        """For a group's offsets, which have no sequences: tells whether a marker has come since."""
+        known = self._by_producer.get(producer_id) or Verification(-1, -1, is_implicit=False)
+        self._remember(producer_id, known)
+        return lambda: self._by_producer.get(producer_id) is not known
+
+    def _remember(self, producer_id: int, verification: Verification) -> None:
+        self._by_producer[producer_id] = verification
+        if len(self._by_producer) > VERIFICATIONS_MAX:
+            del self._by_producer[next(iter(self._by_producer))]
 
     def check(self, batch: RecordBatchView, verification: Verification, *, is_known: bool) -> None:
         """Decide whether the batch may start the transaction that its coordinator knows of.
@@ -87,3 +97,9 @@ class Verifications:
     def end(self, producer_id: int) -> None:
         """A transaction began or ended here: what is still being asked is about another one."""
         self._by_producer.pop(producer_id, None)
+
+    def end_before(self, producer_id: int, producer_epoch: int) -> None:
+        """A marker of transaction version 2 has the epoch of the next transaction, which goes on."""
+        known = self._by_producer.get(producer_id)
+        if known is not None and known.producer_epoch < producer_epoch:
+            self.end(producer_id)

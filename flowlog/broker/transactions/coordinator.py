@@ -28,6 +28,7 @@ from flowlog.errors import KafkaError
 
 from .markers import FindShard, MarkerPort, MarkerSender
 from .producer_ids import NoProducerIdError, RefillableIds, RefillingIds
+from .records import TransactionRecord
 from .requests import AddPartitions, End, Ended, Filters, Initialize, Initialized, TransactionView
 from .shard import TransactionShard
 from .transaction import EPOCH_BUMP_SINCE, Producer, TopicPartition, TransactionConfig
@@ -59,7 +60,7 @@ class Writer:
             shard = self._find_shard(transactional_id)
             if shard.machine.is_ending(transactional_id):
                 return self._write_later(transactional_id, decide, failed)
-            answer = _carry_out(shard, decide(shard.machine, shard.now()))
+            answer = _carry_out(shard, transactional_id, decide(shard.machine, shard.now()))
             self._marker_sender.send()
         except NoProducerIdError:
             return self._write_later(transactional_id, decide, failed)
@@ -78,14 +79,16 @@ class Writer:
                 except NoProducerIdError:
                     await self._ids.refill()
                     continue
-                answer = _carry_out(shard, decision)
+                answer = _carry_out(shard, transactional_id, decision)
                 self._marker_sender.send()
                 return await result_of(answer)
         except (KafkaError, OSError) as error:
             return failed(client_error(error))
 
 
-def _carry_out(shard: ShardRuntime[TransactionShard], decision: Decision[R, Any]) -> Answer[R]:
+def _carry_out(
+    shard: ShardRuntime[TransactionShard], transactional_id: str, decision: Decision[R, Any]
+) -> Answer[R]:
     """The answer of a decision. What it says of the state is true once that is committed, too.
 
     Raises:
@@ -94,7 +97,20 @@ def _carry_out(shard: ShardRuntime[TransactionShard], decision: Decision[R, Any]
     if decision.records:
         return shard.write(decision)
     assert not isinstance(decision.response, Reply), "nothing is ever parked here"
-    return shard.read(decision.response)
+    return _confirmed(shard, transactional_id, decision.response)
+
+
+def _confirmed(
+    shard: ShardRuntime[TransactionShard], transactional_id: str, response: R
+) -> Answer[R]:
+    """The answer to a retry, or a refusal. From stale state it would fence a healthy producer.
+
+    So the transaction is written again unchanged: a deposed coordinator cannot commit that.
+    """
+    if not shard.machine.config.can_be_deposed:
+        return shard.read(response)
+    record = TransactionRecord(transactional_id, shard.machine.transactions.get(transactional_id))
+    return shard.write(Decision(response, (record,)))
 
 
 class TransactionCoordinator(Coordinator[TransactionShard]):
@@ -183,9 +199,13 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         """Whether each partition is part of the producer's ongoing transaction."""
         verified = self._verify_now(transactional_id, producer, partitions)
         try:
-            answer = self._shard(transactional_id).read(verified)
-        except KafkaError:
-            return verified  # which says so
+            shard = self._shard(transactional_id)
+            if any(error is not ErrorCode.none for error in verified.values()):
+                answer = _confirmed(shard, transactional_id, verified)
+            else:
+                answer = shard.read(verified)
+        except KafkaError as error:
+            return dict.fromkeys(partitions, error.error_code) if transactional_id else verified
         return answer_or_error(answer, lambda error: dict.fromkeys(partitions, error))
 
     def _verify_now(

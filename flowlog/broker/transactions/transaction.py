@@ -153,4 +153,6 @@ class TransactionConfig:
     id_expiration_ms: int = 7 * DAY_MS  # transactional.id.expiration.ms
     id_expiration_check_interval_ms: int = 3_600_000
     """transaction.remove.expired.transaction.cleanup.interval.ms"""
+    can_be_deposed: bool = False
+    """In a cluster: another coordinator may have taken over, unknown to this one."""
     verifies_partitions: bool = True  # transaction.partition.verification.enable

@@ -290,3 +290,33 @@ async def test_a_producer_waits_for_followers_as_long_as_it_said(directory: LogD
     assert anyio.current_time() - began_s == pytest.approx(5.5), (
         "and hears at once that they have them"
     )
+
+
+def test_a_former_leader_appends_nothing(directory: LogDirectory) -> None:
+    """Coordinators and waiting requests may still hold it, but its log is a follower's now."""
+    partition = partition_of(directory, LogConfig())
+    partition.resign()
+    with pytest.raises(KafkaError) as records:
+        partition.append(batch(), now_ms=NOW_MS)
+    with pytest.raises(KafkaError) as marker:
+        TransactionalWriter(7).end(partition, committed=True)
+    assert records.value.error_code is marker.value.error_code is ErrorCode.not_leader_or_follower
+    assert partition.log.log_end_offset == 0
+
+
+def test_the_marker_of_the_last_transaction_does_not_refuse_the_next(
+    directory: LogDirectory,
+) -> None:
+    """EndTxn is answered before the markers are written, so the next batch can come first."""
+    partition = partition_of(directory, LogConfig())
+    first = TransactionalWriter(7).batch(0, epoch=1)
+    verification = partition.begin_verification(RecordBatchView(first), is_implicit=True)
+    partition.append_marker(
+        producer_id=7,
+        producer_epoch=1,
+        committed=True,
+        coordinator_epoch=0,
+        transaction_version=2,
+        now_ms=NOW_MS,
+    )
+    assert partition.append(first, now_ms=NOW_MS, verification=verification).base_offset == 1

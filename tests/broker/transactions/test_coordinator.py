@@ -76,6 +76,18 @@ async def test_a_fenced_writer_hears_of_its_epoch() -> None:
         assert await world.admit(A, is_implicit=False) == {A: ErrorCode.invalid_producer_epoch}
 
 
+@pytest.mark.parametrize("is_deposed", [True, False])
+@pytest.mark.parametrize("is_implicit", [True, False])
+async def test_a_deposed_coordinator_fences_nobody(is_deposed: bool, is_implicit: bool) -> None:
+    async with running(can_be_deposed=True) as world:
+        await world.start()
+        if is_deposed:
+            world.log.hold()
+            world.log.fail_commits(KafkaError(ErrorCode.not_leader_or_follower))
+        error = ErrorCode.not_coordinator if is_deposed else ErrorCode.invalid_producer_epoch
+        assert await world.admit(A, is_implicit=is_implicit) == {A: error}
+
+
 async def test_verification_can_be_turned_off_but_not_adding() -> None:
     async with running(verifies_partitions=False) as world:
         assert await world.admit(A, is_implicit=False) == {A: ErrorCode.none}
