@@ -194,5 +194,5 @@ class QuotaAdmin:
         try:
             await self._controller.change_for_client(decide)
         except KafkaError as error:
-            return [outcome or error for outcome in outcomes]
+            return [outcome or error for outcome in outcomes] or [error] * len(changes)
         return outcomes

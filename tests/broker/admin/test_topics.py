@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
 from uuid import UUID
 
 import pytest
@@ -10,6 +11,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.topics import (
     INTERNAL_TOPICS,
     NewTopic,
+    TopicAdmin,
     TopicDefaults,
     decide_more_partitions,
     decide_topic,
@@ -172,3 +174,11 @@ def test_names_that_metrics_cannot_tell_apart_are_refused() -> None:
     assert refused.value.error_code is ErrorCode.invalid_topic_exception
     image.apply(RemoveTopicRecord(TOPIC_ID))
     made(image, NewTopic("a_b"))
+
+
+@pytest.mark.anyio
+async def test_a_former_controller_refuses_each_topic() -> None:
+    controller, error = AsyncMock(), KafkaError(ErrorCode.not_controller)
+    controller.change_for_client.side_effect = error
+    admin = TopicAdmin(controller, DEFAULTS)
+    assert await admin.create([NewTopic("a"), NewTopic("b")]) == [error, error]
