@@ -2,7 +2,8 @@
 
 One loop and one connection for each of them, for all partitions together. A copy whose end the leader
 does not know is cut back to where both agree, which the answer says (KIP-595). Errors of one partition
-hold up no other.
+hold up no other. A long poll is interrupted when its broker becomes the leader of another partition,
+because writes to that one wait for this follower.
 Source: ReplicaFetcherThread and AbstractFetcherThread in apache/kafka, core.
 """
 
@@ -34,6 +35,8 @@ MAX_BYTES: Final = 10 * 1024 * 1024
 PARTITION_BYTES: Final = 1024 * 1024
 TIMEOUT_S: Final = 10.0
 RETRY_MS: Final = 1_000
+SOON_MS: Final = 20
+"""The first pause after an error, which doubles: a new leader may not know yet that it leads."""
 RECONNECT_S: Final = 0.2
 LATEST, EARLIEST = -1, -2
 
@@ -61,7 +64,9 @@ class ReplicaFetcher:
         self._clock = clock
         self._peers = Peers(f"broker-{node_id}-fetcher-0")
         self._running: set[int] = set()
-        self._retry_ms: dict[tuple[UUID, int], float] = {}
+        self._epochs: dict[tuple[UUID, int], int] = {}
+        """The leader epochs that `follow` saw last."""
+        self._long_polls: dict[int, anyio.CancelScope] = {}
         self._tasks: TaskGroup | None = None
 
     async def run(self) -> None:
@@ -78,6 +83,13 @@ class ReplicaFetcher:
         """The metadata has changed: ask every broker that leads one of our copies."""
         if self._tasks is None:
             return
+        known, self._epochs = self._epochs, {}
+        for key, one in self._partitions.followed.items():
+            self._epochs[key] = one.leader_epoch
+            if known.get(key) != one.leader_epoch:
+                one.retry_ms = one.backoff_ms = 0
+                if one.leader in self._long_polls:
+                    self._long_polls[one.leader].cancel()
         leaders = {followed.leader for followed in self._partitions.followed.values()}
         for leader in leaders - self._running - {-1}:
             self._running.add(leader)
@@ -85,29 +97,37 @@ class ReplicaFetcher:
 
     async def _copy_from(self, leader: int) -> None:
         """Fetch from one broker for as long as it leads something."""
+        is_answered = True
         try:
-            while any(one.leader == leader for one in self._partitions.followed.values()):
+            while led := [
+                one for one in self._partitions.followed.values() if one.leader == leader
+            ]:
                 address = self._address_of(leader)
                 now_ms = self._clock.monotonic_ms()
-                wanted = [
-                    one
-                    for key, one in self._partitions.followed.items()
-                    if one.leader == leader and self._retry_ms.get(key, 0) <= now_ms
-                ]
+                wanted = [one for one in led if one.retry_ms <= now_ms]
+                retries_ms = (one.retry_ms - now_ms for one in led if one.retry_ms > now_ms)
+                wait_ms = min((MAX_WAIT_MS if is_answered else 0, *retries_ms))
                 if address is None or not wanted:
-                    await asyncio.sleep(RECONNECT_S)
+                    await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
                     continue
                 try:
-                    await self._fetch(self._peers.at(address), wanted)
+                    is_answered = await self._fetch(self._peers.at(address), wanted, wait_ms)
                 except PeerError as error:
                     logger.info("copies of broker %d wait: %s", leader, error, extra=RARELY)
                     await asyncio.sleep(RECONNECT_S)
         finally:
             self._running.discard(leader)
 
-    async def _fetch(self, peer: Peer, wanted: list[Followed]) -> None:
+    async def _fetch(self, peer: Peer, wanted: list[Followed], wait_ms: int) -> bool:
+        """False: it was interrupted. One that does not wait never is, so there is progress."""
         epochs = {(one.topic_id, one.index): one.leader_epoch for one in wanted}
-        response = await peer.call(FETCH, FETCH_VERSION, self._request(wanted), timeout_s=TIMEOUT_S)
+        with anyio.CancelScope() as poll:
+            if wait_ms:
+                self._long_polls[wanted[0].leader] = poll
+            request = self._request(wanted, wait_ms)
+            response = await peer.call(FETCH, FETCH_VERSION, request, timeout_s=TIMEOUT_S)
+        if poll.cancelled_caught:
+            return False
         if response.error_code:
             raise PeerError(f"{peer.address}: {ErrorCode(response.error_code).name}")
         for topic in response.responses:
@@ -118,14 +138,21 @@ class ReplicaFetcher:
                     continue  # It leads no more.
                 try:
                     await self.take(peer, followed, row)
+                    followed.backoff_ms = 0
                 except (KafkaError, OSError) as error:
                     if isinstance(error, PeerError):
                         raise
-                    name = f"{followed.topic}-{followed.index}"
-                    logger.warning("the copy of %s waits: %s", name, error, extra=RARELY)
-                    self._retry_ms[key] = self._clock.monotonic_ms() + RETRY_MS
+                    self._back_off(followed, error)
+        return True
 
-    def _request(self, wanted: list[Followed]) -> Any:
+    def _back_off(self, followed: Followed, error: Exception) -> None:
+        followed.backoff_ms = min(2 * followed.backoff_ms or SOON_MS, RETRY_MS)
+        followed.retry_ms = self._clock.monotonic_ms() + followed.backoff_ms
+        if followed.backoff_ms == RETRY_MS:
+            name = f"{followed.topic}-{followed.index}"
+            logger.warning("the copy of %s waits: %s", name, error, extra=RARELY)
+
+    def _request(self, wanted: list[Followed], wait_ms: int) -> Any:
         m = messages.fetch.request
         by_topic: dict[UUID, list[Any]] = {}
         for one in wanted:
@@ -144,7 +171,7 @@ class ReplicaFetcher:
             replica_state=m.ReplicaState(
                 replica_id=self._node_id, replica_epoch=self._broker_epoch()
             ),
-            max_wait_ms=MAX_WAIT_MS,
+            max_wait_ms=wait_ms,
             min_bytes=1,
             max_bytes=MAX_BYTES,
             session_epoch=-1,

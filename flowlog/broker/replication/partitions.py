@@ -90,6 +90,9 @@ class Followed:
     leader_epoch: int = -1
     reader: Partition | None = None
     """For consumers that read from this copy, once there are any."""
+    backoff_ms: int = 0
+    retry_ms: int = 0
+    """After an error it is not fetched until then."""
 
     def advance(self, high_watermark: int) -> None:
         """More is committed, and it is here."""

@@ -347,3 +347,23 @@ async def test_a_consumer_of_a_copy_is_woken_by_what_comes(partitions: Partition
     await copy_until_done(partitions, leader)
     assert more.is_awake
     assert partitions.followed_copy("clicks", None, 0).high_watermark == 0
+
+
+async def test_a_new_leader_is_fetched_from_without_waiting_for_the_long_poll(
+    partitions: Partitions,
+) -> None:
+    moved = partitions.followed[CLICKS, 1]
+    moved.leader = NO_LEADER
+    leader = ScriptedLeader([])
+    async with copying(partitions, leader) as fetcher:
+        await leader.is_done.wait()
+        fetcher.follow()  # Other metadata interrupts nothing.
+        await anyio.wait_all_tasks_blocked()
+        moved.leader, moved.leader_epoch = 1, 4
+        fetcher.follow()
+        await anyio.wait_all_tasks_blocked()
+        assert leader.asked == [[(0, 0, -1, 3)], [(0, 0, -1, 3), (1, 0, -1, 4)]]
+        moved.leader_epoch = 5
+        fetcher.follow()
+        await anyio.wait_all_tasks_blocked()
+        assert len(leader.asked) == 2, "constant changes must not keep every fetch from finishing"

@@ -33,8 +33,8 @@ class LatePeer(Peer):
         return answer
 
 
-async def _fetch_late(self: ReplicaFetcher, peer: Peer, wanted: list[Any]) -> None:
-    await _fetch(self, LatePeer(peer), wanted)
+async def _fetch_late(self: ReplicaFetcher, peer: Peer, wanted: list[Any], wait_ms: int) -> bool:
+    return await _fetch(self, LatePeer(peer), wanted, wait_ms)
 
 
 if __name__ == "__main__":

@@ -84,6 +84,8 @@ def _look(
             except KafkaError as error:
                 row = FetchPartitionResult(wanted.index, error.error_code)
                 size_bytes += request.min_bytes  # It has to be told at once.
+            except OSError:  # Storage has logged it.
+                row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
             else:
                 partition.watch_appends(waiter)
                 partitions.append(partition)
