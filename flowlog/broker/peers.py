@@ -67,9 +67,10 @@ class Peer:
         self, api_key: int, version: int, body: bytes, *, timeout_s: float
     ) -> memoryview:
         """As `call`, for bodies that are bytes already."""
+        deadline_s = asyncio.get_running_loop().time() + timeout_s  # The wait for its turn counts.
         async with self._turn:
             try:
-                async with asyncio.timeout(timeout_s):
+                async with asyncio.timeout_at(deadline_s):
                     return await self._exchange(api_key, version, body)
             except ConnectionRefusedError as error:
                 self.close()

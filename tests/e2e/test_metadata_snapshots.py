@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 from contextlib import closing
 from pathlib import Path
 from uuid import UUID
 
+import pytest
+from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.testing.cluster_process import ClusterProcess
+from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.load import client_settings
 from tests.e2e.waiting import wait_until
 
@@ -66,3 +70,22 @@ def _check(cluster: ClusterProcess) -> None:
         resource = ConfigResource(ResourceType.TOPIC, "kept")
         configs = admin.describe_configs([resource])[resource].result(30)
         assert configs["retention.ms"].value == "77000"
+
+
+@pytest.mark.slow
+def test_a_topic_that_is_newer_than_the_snapshot_keeps_its_records_over_a_restart(
+    tmp_path: Path,
+) -> None:
+    often = {"metadata.log.max.record.bytes.between.snapshots": "3000"}
+    with ClusterProcess(tmp_path, often) as cluster:
+        admin = AdminClient(client_settings(cluster.bootstrap))
+        names = (f"old-{number}" for number in itertools.count())
+        while len(list(tmp_path.glob(f"*/{UUID(int=1)}-0/*.checkpoint"))) < 2 * 3:
+            _make(admin, next(names))
+        _make(admin, "new")
+        producer = Producer({**client_settings(cluster.bootstrap), "enable.idempotence": True})
+        producer.produce("new", b"kept", partition=0)
+        assert producer.flush(30) == 0
+        cluster.kill()
+        cluster.start()
+        assert read_topic(cluster.bootstrap, "new", 1) == {0: [b"kept"]}

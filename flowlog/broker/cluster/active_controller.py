@@ -50,8 +50,8 @@ class ActiveController:
             if address is not None:
                 try:
                     peer = self._peers.at(address)
-                    response = await peer.call(
-                        api_key, version, request, timeout_s=min(left_s, CALL_S)
+                    response = await self._quorum.call_leader(
+                        peer, api_key, version, request, timeout_s=min(left_s, CALL_S)
                     )
                     if error_of(response) != ErrorCode.not_controller:
                         return response

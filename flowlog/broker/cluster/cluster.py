@@ -47,7 +47,8 @@ from .voter_changes import VoterChanges
 
 ALLOCATE_IDS, ALLOCATE_IDS_VERSION = 67, 0
 ENVELOPE, ENVELOPE_VERSION = 58, 0
-LOOK_S: Final = 0.25
+LOOK_S: Final = 0.1
+PROBE_S: Final = 0.2
 QUIET_MS: Final = 1_500
 """A heartbeat has not come: it is looked whether the broker's process has ended."""
 LOOPBACK: Final = bytes((127, 0, 0, 1))
@@ -55,10 +56,6 @@ _header: Final = Struct(">hhih")
 TIMEOUT_S: Final = 30.0
 
 logger = logging.getLogger(__name__)
-
-
-def _fence(node_id: int, image: MetadataImage) -> list[MetadataRecord]:
-    return [] if image.brokers[node_id].is_fenced else list(fence(image, node_id))
 
 
 class Cluster:
@@ -170,12 +167,13 @@ class Cluster:
                 is_new = led_epoch != self.quorum.leader_epoch
                 if is_new:
                     led_epoch = self.quorum.leader_epoch
-                    self.sessions.begin(image, now_ms)
+                    self.sessions.begin(image, now_ms, predecessor=self.quorum.former_leader_id)
                     await self._begin_cluster()
                 if is_new or (quiet := self.sessions.quiet(image, now_ms, QUIET_MS)):
                     quiet = [b.node_id for b in image.live_brokers()] if is_new else quiet
-                    await self._fence(await self._ended(quiet))
-                await self._fence(self.sessions.overdue(image, now_ms))
+                    await self._end_sessions_of_the_dead(quiet)
+                for node_id in self.sessions.overdue(image, self._clock.monotonic_ms()):
+                    await self.controller.change(partial(self._fence_if_overdue, node_id))
                 await self._leader_search.look(now_ms)
                 if time.monotonic() - balanced_s >= self._balance_s:
                     balanced_s = time.monotonic()
@@ -183,19 +181,20 @@ class Cluster:
             except (KafkaError, StorageError) as error:
                 logger.info("the controller's rounds: %s", error)
 
-    async def _ended(self, node_ids: Sequence[int]) -> list[int]:
-        """Those whose process has ended: no need to wait until their session has."""
-        ended = []
+    async def _end_sessions_of_the_dead(self, node_ids: Sequence[int]) -> None:
+        """Where the process has ended there is no need to wait for the timeout."""
         for node_id in node_ids:
             address = self.address_of(node_id)
-            if address is not None and node_id != self.quorum.node_id and await is_gone(address):
-                ended.append(node_id)
-        return ended
+            with anyio.move_on_after(PROBE_S):
+                if address and node_id != self.quorum.node_id and await is_gone(address):
+                    self.sessions.end(node_id)
 
-    async def _fence(self, node_ids: Sequence[int]) -> None:
-        for node_id in node_ids:
-            logger.warning("broker %d is gone: others lead its partitions", node_id)
-            await self.controller.change(partial(_fence, node_id))
+    def _fence_if_overdue(self, node_id: int, image: MetadataImage) -> list[MetadataRecord]:
+        """Checked again in its turn: a heartbeat may have been queued behind a long change."""
+        if node_id not in self.sessions.overdue(image, self._clock.monotonic_ms()):
+            return []
+        logger.warning("broker %d is gone: others lead its partitions", node_id)
+        return list(fence(image, node_id))
 
     async def _begin_cluster(self) -> None:
         """The first leader of all writes down which features there are, and the least ISR.

@@ -1,6 +1,6 @@
 """`Membership`: registers this broker with the controller, and says that it lives until it stops.
 
-A broker that the controller has not heard from for nine seconds is fenced: others lead its partitions.
+A broker that the controller has not heard from for a session is fenced: others lead its partitions.
 One whose epoch is refused was taken for dead, or replaced, and registers again.
 Source: BrokerLifecycleManager in apache/kafka, core; KIP-631.
 """

@@ -254,7 +254,7 @@ _OWN = [
     ConfigKey(
         "broker.session.timeout.ms",
         ConfigType.INT,
-        "9000",
+        "4000",
         "After so long without a sign of life others lead a broker's partitions.",
         low=1,
     ),

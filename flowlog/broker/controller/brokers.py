@@ -72,9 +72,14 @@ class BrokerSessions:
         self._session_ms = session_ms
         self._heard_ms: dict[int, float] = {}
 
-    def begin(self, image: MetadataImage, now_ms: float) -> None:
-        """This node has become the active controller: nobody is overdue yet."""
+    def begin(self, image: MetadataImage, now_ms: float, *, predecessor: int = -1) -> None:
+        """This node has become the active controller: nobody is overdue yet.
+
+        The controller before it gets half a session: its silence is the usual cause of an election.
+        """
         self._heard_ms = {broker.node_id: now_ms for broker in image.live_brokers()}
+        if predecessor in self._heard_ms:
+            self._heard_ms[predecessor] -= self._session_ms / 2
 
     def touch(self, node_id: int, now_ms: float) -> None:
         self._heard_ms[node_id] = now_ms

@@ -202,6 +202,8 @@ class RaftMachine:
         self.role = Role.UNATTACHED
         self.high_watermark = -1
         """Exclusive; -1 until a leader has told it. Never goes back."""
+        self._first_high_watermark: int | None = None
+        """What a leader said first since this node started."""
         self.outbox: list[tuple[int, Message]] = []
         self.epoch_start_offset = 0
         """Of a leader: where its own records begin. What is older counts only with one of them."""
@@ -269,6 +271,14 @@ class RaftMachine:
     @property
     def _majority(self) -> int:
         return _majority_of(self.voters)
+
+    def has_caught_up(self, applied: Position) -> bool:
+        """Whether the log up to `applied` has all that was committed before this node started.
+
+        That takes a leader's high watermark, and a record of its epoch: a new leader may know an old one.
+        """
+        target = 0 if self.is_leader else self._first_high_watermark
+        return target is not None and applied.epoch == self.epoch and applied.offset >= target
 
     # Time
 
@@ -384,6 +394,10 @@ class RaftMachine:
         )
         if self.state.is_new and vote.log_end != EMPTY:
             is_granted = False
+        if vote.is_pre_vote and vote.log_end < end and self._is_leaderless():
+            self._deadline_ms = (
+                now_ms  # The other has lost the leader too, and would vote for this one.
+            )
         if is_granted and not vote.is_pre_vote:
             self._take_part()
             self._change(State(self.epoch, voted=vote.candidate))
@@ -394,6 +408,9 @@ class RaftMachine:
         return self.role is not Role.LEADER and not (
             self.role is Role.FOLLOWER and self._has_fetched
         )
+
+    def _is_leaderless(self) -> bool:
+        return self.role in (Role.FOLLOWER, Role.PROSPECTIVE) and not self._has_fetched
 
     def _may_vote_for(self, candidate: Key) -> bool:
         if self.role not in (Role.UNATTACHED, Role.PROSPECTIVE) or self.leader_id != NO_NODE:
@@ -545,6 +562,9 @@ class RaftMachine:
 
     def on_fetched(self, answer: Answer, now_ms: float) -> bool:
         """An answer to this node's fetch; whether what it says of the log is to be followed."""
+        is_news = (answer.epoch, answer.leader_id) != (self.epoch, self.leader_id)
+        if answer.error is not ErrorCode.none and not is_news:
+            return False  # No sign that the leader still leads: an election goes on.
         self._follow(answer.epoch, answer.leader_id, now_ms)
         if (
             answer.error is not ErrorCode.none
@@ -553,7 +573,7 @@ class RaftMachine:
         ):
             return False
         self._has_fetched = True
-        self._deadline_ms = now_ms + self._timeouts.fetch_ms
+        self._deadline_ms = now_ms + self._timeouts.fetch_ms + self._stagger_ms()
         if self.state.is_new and now_ms >= self._asked_ms + self._timeouts.election_ms:
             self._asked_ms = now_ms
             self._ask_for_votes(is_pre_vote=True)  # For their epochs.
@@ -563,11 +583,18 @@ class RaftMachine:
         """Nobody listens any more where the leader was: stand soon, and let others stand."""
         if self.role is Role.FOLLOWER and self.leader_id == node_id:
             self._has_fetched = False
-            soon_ms = now_ms + self._draw(0, self._timeouts.election_ms // 4)
+            soon_ms = now_ms + self._stagger_ms()
             self._deadline_ms = min(self._deadline_ms, soon_ms)
+
+    def _stagger_ms(self) -> int:
+        """Followers lose their leader at the same moment. Standing together would split the vote."""
+        rank = sum(self.leader_id != node_id < self._me.node_id for node_id in self.voters)
+        return rank * self._timeouts.election_ms // 5
 
     def learn_high_watermark(self, high_watermark: int) -> None:
         """The leader's, once this follower has appended what came with it."""
+        if self._first_high_watermark is None:
+            self._first_high_watermark = high_watermark
         end = self._log.end()
         if (
             self.state.is_new

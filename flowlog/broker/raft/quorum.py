@@ -192,6 +192,9 @@ class Quorum:
         """What `_keep_time` sleeps until."""
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
+        self._calls: dict[anyio.CancelScope, Address] = {}
+        self.former_leader_id = NO_NODE
+        """The last leader that was another node."""
         self.machine = RaftMachine(
             me,
             self._voters.latest,
@@ -219,11 +222,9 @@ class Quorum:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether everything was handed on that was committed when the present leader began.
-
-        Its epoch's first record says so. The high watermark does not: a new leader may know an old one.
-        """
-        return self.applied > 0 and self._end.epoch_before(self.applied) == self.machine.epoch
+        """Whether the image is at least as new as the partitions' logs on this node's disk."""
+        applied = Position(self._end.epoch_before(self.applied), self.applied)
+        return self.applied > 0 and self.machine.has_caught_up(applied)
 
     @property
     def is_running(self) -> bool:
@@ -353,6 +354,11 @@ class Quorum:
             self._states.write(machine.state, kraft_version=1 if self.voters else 0)
             if machine.state.leader_id not in (NO_NODE, self._stored.leader_id):
                 logger.info("node %d leads epoch %d", machine.state.leader_id, machine.epoch)
+                for call, address in self._calls.items():
+                    if address != self.leader_address:
+                        call.cancel()
+            if self._stored.leader_id not in (NO_NODE, self.node_id):
+                self.former_leader_id = self._stored.leader_id
             self._stored = machine.state
         if machine.is_leader and self._led_epoch != machine.epoch:
             self._led_epoch = machine.epoch
@@ -388,6 +394,18 @@ class Quorum:
         self._settle()
 
     # Messages
+
+    async def call_leader(
+        self, peer: Peer, api_key: int, version: int, request: Any, *, timeout_s: float
+    ) -> Any:
+        """As `Peer.call`, but fails as soon as another node is elected: a dead machine is silent."""
+        with anyio.CancelScope() as call:
+            self._calls[call] = peer.address
+            try:
+                return await peer.call(api_key, version, request, timeout_s=timeout_s)
+            finally:
+                del self._calls[call]
+        raise PeerError(f"{peer.address} is not the leader any more")
 
     async def _send(self, node_id: int, message: Message) -> None:
         address = self.addresses.get(node_id)
@@ -440,7 +458,7 @@ class Quorum:
 
     async def _follow(self) -> None:
         """Fetch from the leader, or from anybody who may know it, for as long as there is another."""
-        is_answered = True
+        silent: Address | None = None
         while True:
             others = self._others()
             if self.machine.is_leader or not others:
@@ -448,13 +466,13 @@ class Quorum:
                 continue
             leader_id = self.machine.leader_id
             leader = None if leader_id == self.node_id else self.leader_address
-            address = leader if is_answered and leader else random.choice(others)
+            address = leader if leader and leader != silent else random.choice(others)
             try:
                 has_all = await self._fetch(self._fetching.at(address))
-                is_answered = True
+                silent = None
             except PeerError as error:
                 logger.debug("metadata: %s", error)
-                has_all = is_answered = False
+                has_all, silent = False, address
                 if isinstance(error, PeerGoneError) and address == leader:
                     self.machine.on_leader_gone(leader_id, self._now_ms())
                     self._settle()
@@ -497,7 +515,7 @@ class Quorum:
             forgotten_topics_data=(),
             rack_id="",
         )
-        response = await peer.call(FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
+        response = await self.call_leader(peer, FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
         if response.error_code or not response.responses:
             return False
         row = response.responses[0].partitions[0]
@@ -686,7 +704,8 @@ class Quorum:
         values = [Record(None, encode_record(record), timestamp_ms=now_ms) for record in records]
         end_offset = self._write(build_batch(values))
         await self._flush()
-        while self.applied < end_offset:
+        # Under a later leader other records may have these offsets.
+        while self.applied < end_offset or self.machine.epoch != epoch:
             if self.machine.epoch != epoch or not self.machine.is_leader:
                 raise KafkaError(ErrorCode.not_controller)
             await self.wait_changed(1)

@@ -250,3 +250,28 @@ def test_a_dead_voter_of_a_fixed_list_can_be_taken_out() -> None:
     assert machine.without_voter(Key(3), later_ms) == [Key(1, UUID(int=101)), second]
     with pytest.raises(KafkaError, match="node 3 is away"):
         machine.without_voter(Key(2), later_ms)
+
+
+def test_a_silent_leader_is_replaced_by_the_first_election() -> None:
+    """Neither a split vote nor a follower with a short log costs an election timeout."""
+    for seed in range(30):
+        world = World(seed)
+        world.run(8_000)
+        epoch = max(world.leaders)
+        world.append()
+        world.run(50)
+        world.crash(world.leaders[epoch])
+        world.run(2_500)
+        assert max(world.leaders) == epoch + 1, seed
+
+
+def test_an_error_that_names_the_lost_leader_does_not_call_off_the_election() -> None:
+    world = World(0)
+    world.run(8_000)
+    epoch, leader_id = max(world.leaders.items())
+    machine = world.nodes[leader_id % 3 + 1].machine
+    assert machine is not None
+    machine.on_timer(20_000)
+    machine.on_fetched(Answer(ErrorCode.not_leader_or_follower, epoch, leader_id), 20_000)
+    assert machine.role is Role.PROSPECTIVE
+    assert machine.on_fetched(Answer(ErrorCode.none, epoch, leader_id), 20_000)

@@ -39,6 +39,7 @@ from flowlog.errors import KafkaError
 
 FETCH_EVERY_MS = 100
 REPLACED_AFTER_MS = 1_000
+DUPLICATE_MAX_MS = 400
 Entry = tuple[int, Any]
 """Epoch and value."""
 
@@ -96,6 +97,10 @@ class Node:
     tick_ms: float = float("inf")
     not_before_ms: float = 0.0
     """A new disk takes a while."""
+    paused_until_ms: float = 0.0
+    clock_rate: float = 1.0
+    votes: dict[int, int] = field(default_factory=dict)
+    """By epoch, as the world has seen them."""
 
     def voters(self) -> VoterList:
         """Who votes, as this node knows it."""
@@ -125,6 +130,7 @@ class World:
         self.nodes = {i: Node(self._new_key(i), fixed) for i in range(1, node_count + 1)}
         self.cut: set[tuple[int, int]] = set()
         self.loss = 0.0
+        self.duplication = 0.0
         self.delay_max_ms = 20
         self.sync_max_ms = 5
         self.leaders: dict[int, int] = {}
@@ -134,12 +140,16 @@ class World:
         self.changes = 0
         """Of the voters, committed or not."""
         self._machine = machine
-        self._events: list[tuple[float, int, Callable[[], None]]] = []
+        self._events: list[tuple[float, int, Node | None, Callable[[], None]]] = []
         self._numbers = itertools.count()
         for node_id in self.nodes:
             self.start(node_id)
 
     # Nodes
+
+    def time_of(self, node: Node) -> float:
+        """What its monotonic clock shows."""
+        return self.now_ms * node.clock_rate
 
     def _new_key(self, node_id: int) -> Key:
         """A node with an empty data folder."""
@@ -156,11 +166,11 @@ class World:
             node.voters(),
             node.log,
             node.state,
-            now_ms=self.now_ms,
+            now_ms=self.time_of(node),
             draw=self.random.randint,
         )
         self._after(node)
-        self._later(self.random.random() * FETCH_EVERY_MS, lambda: self._fetch(node_id))
+        self._later(self.random.random() * FETCH_EVERY_MS, lambda: self._fetch(node_id), node)
 
     def _start_late(self, node_id: int) -> None:
         if self.nodes[node_id].machine is None:
@@ -168,6 +178,7 @@ class World:
 
     def crash(self, node_id: int) -> None:
         self.nodes[node_id].machine = None
+        self.nodes[node_id].paused_until_ms = 0
         self.nodes[node_id].log.lose_power(self.random)
 
     def wipe(self, node_id: int) -> None:
@@ -218,9 +229,9 @@ class World:
             key = self.random.choice(gone or others)
             try:
                 if gone or key.node_id in machine.voters:
-                    keys = machine.without_voter(key, self.now_ms)
+                    keys = machine.without_voter(key, self.time_of(node))
                 else:
-                    keys = machine.with_voter(key, self.now_ms)
+                    keys = machine.with_voter(key, self.time_of(node))
             except KafkaError:
                 continue
             voters = tuple(Voter(key.node_id, key.directory_id or LOST, ()) for key in keys)
@@ -240,7 +251,11 @@ class World:
         """What a shell does after each call: state to the disk, then messages."""
         machine = node.machine
         assert machine is not None
+        assert machine.epoch >= node.state.epoch, "an epoch went back"
         node.state = machine.state
+        if (voted := node.state.voted) is not None:
+            first = node.votes.setdefault(machine.epoch, voted.node_id)
+            assert first == voted.node_id, f"two votes of one node in epoch {machine.epoch}"
         if machine.role is Role.LEADER:
             known = self.leaders.setdefault(machine.epoch, node.key.node_id)
             assert known == node.key.node_id, f"two leaders in epoch {machine.epoch}"
@@ -250,17 +265,17 @@ class World:
         outbox, machine.outbox = machine.outbox, []
         for receiver, message in outbox:
             self._send(node.key.node_id, receiver, message)
-        due_ms = max(machine.next_timer_ms(), self.now_ms)
+        due_ms = max(machine.next_timer_ms() / node.clock_rate, self.now_ms)
         if due_ms < node.tick_ms or node.tick_ms < self.now_ms:
             node.tick_ms = due_ms
-            self._later(due_ms - self.now_ms, lambda: self._tick(node, machine, due_ms))
+            self._later(due_ms - self.now_ms, lambda: self._tick(node, machine, due_ms), node)
 
     def _tick(self, node: Node, machine: RaftMachine, due_ms: float) -> None:
         if node.machine is not machine or node.tick_ms != due_ms:
             return
         node.tick_ms = float("inf")
-        if machine.next_timer_ms() <= self.now_ms:
-            machine.on_timer(self.now_ms)
+        if machine.next_timer_ms() / node.clock_rate <= self.now_ms:
+            machine.on_timer(max(self.time_of(node), machine.next_timer_ms()))  # Despite rounding.
         self._after(node)
 
     def _commit(self, node: Node, high_watermark: int) -> None:
@@ -283,7 +298,7 @@ class World:
                 self._after(node)
 
         node.log.entries.append((machine.epoch, value))
-        self._later(self.random.random() * self.sync_max_ms, sync)
+        self._later(self.random.random() * self.sync_max_ms, sync, node)
         return len(node.log.entries)
 
     def append(self) -> None:
@@ -294,17 +309,22 @@ class World:
 
     # Network
 
-    def _later(self, delay_ms: float, act: Callable[[], None]) -> None:
-        heapq.heappush(self._events, (self.now_ms + delay_ms, next(self._numbers), act))
+    def _later(self, delay_ms: float, act: Callable[[], None], node: Node | None = None) -> None:
+        """`node`: who does it; not while it is paused."""
+        heapq.heappush(self._events, (self.now_ms + delay_ms, next(self._numbers), node, act))
 
     def _carry(self, sender: int, receiver: int, deliver: Callable[[], None]) -> None:
+        """Each message has its own delay, so they overtake each other."""
+        node = self.nodes[receiver]
+
+        def arrive() -> None:
+            if (sender, receiver) not in self.cut and self.nodes[receiver].machine is not None:
+                deliver()
+
         if self.random.random() >= self.loss:
-
-            def arrive() -> None:
-                if (sender, receiver) not in self.cut and self.nodes[receiver].machine is not None:
-                    deliver()
-
-            self._later(self.random.random() * self.delay_max_ms, arrive)
+            self._later(self.random.random() * self.delay_max_ms, arrive, node)
+            if self.duplication and self.random.random() < self.duplication:
+                self._later(self.random.random() * DUPLICATE_MAX_MS, arrive, node)
 
     def _send(self, sender: int, receiver: int, message: Message) -> None:
         asked_by = self.nodes[sender].machine
@@ -315,11 +335,11 @@ class World:
             assert machine is not None
             match message:
                 case Vote():
-                    answer = machine.on_vote(message, self.now_ms)
+                    answer = machine.on_vote(message, self.time_of(node))
                 case BeginEpoch():
-                    answer = machine.on_begin_epoch(message, self.now_ms)
+                    answer = machine.on_begin_epoch(message, self.time_of(node))
                 case EndEpoch():
-                    answer = machine.on_end_epoch(message, self.now_ms)
+                    answer = machine.on_end_epoch(message, self.time_of(node))
             self._after(node)
             self._carry(receiver, sender, lambda: hear(answer))
 
@@ -328,9 +348,9 @@ class World:
             if node.machine is None or node.machine is not asked_by:
                 return
             if isinstance(message, Vote):
-                node.machine.on_vote_answer(receiver, message, answer, self.now_ms)
+                node.machine.on_vote_answer(receiver, message, answer, self.time_of(node))
             else:
-                node.machine.on_answer(answer, self.now_ms)
+                node.machine.on_answer(answer, self.time_of(node))
             self._after(node)
 
         self._carry(sender, receiver, deliver)
@@ -341,7 +361,7 @@ class World:
         machine = node.machine
         if machine is None:
             return
-        self._later(FETCH_EVERY_MS, lambda: machine is node.machine and self._fetch(node_id))
+        self._later(FETCH_EVERY_MS, lambda: machine is node.machine and self._fetch(node_id), node)
         leader_id = machine.leader_id
         if machine.role is Role.LEADER:
             return
@@ -354,7 +374,7 @@ class World:
         def deliver() -> None:
             leader = self.nodes[leader_id]
             assert leader.machine is not None
-            told = leader.machine.on_fetch(replica, epoch, position, self.now_ms)
+            told = leader.machine.on_fetch(replica, epoch, position, self.time_of(leader))
             self._after(leader)
             answer = Answer(told.error, leader.machine.epoch, leader.machine.leader_id)
             entries = list(leader.log.entries[position.offset : position.offset + 3])
@@ -372,7 +392,7 @@ class World:
         ) -> None:
             if node.machine is not machine or number != node.fetch_number:
                 return
-            if machine.on_fetched(answer, self.now_ms) and node.log.last() == position:
+            if machine.on_fetched(answer, self.time_of(node)) and node.log.last() == position:
                 if diverging is not None:
                     end = min(node.log.end_offset_for(diverging.epoch).offset, diverging.offset)
                     assert end >= node.committed, "what was committed is cut away"
@@ -393,8 +413,11 @@ class World:
     def run(self, duration_ms: float) -> None:
         until_ms = self.now_ms + duration_ms
         while self._events and self._events[0][0] <= until_ms:
-            self.now_ms, _, act = heapq.heappop(self._events)
-            act()
+            self.now_ms, _, node, act = heapq.heappop(self._events)
+            if node is not None and node.paused_until_ms > self.now_ms:
+                self._later(node.paused_until_ms - self.now_ms + self.random.random(), act, node)
+            else:
+                act()
         self.now_ms = until_ms
 
     def disturb(self) -> None:
@@ -439,6 +462,7 @@ class World:
 
     def heal(self) -> None:
         self.cut.clear()
+        self.duplication = 0.0
         self.loss, self.delay_max_ms, self.sync_max_ms = 0.0, 20, 5
         for node_id, node in self.nodes.items():
             if node.machine is None:
