@@ -46,7 +46,7 @@ from flowlog.broker.controller.records import (
     TopicRecord,
 )
 from flowlog.broker.handlers.common.replica_fetch import read_copy
-from flowlog.broker.raft.machine import RaftMachine
+from flowlog.broker.raft.machine import Position, RaftMachine
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Followed, Partitions, sort_out_logs
@@ -56,6 +56,7 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
+from flowlog.testing.faulty_files import FaultyFiles
 from flowlog.testing.files import MemoryFiles
 from flowlog.wire.fetch import FetchPartition, FetchRequest
 
@@ -69,6 +70,8 @@ MIN_IN_SYNC: Final = 2
 SESSION_MS: Final = 1_500
 LAG_MAX_MS: Final = 1_000
 HEARTBEAT_MS: Final = 300
+DAY_MS: Final = 86_400_000
+PRODUCER_ID: Final = 7
 TICK_MS: Final = 100
 CALL_MS: Final = 1_000
 """After that an answer is not waited for any more."""
@@ -99,7 +102,23 @@ class Produced:
     """A record that a client waits for."""
 
     partition: Partition
-    end_offset: int
+    offset: int
+    value: bytes
+    sequence: int
+
+
+class SkewedClock:
+    """Runs at its node's rate. The wall clock is off by up to a day."""
+
+    def __init__(self, world: ClusterWorld, node_id: int) -> None:
+        self._world, self._node = world, world.nodes[node_id]
+        self._start_ms = 1_700_000_000_000 + world.random.randint(-DAY_MS, DAY_MS)
+
+    def now_ms(self) -> int:
+        return self._start_ms + self.monotonic_ms()
+
+    def monotonic_ms(self) -> int:
+        return int(self._world.time_of(self._node))
 
 
 class SimulatedBroker:
@@ -107,6 +126,8 @@ class SimulatedBroker:
 
     def __init__(self, world: ClusterWorld, node_id: int, files: MemoryFiles) -> None:
         self.world, self.node_id, self.files = world, node_id, files
+        self.disk = FaultyFiles(files)
+        self.clock = SkewedClock(world, node_id)
         self.image = MetadataImage()
         self.applied = 0
         self.is_open = False
@@ -114,7 +135,7 @@ class SimulatedBroker:
         self.epoch = -1
         self.incarnation_id = UUID(int=world.random.getrandbits(120))
         self.directory = LogManager.open(
-            ["/data"], node_id=node_id, cluster_id="c", files=files, clock=world.clock
+            ["/data"], node_id=node_id, cluster_id="c", files=self.disk, clock=self.clock
         )
         metadata = self.directory.get(METADATA_ID, 0) or self.directory.create(
             METADATA, METADATA_ID, 0
@@ -127,7 +148,7 @@ class SimulatedBroker:
             GROUP_COMMIT,
             lambda _: LogConfig(),
             node_id=node_id,
-            clock=world.clock,
+            clock=self.clock,
             min_isr=lambda _: MIN_IN_SYNC,
         )
         self.partitions.may_lead = False
@@ -138,15 +159,16 @@ class SimulatedBroker:
             broker_epoch=lambda: self.epoch,
             address_of=lambda _: None,
             group_commit=GROUP_COMMIT,
-            clock=world.clock,
+            clock=self.clock,
         )
         self.waiting: list[Produced] = []
         self._busy_until_ms: dict[str, float] = {}
+        self._fetches: dict[int, FetchRequest] = {}
         self._changes: deque[tuple[Decide, Answer]] = deque()
         self._writing: tuple[int, Answer] | None = None
         self._sessions = BrokerSessions(SESSION_MS)
         self._led_epoch = -1
-        self._balanced_ms = world.now_ms
+        self._balanced_ms = self.clock.monotonic_ms()
 
     @property
     def machine(self) -> RaftMachine:
@@ -167,7 +189,7 @@ class SimulatedBroker:
             epoch, records = entries[self.applied]
             self.applied += 1
             self._apply(() if isinstance(records, KRaftVoters) else records or ())
-            if not self.is_open and epoch == self.machine.epoch:
+            if not self.is_open and self.machine.has_caught_up(Position(epoch, self.applied)):
                 sort_out_logs(self.image, self.directory)
                 self.partitions.open_all()
                 self.is_open = True
@@ -220,7 +242,7 @@ class SimulatedBroker:
         """What the active controller does every so often."""
         if not self.is_active:
             return
-        now_ms = self.world.now_ms
+        now_ms = self.clock.monotonic_ms()
         if self._led_epoch != self.machine.epoch:
             self._led_epoch = self.machine.epoch
             self._sessions.begin(self.image, now_ms)
@@ -267,12 +289,12 @@ class SimulatedBroker:
 
     def on_registration(self, wish: Registration, reply: Callable[[Any], None]) -> None:
         def decide(image: MetadataImage) -> Sequence[MetadataRecord]:
-            is_live = self._sessions.is_live(wish.node_id, self.world.now_ms)
+            is_live = self._sessions.is_live(wish.node_id, self.clock.monotonic_ms())
             return decide_registration(image, wish, is_live=is_live)
 
         def answer(error: ErrorCode) -> None:
             if error is ErrorCode.none:
-                self._sessions.touch(wish.node_id, self.world.now_ms)
+                self._sessions.touch(wish.node_id, self.clock.monotonic_ms())
                 reply((error, self.image.brokers[wish.node_id].epoch))
             else:
                 reply((error, -1))
@@ -282,7 +304,7 @@ class SimulatedBroker:
     def on_heartbeat(self, heartbeat: Heartbeat, reply: Callable[[Any], None]) -> None:
         def answer(error: ErrorCode) -> None:
             if error is ErrorCode.none:
-                self._sessions.touch(heartbeat.node_id, self.world.now_ms)
+                self._sessions.touch(heartbeat.node_id, self.clock.monotonic_ms())
             reply(error)
 
         self.change(lambda image: decide_heartbeat(image, heartbeat)[0], answer)
@@ -327,7 +349,7 @@ class SimulatedBroker:
                 self._fetch(leader)
 
     def _may_call(self, what: str, for_ms: float) -> bool:
-        now_ms = self.world.now_ms
+        now_ms = self.clock.monotonic_ms()
         if self._busy_until_ms.get(what, 0) > now_ms:
             return False
         self._busy_until_ms[what] = now_ms + for_ms
@@ -369,7 +391,7 @@ class SimulatedBroker:
         isr = replicas.propose(
             partition.log.log_end_offset,
             partition.high_watermark,
-            self.world.now_ms,
+            self.clock.monotonic_ms(),
             lag_max_ms=LAG_MAX_MS,
             may_join=lambda node, epoch: (
                 can_lead(self.image, node) and self.image.brokers[node].epoch == epoch
@@ -382,11 +404,13 @@ class SimulatedBroker:
         request = IsrRequest(
             self.node_id, partition.leader_epoch, replicas.partition_epoch, tuple(epochs.items())
         )
-        until_ms = self.world.now_ms + self.world.random.randrange(CALL_MS)
+        is_waiting = True
 
         def hear(told: tuple[ErrorCode, int]) -> None:
-            nonlocal until_ms
-            until_ms = float("inf")
+            nonlocal is_waiting
+            if not is_waiting:
+                return
+            is_waiting = False
             error, partition_epoch = told
             if error in (ErrorCode.ineligible_replica, ErrorCode.invalid_request) or (
                 error is ErrorCode.none and partition_epoch <= replicas.partition_epoch
@@ -395,11 +419,8 @@ class SimulatedBroker:
             elif error is not ErrorCode.none:
                 replicas.unanswered()
 
-        def give_up() -> None:
-            if until_ms <= self.world.now_ms:
-                replicas.unanswered()
-
-        self.world.soon(self, give_up, until_ms - self.world.now_ms)
+        timeout_ms = self.world.random.randrange(CALL_MS)
+        self.world.soon(self, lambda: hear((ErrorCode.request_timed_out, -1)), timeout_ms)
         self._ask_controller(
             lambda it, reply: it.on_proposal(partition.index, request, broker_epoch, reply), hear
         )
@@ -422,7 +443,11 @@ class SimulatedBroker:
             for one in wanted
         ]
 
+        self._fetches[leader] = request
+
         def hear(told: list[Any]) -> None:
+            if self._fetches[leader] is not request:
+                return  # It timed out, and its connection was closed.
             self._busy_until_ms[f"fetch {leader}"] = 0
             for row in told:
                 followed = self.partitions.followed.get((TOPIC_ID, row.index))
@@ -433,7 +458,7 @@ class SimulatedBroker:
 
     def on_fetch(self, request: FetchRequest, rows: Sequence[FetchPartition]) -> list[Any]:
         """What this leader says to a follower."""
-        services = SimpleNamespace(metadata=self.image, clock=self.world.clock)
+        services = SimpleNamespace(metadata=self.image, clock=self.clock)
         context: Any = SimpleNamespace(services=services)
         answers = []
         for wanted in rows:
@@ -446,6 +471,8 @@ class SimulatedBroker:
                 told = read_copy(partition, wanted, request, context, 10**6)
             except KafkaError as error:
                 row.error_code = error.error_code
+            except OSError:
+                row.error_code = ErrorCode.kafka_storage_error
             else:
                 row.records, row.high_watermark = told.records, told.high_watermark
                 row.log_start_offset = told.log_start_offset
@@ -460,7 +487,7 @@ class SimulatedBroker:
         peer: Any = SimpleNamespace(call=lambda *_, **__: self._offset_of(followed, leader))
         try:
             finish(self.fetcher.take(peer, followed, row))
-        except KafkaError:
+        except (KafkaError, OSError):
             return
 
     async def _offset_of(self, followed: Followed, leader: int) -> Any:
@@ -475,12 +502,27 @@ class SimulatedBroker:
     # Clients
 
     def produce(self, value: int) -> None:
-        """Somebody sends a record to every partition that this broker thinks it leads."""
+        """Clients write to every partition that this broker thinks it leads.
+
+        One sends each record once. An idempotent one repeats its record until it is acknowledged.
+        """
         for partition in tuple(self.partitions):
             if not partition.lacks_replicas:
-                batch = build_batch([Record(None, b"%d" % value, timestamp_ms=1)])
-                result = partition.append(batch, now_ms=1)
-                self.waiting.append(Produced(partition, result.last_offset + 1))
+                self._append(partition, b"record %d" % value)
+                sequence = self.world.next_sequences[partition.index]
+                self._append(partition, b"sequence %d" % sequence, sequence)
+
+    def _append(self, partition: Partition, value: bytes, sequence: int = -1) -> None:
+        producer_id, epoch = (-1, -1) if sequence < 0 else (PRODUCER_ID, 0)
+        records = [Record(None, value, timestamp_ms=1)]
+        batch = build_batch(
+            records, producer_id=producer_id, producer_epoch=epoch, base_sequence=sequence
+        )
+        try:
+            result = partition.append(batch, now_ms=self.clock.now_ms())
+        except (KafkaError, OSError):
+            return
+        self.waiting.append(Produced(partition, result.last_offset, value, sequence))
 
 
 def _make_topic(image: MetadataImage) -> Sequence[MetadataRecord]:

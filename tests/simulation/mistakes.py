@@ -107,6 +107,40 @@ def _commits_below_the_least_isr() -> AbstractContextManager[Any]:
     return patch.object(Partitions, "_count_in_sync", count)
 
 
+def _deposed_leader_acknowledges() -> AbstractContextManager[Any]:
+    def is_committed(self: Partition, end_offset: int) -> bool:
+        return self.high_watermark >= end_offset or not self.is_led_here
+
+    return patch.object(Partition, "is_committed", is_committed)
+
+
+def _truncates_below_the_high_watermark() -> AbstractContextManager[Any]:
+    """A follower of a new leader truncates to the high watermark that it heard last (KIP-101)."""
+    follow = Partitions._follow
+
+    def truncate_first(self: Partitions, topic: Any, image: Any, led: Any) -> None:
+        followed = self.followed.get((topic.topic_id, image.index))
+        if followed is not None and followed.leader_epoch != image.leader_epoch:
+            followed.truncate_to(followed.high_watermark)
+        follow(self, topic, image, led)
+
+    return patch.object(Partitions, "_follow", truncate_first)
+
+
+def _new_leader_forgets_sequences() -> AbstractContextManager[Any]:
+    lead = Partitions._lead
+
+    def lead_and_forget(self: Partitions, topic: Any, image: Any) -> None:
+        lead(self, topic, image)
+        self.find(topic.name, image.index).log.producers._entries.clear()
+
+    return patch.object(Partitions, "_lead", lead_and_forget)
+
+
+def _opens_partitions_on_old_metadata() -> AbstractContextManager[Any]:
+    return patch.object(RaftMachine, "has_caught_up", lambda it, end: end.epoch == it.epoch)
+
+
 def _never_truncates() -> AbstractContextManager[Any]:
     take = ReplicaFetcher.take
 
