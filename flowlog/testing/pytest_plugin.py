@@ -50,7 +50,7 @@ def flowlog_topic(flowlog_broker: Any) -> Callable[..., str]:
 
     def make(prefix: str = "topic", *, partitions: int = 1, **settings: str) -> str:
         name = f"{prefix}-{uuid4().hex[:12]}"
-        create_topic(cluster, NewTopic(name, partitions, 1, settings))
+        create_topic(cluster, NewTopic(name, partitions, -1, settings))
         return name
 
     return make

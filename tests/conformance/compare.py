@@ -24,7 +24,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.conformance.differences import differences
 from tests.conformance.probe import CASES
 from tests.conformance.recording import Recording, load, merged, save
-from tests.conformance.running import common, served_versions, tell_all
+from tests.conformance.running import Transcripts, common, served_versions, tell_all
 
 BROKER_PROPERTIES: Final = {
     "node.id": "1",
@@ -52,6 +52,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.record:
             save(merged(load(), kafka) if options.api else kafka)
         flowlog = tell_all(bootstrap, common(kafka.ranges, served_versions(bootstrap)), chosen)
+    return report(kafka, flowlog)
+
+
+def report(kafka: Recording, flowlog: Transcripts) -> int:
+    """Print the differences that are not accepted; the exit code."""
     found = list(differences(kafka.transcripts, flowlog))
     surprising = [row for row in found if row.accepted is None]
     for row in surprising:

@@ -22,7 +22,8 @@ class ClosedError(Exception):
 class RawConnection:
     """One socket to one broker; opened again after the broker closed it."""
 
-    def __init__(self, bootstrap: str) -> None:
+    def __init__(self, bootstrap: str, timeout_s: float = TIMEOUT_S) -> None:
+        self._timeout_s = timeout_s
         host, _, port = bootstrap.rpartition(":")
         self._address = (host.strip("[]"), int(port))
         self._socket: socket.socket | None = None
@@ -81,7 +82,7 @@ class RawConnection:
 
     def _connected(self) -> socket.socket:
         if self._socket is None:
-            self._socket = socket.create_connection(self._address, TIMEOUT_S)
+            self._socket = socket.create_connection(self._address, self._timeout_s)
         return self._socket
 
     def _take(self, size: int) -> bytes:

@@ -52,7 +52,15 @@ def case(
 class Probe:
     """One broker as a case sees it: `ask` is compared, `call` only prepares."""
 
-    def __init__(self, connection: RawConnection, api_key: int, version: int, scope: str) -> None:
+    def __init__(
+        self,
+        connection: RawConnection,
+        api_key: int,
+        version: int,
+        scope: str,
+        replicas: tuple[int, ...] = (),
+    ) -> None:
+        self._replicas = replicas
         self.version = version
         self.answers: list[Answer] = []
         self._connection = connection
@@ -134,6 +142,11 @@ class Probe:
         """Make a topic and wait until it is led; its name."""
         m = messages.create_topics
         name = self.name(word)
+        assignments = tuple(
+            m.CreatableReplicaAssignment(partition_index=index, broker_ids=self._replicas)
+            for index in range(partitions)
+            if self._replicas
+        )
         self.call(
             CREATE_TOPICS,
             7,
@@ -141,8 +154,9 @@ class Probe:
                 topics=(
                     m.CreatableTopic(
                         name=name,
-                        num_partitions=partitions,
-                        replication_factor=1,
+                        num_partitions=-1 if assignments else partitions,
+                        replication_factor=-1 if assignments else 1,
+                        assignments=assignments,
                         configs=tuple(
                             m.CreatableTopicConfig(name=key, value=value)
                             for key, value in (configs or {}).items()

@@ -38,11 +38,17 @@ def common(first: Ranges, second: Ranges) -> Ranges:
 
 
 def tell_all(
-    bootstrap: str, ranges: Ranges, cases: Iterable[Case], *, only_ends: bool = False
+    bootstrap: str,
+    ranges: Ranges,
+    cases: Iterable[Case],
+    *,
+    only_ends: bool = False,
+    replicas: tuple[int, ...] = (),
 ) -> Transcripts:
     """Tell the cases at the versions in `ranges`; the answers by `key vN case`.
 
     `only_ends` leaves out the versions between the first and the last of a case.
+    `replicas`: in a cluster, the brokers of each new partition.
     """
     transcripts: Transcripts = {}
     scope = new_scope()
@@ -53,7 +59,7 @@ def tell_all(
         for version in versions:
             with RawConnection(bootstrap) as connection:
                 own = f"{scope}-{case.api_key}-{version}-{len(transcripts)}"
-                probe = Probe(connection, case.api_key, version, own)
+                probe = Probe(connection, case.api_key, version, own, replicas)
                 case.tell(probe)
             transcripts[f"{case.api_key} v{version} {case.name}"] = probe.answers
     return transcripts

@@ -6,16 +6,25 @@ Two rounds here; `python -m tests.e2e.kill --cluster --rounds 30` for more, with
 from __future__ import annotations
 
 import random
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from flowlog.testing.cluster_process import ClusterProcess
+from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.brokers import KillableCluster
-from tests.e2e.kill.faults import FAULTS, NETWORK
+from tests.e2e.kill.faults import FAULTS, NETWORK, POWER, REASSIGNMENTS
+from tests.e2e.kill.history import History
+from tests.e2e.kill.load import NewWorker
 from tests.e2e.kill.rounds import kill_again_and_again
+from tests.e2e.kill.scene import PROBES
+from tests.e2e.kill.transactions import TRANSACTORS, Transactor
 
-ON_ANY_MACHINE = sorted(FAULTS.keys() - NETWORK.keys() - {"disk-full"})
+ON_ANY_MACHINE = sorted(FAULTS.keys() - NETWORK.keys() - POWER.keys() - {"disk-full", "flooded"})
+DEPOSE_A_LEADER = sorted(set(ON_ANY_MACHINE) - REASSIGNMENTS.keys() - {"starved"})
 
 
 def broken_by(
@@ -25,13 +34,16 @@ def broken_by(
     rounds: int = 1,
     acks: str = "all",
     cluster: ClusterProcess | None = None,
+    workers: Sequence[NewWorker] = (),
 ) -> list[str]:
     seed = random.randrange(10**6)
     print(f"seed {seed}")
     brokers = KillableCluster(folder, seed, faults=[fault], cluster=cluster)
     try:
         brokers.start()
-        return kill_again_and_again(brokers, rounds=rounds, seed=seed, acks=acks, is_shared=True)
+        return kill_again_and_again(
+            brokers, rounds=rounds, seed=seed, acks=acks, is_shared=True, workers=workers
+        )
     finally:
         brokers.stop()
 
@@ -39,17 +51,17 @@ def broken_by(
 def test_nothing_acknowledged_is_lost_when_all_die_and_one_loses_the_end_of_its_logs(
     tmp_path: Path,
 ) -> None:
-    assert broken_by(tmp_path, "all-killed-one-loses-log-ends") == []
+    assert broken_by(tmp_path, "all-killed-one-loses-log-ends", workers=TRANSACTORS) == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ON_ANY_MACHINE)
 def test_nothing_acknowledged_is_lost_whatever_happens(tmp_path: Path, fault: str) -> None:
-    assert broken_by(tmp_path, fault, rounds=3) == []
+    assert broken_by(tmp_path, fault, rounds=3, workers=TRANSACTORS) == []
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ON_ANY_MACHINE)
+@pytest.mark.parametrize("fault", DEPOSE_A_LEADER)
 def test_each_fault_takes_records_that_only_their_leader_has_acknowledged(
     tmp_path: Path, fault: str
 ) -> None:
@@ -57,3 +69,32 @@ def test_each_fault_takes_records_that_only_their_leader_has_acknowledged(
     cluster = ClusterProcess(tmp_path, module="tests.e2e.kill.late_copies")
     broken = broken_by(tmp_path, fault, acks="1", cluster=cluster)
     assert any(line.startswith("lost") for line in broken), broken
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs extended attributes")
+def test_without_fsync_a_power_cut_of_all_brokers_takes_records_and_no_topic(
+    tmp_path: Path,
+) -> None:
+    """The negative control for power cuts."""
+    brokers = KillableCluster(tmp_path, 0, faults=["all-lose-power"])
+    try:
+        brokers.start()
+        brokers.scene.wait_for_writes()
+        brokers.kill()
+        brokers.start()
+        assert read_topic(brokers.bootstrap, PROBES, 1) == {0: []}
+    finally:
+        brokers.stop()
+
+
+@pytest.mark.slow
+def test_delayed_requests_break_transactions_of_version_1(flowlog_cluster: ClusterProcess) -> None:
+    """The negative control: they reach the next transaction, which has the same epoch (KIP-890)."""
+    history = History()
+    transactor = Transactor(flowlog_cluster.bootstrap, history, version=1, delays=True)
+    with suppress(AssertionError):  # A request may fail because its transaction has been ended.
+        while history.counts["delayed requests"] < 40:
+            transactor.step()
+    transactor.finish()
+    assert history.complaints

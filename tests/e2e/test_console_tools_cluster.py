@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
+from uuid import UUID
+
+import pytest
 
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.clients.java import JavaClient
 from tests.e2e.waiting import wait_until
 
-from .test_console_tools import QUORUM, TOOLS, TOPICS
+from .test_console_tools import FEATURES, QUORUM, TOOLS, TOPICS
 
 REASSIGN = f"{TOOLS}.reassign.ReassignPartitionsCommand"
 ELECT = f"{TOOLS}.LeaderElectionCommand"
 CLUSTER = f"{TOOLS}.ClusterTool"
+DUMP = f"{TOOLS}.DumpLogSegments"
 
 
 def test_kafkas_tools_move_partitions_elect_leaders_and_forget_brokers(
@@ -81,3 +86,35 @@ def test_kafkas_tool_takes_a_voter_out_and_in_again(
     tool("--command-config", str(settings), "add-controller")
     assert directory in voters()
     assert third.bootstrap in voters()
+
+
+@pytest.mark.slow
+def test_kafkas_tools_change_a_feature_and_decode_the_metadata_log_and_its_snapshots(
+    client_factory: Callable[[str], JavaClient], tmp_path: Path
+) -> None:
+    java = client_factory("java")
+
+    def tool(main: str, *arguments: str) -> str:
+        result = java.tool(main, *arguments)
+        assert (result.exit_code, result.err) == (0, ""), result
+        return result.out
+
+    often = {"metadata.log.max.record.bytes.between.snapshots": "1000"}
+    folder = tmp_path / "1" / f"{UUID(int=1)}-0"
+    with ClusterProcess(tmp_path, often) as cluster:
+        server = ("--bootstrap-server", cluster.bootstrap)
+        for verb, level in (("downgrade", 1), ("upgrade", 2)):
+            tool(FEATURES, *server, verb, "--feature", f"transaction.version={level}")
+            line = re.compile(rf"transaction\.version.*FinalizedVersionLevel: {level}")
+            wait_until(
+                lambda line=line: bool(line.search(tool(FEATURES, *server, "describe"))), what=verb
+            )
+        before = set(folder.glob("*.checkpoint"))
+        tool(TOPICS, *server, "--create", "--topic", "t", "--partitions", "20")
+        wait_until(lambda: bool(set(folder.glob("*.checkpoint")) - before), what="a snapshot")
+    for path in (max(folder.glob("*.log")), max(folder.glob("*.checkpoint"))):
+        dump = tool(DUMP, "--cluster-metadata-decoder", "--files", str(path))
+        assert dump.count('"type":"PARTITION_RECORD"') == 20
+        assert dump.count('"type":"REGISTER_BROKER_RECORD"') == 3
+        assert not re.search("Error at|isvalid: false|invalid bytes", dump), dump
+    assert "SnapshotFooter" in dump

@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 import random
 import sys
-import tempfile
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from tests.e2e.kill.brokers import (
@@ -16,29 +17,32 @@ from tests.e2e.kill.brokers import (
     mixed_cluster,
 )
 from tests.e2e.kill.faults import FAULTS, KILLS
-from tests.e2e.kill.rounds import kill_again_and_again
+from tests.e2e.kill.history import History
+from tests.e2e.kill.java_clients import StreamsSmokeTest, VerifiableClients
+from tests.e2e.kill.load import NewWorker
+from tests.e2e.kill.report import run
+from tests.e2e.kill.transactions import TRANSACTORS
+
+CLIENTS: dict[str, Sequence[NewWorker]] = {
+    "transactions": TRANSACTORS,
+    "verifiable": [VerifiableClients],
+    "streams": [StreamsSmokeTest],
+}
 
 
 def main() -> int:
     """Print what was broken, one promise a line; exit code 1 if anything was."""
     options = _options()
-    print(f"seed {options.seed}", flush=True)
-    with tempfile.TemporaryDirectory(prefix="flowlog-kill-") as folder:
-        broker = _broker(options, Path(folder))
-        try:
-            broker.start()
-            broken = kill_again_and_again(
-                broker,
-                rounds=options.rounds,
-                seed=options.seed,
-                acks=options.acks,
-                is_shared=options.shared,
-            )
-        finally:
-            broker.stop()
-    for promise in broken:
-        print(promise)
-    print(f"{options.rounds} rounds, {len(broken)} promises broken")
+    broken = run(
+        partial(_broker, options),
+        History(),
+        rounds=options.rounds,
+        seed=options.seed,
+        acks=options.acks,
+        is_shared=options.shared,
+        is_light=options.light,
+        workers=options.clients,
+    )
     return 1 if broken else 0
 
 
@@ -54,12 +58,26 @@ def _options() -> argparse.Namespace:
         help=f"what happens to the cluster, any of {','.join(FAULTS)}",
     )
     parser.add_argument("--shared", action="store_true", help="a share group takes part")
+    parser.add_argument("--light", action="store_true", help="throttle the load")
+    parser.add_argument(
+        "--clients",
+        type=lambda names: [one for name in names.split(",") for one in CLIENTS[name]],
+        default=(),
+        help=f"more clients, any of {','.join(CLIENTS)}",
+    )
     parser.add_argument("--acks", default="all", help="1 loses records when a leader dies")
     parser.add_argument(
         "--mixed",
         choices=("flowlog", "kafka"),
-        help="kill brokers of a cluster of three and an Apache Kafka, under that one's controllers; "
+        help="kill brokers of a cluster with Apache Kafka, under this kind of controllers; "
         "FLOWLOG_KAFKA_SCRIPT names what `path FOLDER` makes a Kafka distribution with",
+    )
+    parser.add_argument(
+        "--brokers",
+        type=lambda text: tuple(map(int, text.split("+"))),
+        default=(3, 1),
+        metavar="FLOWLOG+KAFKA",
+        help="how many of each kind a mixed cluster has (3+1)",
     )
     parser.add_argument("--kafka-script", type=Path, help="kill an Apache Kafka instead")
     parser.add_argument("--kafka-port", type=int, default=19092)
@@ -72,7 +90,13 @@ def _broker(options: argparse.Namespace, folder: Path) -> KillableBroker:
     if options.cluster:
         return KillableCluster(folder, options.seed, faults=options.faults)
     if options.mixed:
-        return mixed_cluster(folder, options.seed, kafka_controls=options.mixed == "kafka")
+        return mixed_cluster(
+            folder,
+            options.seed,
+            kafka_controls=options.mixed == "kafka",
+            counts=options.brokers,
+            faults=options.faults,
+        )
     return flowlog_broker(folder)
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
+import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Protocol
@@ -15,8 +18,10 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kafka_broker import MixedCluster, distribution
-from tests.e2e.kill.faults import FAULTS, KILLS, NETWORK, Scene
+from tests.e2e.kill.faults import FAULTS, KILLS, NETWORK, POWER, REASSIGNMENTS
+from tests.e2e.kill.load import create_topic
 from tests.e2e.kill.network import Network
+from tests.e2e.kill.scene import PROBES, Scene
 
 LASTS_S: Final = 3.0
 DISK_MB: Final = 400
@@ -45,7 +50,7 @@ def flowlog_broker(data_dir: Path) -> KillableBroker:
 
 
 class KillableCluster:
-    """Three brokers of flowlog's; `kill` begins one of the faults, `start` ends it."""
+    """Three brokers of flowlog's; `kill` begins the next of the faults, `start` ends it."""
 
     def __init__(
         self,
@@ -58,14 +63,22 @@ class KillableCluster:
     ) -> None:
         """`cluster`: of other brokers."""
         self._random = random.Random(seed)
-        self._faults = faults
+        self._faults = itertools.cycle(self._random.sample(faults, len(faults)))
         self._is_harmed = False
         self._harm = ExitStack()
         self._outside = ExitStack()
         """What is to be taken away in the end."""
         self._disk = folder / "3" if "disk-full" in faults else None
-        self._network = Network((1, 2, 3)) if set(faults) & NETWORK.keys() else None
-        self._cluster = cluster or ClusterProcess(folder, properties, network=self._network)
+        count = 4 if REASSIGNMENTS.keys() & faults else 3
+        self._network = Network(range(1, count + 1)) if NETWORK.keys() & faults else None
+        module = "tests.e2e.kill.power" if POWER.keys() & faults else "flowlog"
+        self._cluster = cluster or ClusterProcess(
+            folder, properties, count=count, network=self._network, module=module
+        )
+        self.scene = Scene(self._cluster, self._random, self._network)
+        self._folder = folder
+        for broker in self._cluster.brokers.values():
+            broker.lines = deque()  # All of them.
 
     @property
     def bootstrap(self) -> str:
@@ -88,21 +101,32 @@ class KillableCluster:
                 subprocess.run, ["umount", "--lazy", str(self._disk)], check=True
             )
         self._cluster.start()
+        self.scene.wait_for_brokers()
+        create_topic(self.bootstrap, PROBES)
 
     def kill(self) -> None:
         """Nothing more happens while a fault lasts: what is promised is to survive one of them."""
         if self._is_harmed:
             return
         self._is_harmed = True
-        name = self._random.choice(self._faults)
+        name = self.scene.fault = next(self._faults)
         print(f"{time.strftime('%H:%M:%S')} {name}", flush=True)
-        scene = Scene(self._cluster, self._random, self._network)
-        self._harm.enter_context(FAULTS[name](scene))
+        self._harm.enter_context(FAULTS[name](self.scene))
         time.sleep(self._random.uniform(0, LASTS_S))  # Sometimes others take over, sometimes not.
 
     def stop(self) -> None:
         self._cluster.kill()
         self._outside.close()
+        for node_id, broker in self._cluster.brokers.items():
+            (self._folder / f"broker-{node_id}.log").write_text("\n".join(broker.lines))
+
+    def crashes(self) -> Iterator[str]:
+        """After `stop`. No fault is an excuse for one."""
+        for node_id, broker in self._cluster.brokers.items():
+            if any("Traceback" in line for line in broker.lines):
+                yield f"traceback in the log of broker {node_id}"
+            if broker.exit_code != -signal.SIGKILL:
+                yield f"broker {node_id} exited with {broker.exit_code}"
 
 
 def mixed_cluster(
@@ -110,11 +134,21 @@ def mixed_cluster(
     seed: int,
     properties: Mapping[str, str] | None = None,
     kafka_controls: bool = False,
+    *,
+    counts: Sequence[int] = (3, 1),
+    faults: Sequence[str] = tuple(KILLS),
 ) -> KillableCluster:
-    """Three brokers of flowlog's and an Apache Kafka, out of FLOWLOG_KAFKA_SCRIPT."""
+    """`counts`: how many brokers are flowlog's and Kafka's. Kafka is from FLOWLOG_KAFKA_SCRIPT."""
     kafka = distribution(Path(os.environ["FLOWLOG_KAFKA_SCRIPT"]), folder / "kafka")
-    cluster = MixedCluster(folder, kafka, properties, kafka_controls=kafka_controls)
-    return KillableCluster(folder, seed, cluster=cluster)
+    cluster = MixedCluster(
+        folder,
+        kafka,
+        properties,
+        flowlog_count=counts[0],
+        kafka_count=counts[1],
+        kafka_controls=kafka_controls,
+    )
+    return KillableCluster(folder, seed, faults=faults, cluster=cluster)
 
 
 class ApacheKafka:

@@ -7,87 +7,37 @@ that no single loss matters.
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import shutil
 import signal
+import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from confluent_kafka import KafkaException
-from confluent_kafka.admin import AdminClient
+import confluent_kafka as ck
 
-from flowlog.broker.storage.written_logs import WRITTEN_LOGS
+from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.load import client_settings
-from tests.e2e.kill.network import Network
+from tests.e2e.kill.power import drop_unsynced, forget_written_logs
+from tests.e2e.kill.scene import DEADLINE_S, FIRST_WRITE, PROBES, Scene
+from tests.e2e.kill.transactions import succeed
+from tests.e2e.zombies.raw_producer import RawProducer
 
 FROZEN_S: Final = 15.0
 """Longer than a broker's session: others have taken over when it wakes up."""
 AWAY_S: Final = 12.0
 CUT_S: Final = 12.0
-DEADLINE_S: Final = 90.0
+STARVED_S: Final = 30
+FLOOD_S: Final = 5
+TRANSACTION_TIMEOUT_MS: Final = 2_000
 METADATA: Final = "00000000-0000-0000-0000-000000000001-0"
-
-
-@dataclass
-class Scene:
-    """Where it happens."""
-
-    cluster: ClusterProcess
-    random: random.Random
-    network: Network | None = None
-
-    @property
-    def some_broker(self) -> BrokerProcess:
-        return self.random.choice(list(self.cluster.brokers.values()))
-
-    @property
-    def controller_id(self) -> int:
-        """Who leads the metadata, as the newest of the quorum's files says."""
-        states = [
-            json.loads((broker.data_dir / METADATA / "quorum-state").read_text())
-            for broker in self.cluster.brokers.values()
-        ]
-        newest = max(states, key=lambda state: (state["leaderEpoch"], state["leaderId"]))
-        leader_id: int = newest["leaderId"]
-        return leader_id if leader_id > 0 else 1
-
-    @property
-    def leader_id(self) -> int:
-        """Who leads one of the partitions under load."""
-        leaders = [partition.leader for partition in self._partitions() if partition.leader > 0]
-        return leaders[0] if leaders else 1
-
-    def wait_in_sync(self) -> None:
-        """Return once every partition under load has all its copies."""
-        deadline = time.monotonic() + DEADLINE_S
-        while any(len(p.isrs) < len(p.replicas) for p in self._partitions()):
-            assert time.monotonic() < deadline, f"not in sync after {DEADLINE_S} s"
-            time.sleep(0.1)
-
-    def _partitions(self) -> list[Any]:
-        admin = AdminClient(client_settings(self.cluster.bootstrap))
-        deadline = time.monotonic() + DEADLINE_S
-        while True:
-            try:
-                topics = admin.list_topics(timeout=5).topics
-                break
-            except KafkaException:
-                assert time.monotonic() < deadline, "nobody answers"
-        return [
-            partition
-            for name, topic in sorted(topics.items())
-            for partition in topic.partitions.values()
-            if len(partition.replicas) > 1 and not name.startswith("side-")
-        ]
-
 
 Fault = Callable[[Scene], AbstractContextManager[None]]
 
@@ -104,12 +54,35 @@ def one_killed(scene: Scene) -> AbstractContextManager[None]:
     return _killed(scene, scene.some_broker)
 
 
-def leader_killed(scene: Scene) -> AbstractContextManager[None]:
-    return _killed(scene, scene.cluster.brokers[scene.leader_id])
+@contextmanager
+def leader_killed(scene: Scene) -> Iterator[None]:
+    """It stays dead until the others have taken over."""
+    victim = scene.choose_leader()
+    with _killed(scene, scene.nodes[victim]):
+        scene.time_failover(victim)
+        yield
 
 
-def controller_killed(scene: Scene) -> AbstractContextManager[None]:
-    return _killed(scene, scene.cluster.brokers[scene.controller_id])
+@contextmanager
+def controller_killed(scene: Scene) -> Iterator[None]:
+    victim = scene.choose_controller()
+    with _killed(scene, scene.nodes[victim]):
+        if scene.has_quorum_without(victim):
+            with scene.timed("first admin call"):
+                scene.time_failover(victim)
+                scene.admin(ClusterAdmin.moves)
+        yield
+
+
+@contextmanager
+def killed_while_starting(scene: Scene) -> Iterator[None]:
+    broker = scene.some_broker
+    with _killed(scene, broker):
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(broker.start)
+            time.sleep(scene.random.uniform(0.1, 1.5))
+            broker.kill()
+        yield
 
 
 def two_killed(scene: Scene) -> AbstractContextManager[None]:
@@ -121,15 +94,109 @@ def all_killed(scene: Scene) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def leader_frozen(scene: Scene) -> Iterator[None]:
+def _frozen(scene: Scene, victim: int) -> Iterator[None]:
     """It knows nothing of its successor when it wakes up, and must not acknowledge anything."""
-    pid = scene.cluster.brokers[scene.leader_id].pid
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        time.sleep(FROZEN_S)
-        yield
-    finally:
+    pid, until_s = scene.nodes[victim].pid, time.monotonic() + FROZEN_S
+    with ThreadPoolExecutor(1) as thread:
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            scene.time_failover(victim)
+            is_acknowledged = thread.submit(scene.acknowledges, victim, DEADLINE_S)
+            time.sleep(max(0, until_s - time.monotonic()))
+            yield
+        finally:
+            os.kill(pid, signal.SIGCONT)
+    if scene.has_quorum_without(victim):
+        assert not is_acknowledged.result(), f"broker {victim} acknowledged after it was replaced"
+
+
+def leader_frozen(scene: Scene) -> AbstractContextManager[None]:
+    return _frozen(scene, scene.choose_leader())
+
+
+def controller_frozen(scene: Scene) -> AbstractContextManager[None]:
+    return _frozen(scene, scene.choose_controller())
+
+
+@contextmanager
+def starved(scene: Scene) -> Iterator[None]:
+    """A broker runs for a tenth of each second."""
+    pid = scene.nodes[scene.choose_leader()].pid
+    for _ in range(STARVED_S):
+        os.kill(pid, signal.SIGSTOP)
+        time.sleep(0.9)
         os.kill(pid, signal.SIGCONT)
+        time.sleep(0.1)
+    yield
+
+
+@contextmanager
+def flooded(scene: Scene) -> Iterator[None]:
+    """2,000 idle connections, and 200 a second that send half a request and close."""
+    host, _, port = scene.nodes[scene.choose_leader()].bootstrap.rpartition(":")
+    with ExitStack() as idle:
+        for _ in range(2_000):
+            idle.enter_context(socket.create_connection((host, int(port))))
+        for _ in range(200 * FLOOD_S):
+            with suppress(OSError), socket.create_connection((host, int(port))) as connection:
+                connection.sendall(b"\0\0\1\0\0\3")
+            time.sleep(1 / 200)
+        yield
+    with scene.timed(FIRST_WRITE):
+        scene.wait_for_writes()
+
+
+@contextmanager
+def leaders_moved(scene: Scene) -> Iterator[None]:
+    """A planned move: every partition gets another preferred leader, which is then elected."""
+    scene.wait_in_sync()
+    wanted = {(p.topic, p.partition): (*p.replicas[1:], p.replicas[0]) for p in scene.partitions()}
+    scene.admin(lambda admin: admin.reassign(wanted))
+    with scene.timed(FIRST_WRITE):
+        scene.admin(lambda admin: admin.elect_first_replicas(wanted))
+        scene.wait_for_writes()
+    yield
+
+
+@contextmanager
+def reassigned(scene: Scene) -> Iterator[None]:
+    """Every partition moves to three of four brokers; those of the coordinators, too."""
+    scene.wait_in_sync()
+    nodes = list(scene.cluster.brokers)
+    wanted = {
+        (p.topic, p.partition): tuple(scene.random.sample(nodes, 3)) for p in scene.partitions()
+    }
+    scene.admin(lambda admin: admin.reassign(wanted))
+    yield
+    scene.wait_for_all(
+        lambda p: p.replicas == wanted.get((p.topic, p.partition), p.replicas), "reassigned"
+    )
+
+
+@contextmanager
+def killed_while_reassigned(scene: Scene) -> Iterator[None]:
+    with reassigned(scene):
+        time.sleep(scene.random.uniform(0, 0.2))
+        with one_killed(scene):
+            yield
+
+
+@contextmanager
+def transaction_abandoned(scene: Scene) -> Iterator[None]:
+    """A producer and a broker die in a transaction. Readers of committed records must get past it."""
+    victim, bootstrap = scene.choose_leader(), scene.cluster.bootstrap
+    settings = {**client_settings(bootstrap), "group.id": "probes"}
+    with closing(RawProducer(bootstrap, "dies", 2, timeout_ms=TRANSACTION_TIMEOUT_MS)) as producer:
+        succeed(producer.initialize)
+        succeed(lambda: producer.write(PROBES, 0, b"abandoned"))
+    with closing(ck.Consumer(settings)) as reader, _killed(scene, scene.nodes[victim]):
+        with scene.timed("last stable offset moves"):
+            reader.assign([ck.TopicPartition(PROBES, 0, producer.last_offset)])
+            scene.wait_for_writes(without=victim)
+            message = reader.poll(DEADLINE_S)
+        assert message is not None, "the transaction hangs"
+        assert message.value() == b"probe", (message.value(), message.error())
+        yield
 
 
 @contextmanager
@@ -147,10 +214,53 @@ def wiped(scene: Scene) -> Iterator[None]:
     scene.wait_in_sync()
     broker = scene.some_broker
     broker.kill()
-    for path in broker.data_dir.iterdir():
-        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    _wipe(broker)
     yield
     scene.cluster.start()
+
+
+def _wipe(broker: BrokerProcess) -> None:
+    for path in broker.data_dir.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+
+@contextmanager
+def metadata_corrupted(scene: Scene) -> Iterator[None]:
+    """Bits flip in a broker's metadata log. If it refuses to start, it gets an empty folder."""
+    scene.wait_in_sync()
+    broker, rng = scene.some_broker, scene.random
+    broker.kill()
+    path = max((broker.data_dir / METADATA).glob("*.log"), key=lambda one: one.stat().st_size)
+    content = bytearray(path.read_bytes())
+    for _ in range(rng.randint(1, 8)):
+        content[rng.randrange(len(content))] ^= 1 << rng.randrange(8)
+    path.write_bytes(content)
+    yield
+    try:
+        broker.start()
+    except FlowlogError:
+        if broker.exit_code == -signal.SIGKILL:  # It did not refuse, it hung.
+            raise
+        _wipe(broker)
+        broker.start()
+
+
+@contextmanager
+def _power_lost(scene: Scene, *brokers: BrokerProcess) -> Iterator[None]:
+    scene.wait_in_sync()
+    with _killed(scene, *brokers):
+        for broker in brokers:
+            drop_unsynced(broker.data_dir)
+        yield
+
+
+def one_loses_power(scene: Scene) -> AbstractContextManager[None]:
+    return _power_lost(scene, scene.some_broker)
+
+
+def all_lose_power(scene: Scene) -> AbstractContextManager[None]:
+    """Records survive this only if they are synced before they are acknowledged."""
+    return _power_lost(scene, *scene.cluster.brokers.values())
 
 
 @contextmanager
@@ -176,12 +286,8 @@ def all_killed_one_loses_log_ends(scene: Scene) -> Iterator[None]:
 
 
 def lose_log_ends(data_dir: Path, rng: random.Random) -> None:
-    """Cut the newest segment of every partition; the metadata is on the disk before it counts.
-
-    What the broker noted of its logs does not count after a loss of power.
-    """
-    for note in data_dir.glob(f"{WRITTEN_LOGS}*"):
-        note.unlink()
+    """Cut the newest segment of every partition; the metadata is on the disk before it counts."""
+    forget_written_logs(data_dir)
     for folder in data_dir.iterdir():
         segments = sorted(folder.glob("*.log"))
         if segments and folder.name != METADATA:
@@ -212,15 +318,39 @@ def disk_full(scene: Scene) -> Iterator[None]:
 
 
 @contextmanager
-def leader_cut_from_followers(scene: Scene) -> Iterator[None]:
+def _isolated(scene: Scene, victim: int) -> Iterator[None]:
     """Clients still reach it, and must not be told that anything was kept."""
     assert scene.network is not None
-    leader = scene.leader_id
-    for other in scene.cluster.brokers:
-        if other != leader:
-            scene.network.cut(leader, other)
-            scene.network.cut(other, leader)
-    time.sleep(CUT_S)
+    for other in scene.cluster.brokers.keys() - {victim}:
+        scene.network.cut(victim, other)
+        scene.network.cut(other, victim)
+    until_s = time.monotonic() + CUT_S
+    scene.time_failover(victim)
+    while time.monotonic() < until_s:
+        assert not scene.acknowledges(victim, CUT_S), f"broker {victim} acknowledged in a minority"
+        time.sleep(0.2)
+    yield
+    scene.network.heal()
+
+
+def leader_cut(scene: Scene) -> AbstractContextManager[None]:
+    return _isolated(scene, scene.choose_leader())
+
+
+def controller_cut(scene: Scene) -> AbstractContextManager[None]:
+    return _isolated(scene, scene.choose_controller())
+
+
+@contextmanager
+def link_cut(scene: Scene) -> Iterator[None]:
+    """Two brokers do not reach each other. Both reach the third, so each sees a majority."""
+    assert scene.network is not None
+    scene.balance()
+    first, second = scene.random.sample(list(scene.cluster.brokers), 2)
+    scene.network.cut(first, second)
+    scene.network.cut(second, first)
+    with scene.timed(FIRST_WRITE):
+        scene.wait_for_writes()
     yield
     scene.network.heal()
 
@@ -228,6 +358,7 @@ def leader_cut_from_followers(scene: Scene) -> Iterator[None]:
 @contextmanager
 def one_way_lost(scene: Scene) -> Iterator[None]:
     assert scene.network is not None
+    scene.balance()
     sender, receiver = scene.random.sample(list(scene.cluster.brokers), 2)
     scene.network.cut(sender, receiver)
     time.sleep(CUT_S)
@@ -252,9 +383,19 @@ KILLS: Final[Mapping[str, Fault]] = {
     "all-killed": all_killed,
 }
 NETWORK: Final[Mapping[str, Fault]] = {
-    "leader-cut": leader_cut_from_followers,
+    "leader-cut": leader_cut,
+    "controller-cut": controller_cut,
+    "link-cut": link_cut,
     "one-way-lost": one_way_lost,
     "slow-link": slow_link,
+}
+POWER: Final[Mapping[str, Fault]] = {
+    "one-loses-power": one_loses_power,
+    "all-lose-power": all_lose_power,
+}
+REASSIGNMENTS: Final[Mapping[str, Fault]] = {
+    "reassigned": reassigned,
+    "killed-while-reassigned": killed_while_reassigned,
 }
 FAULTS: Final[Mapping[str, Fault]] = {
     **KILLS,
@@ -265,5 +406,14 @@ FAULTS: Final[Mapping[str, Fault]] = {
     "all-killed-one-loses-log-ends": all_killed_one_loses_log_ends,
     "away-for-long": away_for_long,
     "disk-full": disk_full,
+    "killed-while-starting": killed_while_starting,
+    "controller-frozen": controller_frozen,
+    "starved": starved,
+    "flooded": flooded,
+    "leaders-moved": leaders_moved,
+    "transaction-abandoned": transaction_abandoned,
+    "metadata-corrupted": metadata_corrupted,
     **NETWORK,
+    **POWER,
+    **REASSIGNMENTS,
 }

@@ -5,6 +5,7 @@ Written by several threads, each its own part; read by the checker once they hav
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 
@@ -54,6 +55,10 @@ class History:
     deleted_topics: set[str] = field(default_factory=set)
     # What no broker should ever say, such as a fatal error of the idempotent producer.
     complaints: list[str] = field(default_factory=list)
+    # How much was done, for the report: transactions, replayed requests and so on.
+    counts: Counter[str] = field(default_factory=Counter)
+    # For each round: the longest that the producer waited for an acknowledgement.
+    waits_s: list[float] = field(default_factory=list)
 
     def see(self, partition: int, offset: int, number: int) -> None:
         """Note a record that a consumer read; what was seen once must never change."""

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
 
 import confluent_kafka as ck
+from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.e2e.kill.history import CommitAcknowledged, History
 
@@ -32,14 +33,18 @@ class Worker(Protocol):
     def finish(self) -> None: ...
 
 
+NewWorker = Callable[[str, History], Worker]
+"""Takes the bootstrap addresses."""
+
+
 @contextmanager
-def running(worker: Worker, history: History) -> Iterator[None]:
+def running(worker: Worker, history: History, pause_s: float = 0) -> Iterator[None]:
     """Step `worker` in a thread; on leaving, stop and finish it. Its errors are complaints."""
     stop = threading.Event()
 
     def work() -> None:
         try:
-            while not stop.is_set():
+            while not stop.wait(pause_s):
                 worker.step()
             worker.finish()
         except Exception as error:
@@ -65,6 +70,12 @@ def client_settings(bootstrap: str) -> dict[str, object]:
         "topic.metadata.refresh.fast.interval.ms": 50,
         "socket.timeout.ms": 10_000,
     }
+
+
+def create_topic(bootstrap: str, name: str, partition_count: int = PARTITION_COUNT) -> None:
+    """With the broker's default replication factor."""
+    admin = AdminClient(client_settings(bootstrap))
+    admin.create_topics([NewTopic(name, partition_count)])[name].result(60)
 
 
 class NumberProducer:
@@ -116,6 +127,8 @@ class NumberProducer:
     def _on_delivery(self, number: int, error: Any, message: Any) -> None:
         if error is None:
             self._history.acknowledged[message.partition()][number] = message.offset()
+            if waits_s := self._history.waits_s:
+                waits_s[-1] = max(waits_s[-1], message.latency())
         else:
             self._history.failed[message.partition()].add(number)
             self._history.complaints.append(f"delivery of record {number} failed: {error}")

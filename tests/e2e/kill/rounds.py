@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
@@ -13,13 +13,14 @@ import confluent_kafka as ck
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.errors import FlowlogError
-from tests.e2e.kill.brokers import KillableBroker
+from tests.e2e.kill.brokers import KillableBroker, KillableCluster
 from tests.e2e.kill.checker import broken_promises
 from tests.e2e.kill.history import CommitRead, History, Outcome, TopicFacts
 from tests.e2e.kill.load import (
     GROUP,
     PARTITION_COUNT,
     TOPIC,
+    NewWorker,
     NumberProducer,
     NumberReader,
     Pace,
@@ -30,6 +31,8 @@ from tests.e2e.kill.sharing import JobSharer
 from tests.e2e.kill.side_topics import SideTopics, UncertainError, topic_facts, topic_id
 
 _DEADLINE_S = 60.0
+LIGHT_PAUSE_S = 0.5
+"""Between the steps of a light load. The producer's is shorter, because it measures waits."""
 
 
 class NoProgressError(Exception):
@@ -43,44 +46,51 @@ def kill_again_and_again(
     seed: int,
     acks: str = "all",
     is_shared: bool = False,
+    is_light: bool = False,
+    workers: Sequence[NewWorker] = (),
+    history: History | None = None,
     say: Callable[[str], None] = print,
 ) -> list[str]:
     """Run `rounds` rounds on a started broker; return the promises it broke.
 
-    `is_shared`: a share group takes part.
+    `is_shared`: a share group takes part. `is_light`: the load is throttled.
+    `workers`: more clients. `history`: an empty one, for a caller that wants its counts.
 
     Raises:
         NoProgressError: it does not serve any more after a kill.
     """
-    history = History()
+    history = history or History()
+    pause_s = LIGHT_PAUSE_S if is_light else 0
     pace = Pace(seed)
     _create_main_topic(broker.bootstrap, history)
     with ExitStack() as load:
-        if is_shared:
-            load.enter_context(running(JobSharer(broker.bootstrap, history), history))
-        for worker in (
-            NumberProducer(broker.bootstrap, history, acks),
-            NumberReader(broker.bootstrap, history),
-            SideTopics(broker.bootstrap, history, seed),
-        ):
-            load.enter_context(running(worker, history))
+        others = [*workers, *[JobSharer] * is_shared, NumberReader, partial(SideTopics, seed=seed)]
+        for new_worker in others:
+            load.enter_context(running(new_worker(broker.bootstrap, history), history, pause_s))
+        producer = NumberProducer(broker.bootstrap, history, acks)
+        load.enter_context(running(producer, history, pause_s / 4))
         for number in range(1, rounds + 1):
             _wait_for_progress(history)
             time.sleep(pace.life_s())  # The load runs on: this is how long, not what for.
+            history.waits_s.append(0)
             _kill_and_start(broker, pace)
             _read_commits(broker.bootstrap, history)
             say(f"round {number}: {_acknowledged(history)} records acknowledged")
+            if history.complaints and acks == "all":
+                break
         _wait_for_progress(history)
     broker.kill()  # Once more without load: what was flushed last must be there too.
     broker.start()
     outcome = _read_everything(broker.bootstrap, history)
+    history.counts["records"] = _acknowledged(history)
     say(_in_words(history))
     return broken_promises(history, outcome)
 
 
 def _in_words(history: History) -> str:
+    counts = ", ".join(f"{count} {what}" for what, count in history.counts.most_common())
     return (
-        f"{_acknowledged(history)} records acknowledged, {len(history.seen)} seen by a reader meanwhile, "
+        f"{counts}, {len(history.seen)} records seen by a reader meanwhile, "
         f"{len(history.commits)} commits, {len(history.topics)} topics kept, "
         f"{len(history.deleted_topics)} deleted"
     )
@@ -88,7 +98,7 @@ def _in_words(history: History) -> str:
 
 def _kill_and_start(broker: KillableBroker, pace: Pace) -> None:
     broker.kill()
-    if pace.dies_while_starting():
+    if pace.dies_while_starting() and not isinstance(broker, KillableCluster):
         death = threading.Timer(pace.start_s(), broker.kill)
         death.start()
         with suppress(FlowlogError):  # It may die before it serves: that is the point.
@@ -158,12 +168,14 @@ def _read_everything(bootstrap: str, history: History) -> Outcome:
         for name, topic in listed.items()
         if not name.startswith("__")
     }
-    return Outcome({p: _log(bootstrap, p) for p in range(PARTITION_COUNT)}, committed, topics)
+    return Outcome(
+        {p: read_log(bootstrap, TOPIC, p) for p in range(PARTITION_COUNT)}, committed, topics
+    )
 
 
-def _log(bootstrap: str, partition: int) -> list[tuple[int, int]]:
+def read_log(bootstrap: str, topic: str, partition: int) -> list[tuple[int, int]]:
     consumer = ck.Consumer({**client_settings(bootstrap), "group.id": "auditor"})
-    target = ck.TopicPartition(TOPIC, partition, 0)
+    target = ck.TopicPartition(topic, partition, 0)
     try:
         _, end = _until_answered(lambda: consumer.get_watermark_offsets(target, timeout=10))
         consumer.assign([target])

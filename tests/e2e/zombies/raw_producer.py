@@ -6,6 +6,7 @@ is asked to send, in either transaction version, and returns the broker's error 
 
 from __future__ import annotations
 
+import copy
 import time
 from typing import Any, Final
 
@@ -14,9 +15,9 @@ from kio.schema.errors import ErrorCode
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
-from tests.conformance.connection import RawConnection
+from tests.e2e.routing import GROUP_KEY, TRANSACTION_KEY, Coordinator, Leader, Router
 
-PRODUCE, FIND, INIT, ADD, ADD_OFFSETS, END, COMMIT = 0, 10, 22, 24, 25, 26, 28
+PRODUCE, INIT, ADD, ADD_OFFSETS, END, COMMIT = 0, 22, 24, 25, 26, 28
 DEADLINE_S: Final = 20.0
 NOT_YET: Final = frozenset(
     {
@@ -31,21 +32,27 @@ NOT_YET: Final = frozenset(
 class RawProducer:
     """One life of a producer. `version`: its transaction version, 1 or 2 (KIP-890)."""
 
-    def __init__(self, bootstrap: str, name: str, version: int) -> None:
+    def __init__(
+        self, bootstrap: str, name: str, version: int, *, timeout_ms: int = 60_000
+    ) -> None:
         self.name = name
         self.version = version
         self.producer_id = -1
         self.epoch = -1
-        self._connection = RawConnection(bootstrap)
+        self.last_offset = -1
+        self._timeout_ms = timeout_ms
+        self._router = Router(bootstrap)
         self._sequences: dict[tuple[str, int], int] = {}
-        self._call(
-            FIND,
-            4,
-            messages.find_coordinator.FindCoordinatorRequest(key_type=1, coordinator_keys=(name,)),
-        )
 
     def close(self) -> None:
-        self._connection.close()
+        """The next request connects again."""
+        self._router.close()
+
+    def snapshot(self) -> RawProducer:
+        """Keeps the present epoch and sequences: its requests are replayed or delayed ones."""
+        other = copy.copy(self)
+        other._sequences = dict(self._sequences)
+        return other
 
     def initialize(self, *, goes_on: bool = False) -> ErrorCode:
         """Ask once for the transactional id; `goes_on`: with the id and epoch that it has."""
@@ -54,14 +61,14 @@ class RawProducer:
             5,
             messages.init_producer_id.InitProducerIdRequest(
                 transactional_id=self.name,
-                transaction_timeout_ms=60_000,
+                transaction_timeout_ms=self._timeout_ms,
                 producer_id=self.producer_id if goes_on else -1,
                 producer_epoch=self.epoch if goes_on else -1,
             ),
         )
         if answer.error_code == ErrorCode.none:
             self._become(answer.producer_id, answer.producer_epoch)
-        return ErrorCode(answer.error_code)
+        return self._error(answer.error_code)
 
     def start(self) -> None:
         """Ask until it is ours."""
@@ -82,7 +89,7 @@ class RawProducer:
             ),
         )
         row = answer.results_by_topic_v3_and_below[0].results_by_partition[0]
-        return ErrorCode(row.partition_error_code)
+        return self._error(row.partition_error_code)
 
     def write(self, topic: str, partition: int, value: bytes) -> ErrorCode:
         """One record in one batch, with the next sequence."""
@@ -96,7 +103,8 @@ class RawProducer:
         )
         m = messages.produce
         rows = (m.PartitionProduceData(index=partition, records=batch),)
-        answer = self._call(
+        answer = self._router.call(
+            Leader(topic, partition),
             PRODUCE,
             12 if self.version >= 2 else 9,
             m.ProduceRequest(
@@ -106,8 +114,10 @@ class RawProducer:
                 topic_data=(m.TopicProduceData(name=topic, partition_data=rows),),
             ),
         )
-        error = ErrorCode(answer.responses[0].partition_responses[0].error_code)
+        row = answer.responses[0].partition_responses[0]
+        error = self._error(row.error_code)
         if error is ErrorCode.none:
+            self.last_offset = row.base_offset
             self._sequences[topic, partition] = sequence + 1
         return error
 
@@ -132,7 +142,7 @@ class RawProducer:
         )
         if answer.error_code == ErrorCode.none and self.version >= 2:
             self._become(answer.producer_id, answer.producer_epoch)
-        return ErrorCode(answer.error_code)
+        return self._error(answer.error_code)
 
     def commit_offset(self, group: str, topic: str, offset: int) -> ErrorCode:
         """An offset of partition 0, as part of the transaction."""
@@ -148,10 +158,11 @@ class RawProducer:
                 ),
             )
             if added.error_code != ErrorCode.none:
-                return ErrorCode(added.error_code)
+                return self._error(added.error_code)
         m = messages.txn_offset_commit
         row = m.TxnOffsetCommitRequestPartition(partition_index=0, committed_offset=offset)
-        answer = self._call(
+        answer = self._router.call(
+            Coordinator(GROUP_KEY, group),
             COMMIT,
             5 if self.version >= 2 else 3,
             m.TxnOffsetCommitRequest(
@@ -162,7 +173,7 @@ class RawProducer:
                 topics=(m.TxnOffsetCommitRequestTopic(name=topic, partitions=(row,)),),
             ),
         )
-        return ErrorCode(answer.topics[0].partitions[0].error_code)
+        return self._error(answer.topics[0].partitions[0].error_code)
 
     def transact(self, topic: str, partition: int, value: bytes) -> None:
         """A whole committed transaction of one record."""
@@ -175,7 +186,12 @@ class RawProducer:
         self.producer_id, self.epoch = producer_id, epoch
 
     def _call(self, api_key: int, version: int, request: Any) -> Any:
-        return self._connection.call(api_key, version, request)
+        return self._router.call(Coordinator(TRANSACTION_KEY, self.name), api_key, version, request)
+
+    def _error(self, code: int) -> ErrorCode:
+        if code:
+            self._router.refresh()
+        return ErrorCode(code)
 
 
 def _until_told(ask: Any) -> None:
