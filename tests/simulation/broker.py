@@ -207,6 +207,7 @@ class SimulatedBroker:
         applied = [one for record in records for one in self.image.apply(record)]
         if self.is_open and applied:
             finish(self.partitions.on_metadata(applied))
+            self.world.look_at(self)
 
     # The active controller
 

@@ -195,7 +195,10 @@ class ClusterWorld(World):
             seen = self._seen.get(partition, 0)
             assert partition.high_watermark >= seen, f"{partition}: the high watermark went back"
             if partition.high_watermark > seen:
-                self._compare(partition, seen)
+                try:
+                    self._compare(partition, seen)
+                except OSError:
+                    return  # Its disk has failed: the next leader is compared.
                 self._seen[partition] = partition.high_watermark
                 self._check_candidates()
         waiting, broker.waiting = broker.waiting, []

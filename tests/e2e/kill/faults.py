@@ -307,14 +307,24 @@ def away_for_long(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def disk_full(scene: Scene) -> Iterator[None]:
-    """On the broker whose folder is a small file system; see `KillableCluster`."""
-    filler = scene.cluster.brokers[3].data_dir / "filler"
+    """On the broker whose folder is a small file system; see `KillableCluster`.
+
+    It exits if it cannot write the metadata log, and is then started again.
+    """
+    scene.wait_in_sync()
+    broker = scene.cluster.brokers[3]
+    known = len(broker.lines)
+    filler = broker.data_dir / "filler"
     with filler.open("wb", buffering=0) as file, suppress(OSError):
         while True:
             file.write(bytes(2**16))
     time.sleep(AWAY_S / 2)
     yield
     filler.unlink()
+    scene.wait_for_writes()
+    if any(line.startswith("error[STORAGE]") for line in list(broker.lines)[known:]):
+        broker.wait()
+        broker.start()
 
 
 @contextmanager
