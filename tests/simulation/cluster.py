@@ -181,6 +181,7 @@ class ClusterWorld(World):
             assert not any(self.image.brokers[n].is_fenced for n in state.isr), (
                 "fenced, and in sync"
             )
+            assert set(state.last_known_elr) <= set(state.replicas), "waits for a former replica"
             for node_id in ({*state.isr, *state.elr} - self._lost) & self.brokers.keys():
                 log = self.brokers[node_id].directory.get(TOPIC_ID, state.index)
                 end_offset = 0 if log is None else log.log_end_offset
@@ -198,6 +199,7 @@ class ClusterWorld(World):
                 try:
                     self._compare(partition, seen)
                 except OSError:
+                    broker.waiting.clear()
                     return  # Its disk has failed: the next leader is compared.
                 self._seen[partition] = partition.high_watermark
                 self._check_candidates()

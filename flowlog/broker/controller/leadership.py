@@ -164,6 +164,7 @@ def _elect(
         last_known = _with_new(last_known, (partition.leader,))
     elif leader != NO_LEADER and len(in_sync) >= min(rules.min_isr, len(replicas)):
         elr = last_known = ()
+    last_known = tuple(node for node in last_known if node in replicas)  # Others delete their logs.
     return Target(tuple(replicas), in_sync, elr, last_known, leader, recovery)
 
 
