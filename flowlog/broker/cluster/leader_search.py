@@ -12,15 +12,18 @@ from typing import Any, Final
 from uuid import UUID
 
 import anyio
+from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, PartitionImage, TopicImage
 from flowlog.broker.controller.leadership import can_lead, headless, lead_with_longest
 from flowlog.broker.controller.records import PartitionChangeRecord
-from flowlog.broker.peers import ANY_COPY, Address, PeerError, Peers
+from flowlog.broker.peers import ANY_COPY, Address, Peer, PeerError, Peers
 from flowlog.wire import messages
 
 OFFSET_FOR_LEADER_EPOCH, VERSION = 23, 4
+FETCH, FETCH_VERSION = 1, 13
+BEYOND_ANY_END: Final = 2**62
 TIMEOUT_S: Final = 2.0
 WAIT_MS: Final = 60_000
 """So long a partition stays without a leader for those who do not come back."""
@@ -116,17 +119,60 @@ class LeaderSearch:
                 for name, rows in topics.items()
             ),
         )
+        ids, peer = {topic.name: topic.topic_id for topic, _ in own}, self._peers.at(address)
         try:
-            response = await self._peers.at(address).call(
+            response = await peer.call(
                 OFFSET_FOR_LEADER_EPOCH, VERSION, request, timeout_s=TIMEOUT_S
+            )
+            ends = {
+                (ids[topic.topic], row.partition): (row.leader_epoch, row.end_offset)
+                for topic in response.topics
+                for row in topic.partitions
+                if not row.error_code
+            }
+            epochs = {(t.topic_id, p.index): p.leader_epoch for t, p in own}
+            return ends | await ends_by_fetch(
+                peer, {k: epochs[k] for k in epochs.keys() - ends.keys()}
             )
         except PeerError as error:
             logger.info("broker %d does not say where its logs end: %s", node_id, error)
             return {}
-        ids = {topic.name: topic.topic_id for topic, _ in own}
-        return {
-            (ids[topic.topic], row.partition): (row.leader_epoch, row.end_offset)
-            for topic in response.topics
-            for row in topic.partitions
-            if not row.error_code
-        }
+
+
+async def ends_by_fetch(peer: Peer, epochs: dict[Key, int]) -> dict[Key, tuple[int, int]]:
+    """For Apache Kafka, which answers OffsetForLeaderEpoch only as a leader. Raises PeerError.
+
+    A fetch beyond the end is told where an epoch ends, unless that is newer than the log's last one.
+    So this counts down from the partitions' current `epochs`.
+    """
+    ends = {}
+    while epochs:
+        response = await peer.call(
+            FETCH, FETCH_VERSION, _fetch_request(epochs), timeout_s=TIMEOUT_S
+        )
+        asked, epochs = epochs, {}
+        for topic in response.responses:
+            for row in topic.partitions:
+                key = topic.topic_id, row.partition_index
+                if row.diverging_epoch.end_offset >= 0:
+                    ends[key] = row.diverging_epoch.epoch, row.diverging_epoch.end_offset
+                elif row.error_code == ErrorCode.offset_out_of_range and asked[key] > 0:
+                    epochs[key] = asked[key] - 1
+                elif row.error_code == ErrorCode.offset_out_of_range:
+                    ends[key] = -1, 0  # The log is empty.
+    return ends
+
+
+def _fetch_request(epochs: dict[Key, int]) -> Any:
+    m = messages.fetch.request
+    rows: dict[UUID, list[Any]] = {}
+    for (topic_id, index), epoch in epochs.items():
+        row = m.FetchPartition(
+            partition=index,
+            fetch_offset=BEYOND_ANY_END,
+            last_fetched_epoch=epoch,
+            partition_max_bytes=0,
+        )
+        rows.setdefault(topic_id, []).append(row)
+    topics = tuple(m.FetchTopic(topic_id=key, partitions=tuple(rows[key])) for key in rows)
+    return m.FetchRequest(max_wait_ms=0, min_bytes=0, topics=topics, forgotten_topics_data=())
