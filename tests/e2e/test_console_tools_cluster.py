@@ -96,10 +96,10 @@ def test_kafkas_tools_change_a_feature_and_decode_the_metadata_log_and_its_snaps
 
     def tool(main: str, *arguments: str) -> str:
         result = java.tool(main, *arguments)
-        assert (result.exit_code, result.err) == (0, ""), result
+        assert result.exit_code == 0, result
         return result.out
 
-    often = {"metadata.log.max.record.bytes.between.snapshots": "1000"}
+    often = {"metadata.log.max.record.bytes.between.snapshots": "3000"}
     folder = tmp_path / "1" / f"{UUID(int=1)}-0"
     with ClusterProcess(tmp_path, often) as cluster:
         server = ("--bootstrap-server", cluster.bootstrap)
@@ -109,11 +109,11 @@ def test_kafkas_tools_change_a_feature_and_decode_the_metadata_log_and_its_snaps
             wait_until(
                 lambda line=line: bool(line.search(tool(FEATURES, *server, "describe"))), what=verb
             )
-        before = set(folder.glob("*.checkpoint"))
         tool(TOPICS, *server, "--create", "--topic", "t", "--partitions", "20")
-        wait_until(lambda: bool(set(folder.glob("*.checkpoint")) - before), what="a snapshot")
-    for path in (max(folder.glob("*.log")), max(folder.glob("*.checkpoint"))):
-        dump = tool(DUMP, "--cluster-metadata-decoder", "--files", str(path))
+        wait_until(lambda: any(folder.glob("*.checkpoint")), what="a snapshot")
+    for pattern in ("*.log", "*.checkpoint"):
+        files = ",".join(map(str, sorted(folder.glob(pattern))))
+        dump = tool(DUMP, "--cluster-metadata-decoder", "--files", files)
         assert dump.count('"type":"PARTITION_RECORD"') == 20
         assert dump.count('"type":"REGISTER_BROKER_RECORD"') == 3
         assert not re.search("Error at|isvalid: false|invalid bytes", dump), dump

@@ -36,6 +36,9 @@ class JobSharer:
             {**settings, "enable.idempotence": True, "message.timeout.ms": 0, "linger.ms": 2}
         )
         self._member = ConfluentShareMember(bootstrap, GROUP, [TOPIC], "explicit", log_level=0)
+        # librdkafka fails for good if its very first coordinator is a broker that does not answer yet.
+        self.step()
+        self._ledger.take_until(self._member, 1)
 
     def step(self) -> None:
         if len(self._producer) < 10 * AT_ONCE:
