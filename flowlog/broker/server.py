@@ -160,14 +160,10 @@ class BrokerServer:
             quorum,
             node.controller,
             node.partitions,
-            rack=config.string("broker.rack") or None,
+            config=config,
             directories=node.directory.directory_ids,
             group_commit=node.group_commit,
             clock=self._clock,
-            session_ms=config.integer("broker.session.timeout.ms"),
-            lag_max_ms=config.integer("replica.lag.time.max.ms"),
-            balance_s=config.integer("leader.imbalance.check.interval.seconds"),
-            min_isr=config.integer("min.insync.replicas"),
         )
         node.producer_ids = ClusterProducerIds(cluster, node.clock)
         topics = ClusterTopics(cluster, self._topic_defaults())

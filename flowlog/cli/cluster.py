@@ -1,4 +1,4 @@
-"""`flowlog cluster`: info, health, quorum, leaders, drain, reassign, unregister."""
+"""`flowlog cluster`: info, health, quorum, leaders, drain, reassign, throttle, unregister."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .commands import Group, confirm
 from .exits import ExitCode
 from .options import Options
 from .output import Column, emit, emit_document, table_section
-from .text import plural
+from .text import parse_size, plural, short_size
 
 if TYPE_CHECKING:
     from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
@@ -343,6 +343,22 @@ def leaders_command(dry_run: bool) -> None:
     emit(chosen, LEADER_COLUMNS, rows)
 
 
+def _parse_rate(_context: click.Context, _parameter: click.Parameter, text: str) -> int | None:
+    if text == "off":
+        return None
+    rate = parse_size(text.removesuffix("/s"))
+    if not rate:
+        raise click.BadParameter(f"{text!r} is no rate: give bytes a second, such as 50MB")
+    return rate
+
+
+_throttle_option = click.option(
+    "--throttle",
+    default="off",
+    metavar="RATE",
+    callback=_parse_rate,
+    help="Bytes a second that each broker may send and receive for the moves, such as 50MB.",
+)
 _wait_option = click.option(
     "--wait/--no-wait", default=True, help="Return once all partitions have moved (default)."
 )
@@ -352,7 +368,8 @@ _wait_option = click.option(
 @click.argument("node", type=int)
 @click.option("--plan", is_flag=True, help="Only show what would move.")
 @_wait_option
-def drain_command(node: int, plan: bool, wait: bool) -> None:
+@_throttle_option
+def drain_command(node: int, plan: bool, wait: bool, throttle: int | None) -> None:
     """Move all leaders and replicas off broker NODE, so that it can be removed."""
     chosen = options.current()
     with _admin(chosen) as admin:
@@ -365,7 +382,7 @@ def drain_command(node: int, plan: bool, wait: bool) -> None:
         moves = _plan(state, leaving=node)
         _emit_plan(chosen, state, moves)
         if not plan:
-            _carry_out(chosen, admin, moves, wait=wait)
+            _carry_out(chosen, admin, moves, wait=wait, throttle=throttle)
             if wait:
                 chosen.note(f"broker {node} has no partitions any more")
 
@@ -381,7 +398,10 @@ def drain_command(node: int, plan: bool, wait: bool) -> None:
     help="Add replicas to partitions that have fewer.",
 )
 @_wait_option
-def reassign_command(plan: bool, apply: bool, cancel: bool, copies: int, wait: bool) -> None:
+@_throttle_option
+def reassign_command(
+    plan: bool, apply: bool, cancel: bool, copies: int, wait: bool, throttle: int | None
+) -> None:
     """Spread partitions evenly over brokers and racks, moving as little as possible."""
     if plan + apply + cancel > 1:
         raise click.UsageError("--plan, --apply and --cancel are mutually exclusive")
@@ -391,19 +411,48 @@ def reassign_command(plan: bool, apply: bool, cancel: bool, copies: int, wait: b
             moves = admin.moves()
             if moves:
                 admin.reassign({(move.topic, move.partition): None for move in moves})
+                admin.remove_throttle()
             chosen.note(f"called off {plural(len(moves), 'move')}")
             return
         state = admin.describe()
         wanted = _plan(state, copies=copies)
         _emit_plan(chosen, state, wanted)
         if apply:
-            _carry_out(chosen, admin, wanted, wait=wait)
+            _carry_out(chosen, admin, wanted, wait=wait, throttle=throttle)
             if copies > 1 and wait:
                 admin.set_for_all_brokers(IN_SYNC, str((copies + 1) // 2))
         elif wanted:
             chosen.note("nothing was changed; add --apply to move these partitions")
     if not wanted:
         chosen.note("partitions are spread evenly")
+
+
+@command.command("throttle")
+@click.argument("rate", callback=_parse_rate)
+def throttle_command(rate: int | None) -> None:
+    """Limit the moves that are going on to RATE bytes a second for each broker, such as 50MB.
+
+    off removes the limit.
+    """
+    chosen = options.current()
+    with _admin(chosen) as admin:
+        if rate is None:
+            admin.remove_throttle()
+            chosen.note("no replica is throttled any more")
+        elif moves := admin.moves():
+            _throttle(chosen, admin, {(m.topic, m.partition): m.adding for m in moves}, rate)
+        else:
+            chosen.note("nothing was changed: no partition moves")
+
+
+def _throttle(
+    chosen: Options, admin: ClusterAdmin, wanted: Mapping[TopicPartition, Replicas], rate: int
+) -> None:
+    admin.throttle(wanted, rate)
+    chosen.note(
+        f"throttled to {short_size(rate)}/s for each broker. Unless drain or reassign waits until "
+        "the moves end, run flowlog cluster throttle off then"
+    )
 
 
 def _plan(
@@ -448,11 +497,18 @@ def _emit_plan(
 
 
 def _carry_out(
-    chosen: Options, admin: ClusterAdmin, wanted: Mapping[TopicPartition, Replicas], *, wait: bool
+    chosen: Options,
+    admin: ClusterAdmin,
+    wanted: Mapping[TopicPartition, Replicas],
+    *,
+    wait: bool,
+    throttle: int | None,
 ) -> None:
     """Move partitions; then the first of the new replicas lead them."""
     if not wanted:
         return
+    if throttle is not None:
+        _throttle(chosen, admin, wanted, throttle)
     admin.reassign(wanted)
     if not wait:
         chosen.note(f"{plural(len(wanted), 'partition')} move; flowlog cluster info shows them")
@@ -463,6 +519,8 @@ def _carry_out(
             said_s = time.monotonic()
             chosen.note(f"{len(left)} of {plural(len(wanted), 'partition')} still move")
         time.sleep(LOOK_S)
+    if not admin.moves():
+        admin.remove_throttle()  # It may have been set while this waited.
     admin.elect_first_replicas(wanted)
 
 

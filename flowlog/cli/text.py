@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Final
 
 from flowlog.logs import escaped, shortened
@@ -20,6 +21,14 @@ def short_count(number: int) -> str:
 def short_size(size_bytes: int) -> str:
     """950B, 1.2kB, 34MB; in powers of 1000."""
     return _scaled(size_bytes, _SIZE_UNITS)
+
+
+def parse_size(text: str) -> int | None:
+    """The bytes of 950, 1.2kB or 34MB; None for other text."""
+    found = re.fullmatch(r"([0-9]{1,15}(?:\.[0-9]+)?) ?([KMG]?)B?", text.upper())
+    if found is None:
+        return None
+    return round(float(found[1]) * {"": 1, "K": 1e3, "M": 1e6, "G": 1e9}[found[2]])
 
 
 def short_duration(seconds: float) -> str:

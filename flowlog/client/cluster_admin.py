@@ -21,6 +21,9 @@ DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER = 55, 60, 64
 ALTER_SETTINGS, ADD_VOTER, REMOVE_VOTER = 44, 80, 81
 ALL_BROKERS: Final = (4, "")
 """The type and name of the resource that has the settings of all brokers."""
+TOPIC_RESOURCE: Final = 2
+SET, DELETE = 0, 1
+SIDES: Final = ("leader", "follower")
 METADATA_LOG: Final = "__cluster_metadata"
 VOTERS_LISTENER: Final = "CONTROLLER"
 """What Apache Kafka calls the listener of those who keep the metadata."""
@@ -321,20 +324,53 @@ class ClusterAdmin:
 
     def set_for_all_brokers(self, name: str, value: str) -> None:
         """Change a setting that all brokers share."""
+        self._alter_settings({ALL_BROKERS: {name: value}}, f"set {name}")
+
+    def throttle(self, wanted: Mapping[TopicPartition, Replicas], rate: int) -> None:
+        """Limit what each broker sends and receives to fill these replicas, in bytes a second."""
+        replicas = {(one.topic, one.partition): one.replicas for one in self.describe().partitions}
+        listed: dict[tuple[str, str], list[str]] = {}
+        for (topic, index), targets in wanted.items():
+            sources = sorted({*replicas.get((topic, index), ()), *targets})  # Any may come to lead.
+            for side, nodes in zip(SIDES, (sources, targets), strict=True):
+                listed.setdefault((topic, side), []).extend(f"{index}:{node}" for node in nodes)
+        self._set_throttle(str(rate), {key: ",".join(one) for key, one in listed.items()})
+
+    def remove_throttle(self) -> None:
+        """Let the replicas of all topics catch up at full speed."""
+        topics = {one.topic for one in self.describe().partitions}
+        self._set_throttle(None, {(topic, side): None for topic in topics for side in SIDES})
+
+    def _set_throttle(self, rate: str | None, listed: Mapping[tuple[str, str], str | None]) -> None:
+        """`listed`: the throttled replicas by topic and side."""
+        changes = {ALL_BROKERS: {f"{side}.replication.throttled.rate": rate for side in SIDES}}
+        for (topic, side), text in listed.items():
+            settings = changes.setdefault((TOPIC_RESOURCE, topic), {})
+            settings[f"{side}.replication.throttled.replicas"] = text
+        self._alter_settings(changes, "change the throttle")
+
+    def _alter_settings(
+        self, changes: Mapping[tuple[int, str], Mapping[str, str | None]], doing: str
+    ) -> None:
+        """`changes`: by type and name of the resource; a value of None deletes the setting."""
         m = messages.incremental_alter_configs.request
-        kind, resource = ALL_BROKERS
-        change = m.AlterableConfig(name=name, config_operation=0, value=value)
-        request = m.IncrementalAlterConfigsRequest(
-            resources=(
-                m.AlterConfigsResource(
-                    resource_type=kind, resource_name=resource, configs=(change,)
+        resources = tuple(
+            m.AlterConfigsResource(
+                resource_type=kind,
+                resource_name=resource,
+                configs=tuple(
+                    m.AlterableConfig(
+                        name=name, config_operation=DELETE if value is None else SET, value=value
+                    )
+                    for name, value in settings.items()
                 ),
-            ),
-            validate_only=False,
+            )
+            for (kind, resource), settings in changes.items()
         )
-        answer = self._call(ALTER_SETTINGS, (0, 1), request)
-        for row in answer.responses:
-            check(row.error_code, f"set {name}", row.error_message)
+        request = m.IncrementalAlterConfigsRequest(resources=resources, validate_only=False)
+        for row in self._call(ALTER_SETTINGS, (0, 1), request).responses:
+            if row.error_code != ErrorCode.unknown_topic_or_partition:  # Deleted meanwhile.
+                check(row.error_code, doing, row.error_message)
 
     @property
     def _timeout_ms(self) -> int:

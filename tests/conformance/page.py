@@ -34,8 +34,6 @@ OTHERS: Final = """
 
 - Quotas are kept and shown; nobody is slowed down by them yet.
 - Subscriptions to clients' metrics are kept and shown; clients are not asked for metrics.
-- Moves of partitions are not throttled; the settings for it are accepted from Kafka's tools only
-  where they take them away.
 - Levels of loggers are those of Python's loggers, named by module.
 """
 

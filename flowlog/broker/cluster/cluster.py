@@ -17,6 +17,7 @@ from uuid import UUID
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.brokers import BrokerSessions, fence
 from flowlog.broker.controller.image import (
     METADATA_VERSION,
@@ -31,6 +32,7 @@ from flowlog.broker.peers import Address, is_gone
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partitions import Partitions
+from flowlog.broker.replication.throttle import Throttle
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
@@ -67,22 +69,18 @@ class Cluster:
         controller: ClusterController,
         partitions: Partitions,
         *,
-        rack: str | None,
+        config: BrokerConfig,
         directories: tuple[UUID, ...],
         group_commit: GroupCommit,
         clock: Clock,
-        session_ms: int,
-        lag_max_ms: int,
-        balance_s: float,
-        min_isr: int,
     ) -> None:
-        """`min_isr`: of topics that do not say, unless the metadata has another."""
         self.quorum = quorum
         self.controller = controller
-        self.sessions = BrokerSessions(session_ms)
+        self.sessions = BrokerSessions(config.integer("broker.session.timeout.ms"))
+        self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
-        self._balance_s = balance_s
-        self._min_isr = str(min_isr)
+        self._balance_s = config.integer("leader.imbalance.check.interval.seconds")
+        self._min_isr = str(config.integer(MIN_ISR))
         self._asking = ActiveController(quorum, "forwarding")
         self._heartbeats = ActiveController(quorum, "heartbeat")
         self._proposals = ActiveController(quorum, "alter-partition")
@@ -90,7 +88,7 @@ class Cluster:
             quorum.node_id,
             quorum.cluster_id,
             self._heartbeats,
-            rack=rack,
+            rack=config.string("broker.rack") or None,
             directories=directories,
             applied_offset=lambda: quorum.applied,
         )
@@ -102,6 +100,7 @@ class Cluster:
             address_of=self.address_of,
             group_commit=group_commit,
             clock=clock,
+            throttle=Throttle("follower", controller.image, config, clock),
         )
         self.voter_changes = VoterChanges(quorum, clock)
         self._leader_search = LeaderSearch(quorum.node_id, controller, self.address_of)
@@ -112,7 +111,7 @@ class Cluster:
             self._proposals,
             clock,
             broker_epoch=lambda: self.membership.epoch,
-            lag_max_ms=lag_max_ms,
+            lag_max_ms=config.integer("replica.lag.time.max.ms"),
         )
 
     async def leave(self) -> None:

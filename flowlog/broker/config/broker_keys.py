@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from .keys import INT_MAX, ConfigKey, ConfigType, table
+from .keys import INT_MAX, LONG_MAX, ConfigKey, ConfigType, table
 from .topic_keys import TOPIC_KEYS
 
 
@@ -212,6 +212,8 @@ TRANSACTION_KEYS: Final = (
 def _topic_defaults() -> Iterator[ConfigKey]:
     """Each topic setting under its broker-wide name: what topics without an own value get."""
     for key in TOPIC_KEYS.values():
+        if not key.broker_key:
+            continue
         yield ConfigKey(
             key.broker_key,
             key.type,
@@ -264,6 +266,18 @@ _OWN = [
         "30000",
         "A follower that has not caught up for so long is not in sync any more.",
         low=1,
+    ),
+    *(
+        ConfigKey(
+            f"{side}.replication.throttled.rate",
+            ConfigType.LONG,
+            str(LONG_MAX),
+            f"Bytes a second that this broker {verb} for replicas that are not in sync, where their "
+            f"topic lists it in {side}.replication.throttled.replicas.",
+            low=0,
+            dynamic=True,
+        )
+        for side, verb in (("leader", "sends"), ("follower", "fetches"))
     ),
     ConfigKey(
         "leader.imbalance.check.interval.seconds",

@@ -6,6 +6,7 @@ Python value that the broker uses and raises `ConfigError` with the key's name f
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -39,8 +40,9 @@ class ConfigKey:
     """One setting.
 
     `low` and `high` are inclusive bounds of a number; `choices` are the words allowed in a string
-    or in each place of a list. `broker_key` names the broker setting that a topic setting falls
-    back to. `dynamic` says that IncrementalAlterConfigs may change it while the broker runs.
+    or in each place of a list, and `pattern` is what they must match. `broker_key` names the broker
+    setting that a topic setting falls back to. `dynamic` says that IncrementalAlterConfigs may change
+    it while the broker runs.
     """
 
     name: str
@@ -50,6 +52,7 @@ class ConfigKey:
     low: float | None = None
     high: float | None = None
     choices: tuple[str, ...] = ()
+    pattern: str = ""
     broker_key: str = ""
     dynamic: bool = False
 
@@ -88,13 +91,11 @@ class ConfigKey:
             low, high = self._bounds()
             if not low <= value <= high:
                 raise ConfigError(f"{self.name}: {value} is not between {low:g} and {high:g}")
-        if self.choices:
-            words = value if isinstance(value, tuple) else (value,)
-            for word in words:
-                if word not in self.choices:
-                    raise ConfigError(
-                        f"{self.name}: {word!r} is not one of {', '.join(self.choices)}"
-                    )
+        for word in value if isinstance(value, tuple) else (value,):
+            if self.choices and word not in self.choices:
+                raise ConfigError(f"{self.name}: {word!r} is not one of {', '.join(self.choices)}")
+            if self.pattern and not re.fullmatch(self.pattern, str(word)):
+                raise ConfigError(f"{self.name}: {word!r} is malformed", hint=self.doc)
 
     def _bounds(self) -> tuple[float, float]:
         limits: dict[ConfigType, tuple[float, float]] = {

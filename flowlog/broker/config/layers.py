@@ -64,7 +64,7 @@ def topic_layers(
     """The layers that have a value for the topic setting, the one in force first."""
     if key.name in overrides:
         yield ConfigLayer(key.name, overrides[key.name], ConfigSource.TOPIC)
-    yield from broker.layers(BROKER_KEYS[key.broker_key])
+    yield from _fallbacks(key, broker)
 
 
 def group_layers(
@@ -73,6 +73,10 @@ def group_layers(
     """The layers that have a value for the group setting, the one in force first."""
     if key.name in overrides:
         yield ConfigLayer(key.name, overrides[key.name], ConfigSource.DYNAMIC_GROUP)
+    yield from _fallbacks(key, broker)
+
+
+def _fallbacks(key: ConfigKey, broker: BrokerLayers) -> Iterator[ConfigLayer]:
     if key.broker_key:
         yield from broker.layers(BROKER_KEYS[key.broker_key])
     else:

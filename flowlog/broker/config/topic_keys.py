@@ -1,7 +1,7 @@
 """The settings of a topic, with Kafka's names and defaults.
 
-Left out, and refused as unknown: remote storage (`remote.*`, `local.retention.*`), replication
-throttles and `preallocate`, none of which flowlog does.
+Left out, and refused as unknown: remote storage (`remote.*`, `local.retention.*`) and
+`preallocate`, neither of which flowlog does.
 """
 
 from __future__ import annotations
@@ -62,6 +62,17 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "Milliseconds after which written records are forced to disk.",
             low=0,
             broker_key="log.flush.interval.ms",
+        ),
+        *(
+            ConfigKey(
+                f"{side}.replication.throttled.replicas",
+                ConfigType.LIST,
+                "",
+                f"The replicas that {side}.replication.throttled.rate applies to, as "
+                "PARTITION:BROKER,PARTITION:BROKER; * for all.",
+                pattern=r"\*|[0-9]+:[0-9]+",
+            )
+            for side in ("follower", "leader")
         ),
         ConfigKey(
             "index.interval.bytes",

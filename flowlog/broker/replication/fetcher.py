@@ -27,6 +27,7 @@ from flowlog.logs import RARELY
 from flowlog.wire import messages
 
 from .partitions import Followed, Partitions
+from .throttle import Throttle
 
 FETCH, FETCH_VERSION = 1, 18
 LIST_OFFSETS, LIST_OFFSETS_VERSION = 2, 11
@@ -55,6 +56,7 @@ class ReplicaFetcher:
         address_of: Callable[[int], Address | None],
         group_commit: GroupCommit,
         clock: Clock,
+        throttle: Throttle | None = None,
     ) -> None:
         self._node_id = node_id
         self._partitions = partitions
@@ -62,6 +64,7 @@ class ReplicaFetcher:
         self._address_of = address_of
         self._group_commit = group_commit
         self._clock = clock
+        self._throttle = throttle
         self._peers = Peers(f"broker-{node_id}-fetcher-0")
         self._running: set[int] = set()
         self._epochs: dict[tuple[UUID, int], int] = {}
@@ -104,7 +107,7 @@ class ReplicaFetcher:
             ]:
                 address = self._address_of(leader)
                 now_ms = self._clock.monotonic_ms()
-                wanted = [one for one in led if one.retry_ms <= now_ms]
+                wanted = [one for one in led if one.retry_ms <= now_ms and self._max_bytes(one)]
                 retries_ms = (one.retry_ms - now_ms for one in led if one.retry_ms > now_ms)
                 wait_ms = min((MAX_WAIT_MS if is_answered else 0, *retries_ms))
                 if address is None or not wanted:
@@ -152,6 +155,17 @@ class ReplicaFetcher:
             name = f"{followed.topic}-{followed.index}"
             logger.warning("the copy of %s waits: %s", name, error, extra=RARELY)
 
+    def _throttle_of(self, followed: Followed) -> Throttle | None:
+        throttle = self._throttle
+        if throttle and throttle.applies_to(followed.topic, followed.index, self._node_id):
+            return throttle
+        return None
+
+    def _max_bytes(self, followed: Followed) -> int:
+        """How much of a partition to ask for; 0 while its throttle allows nothing."""
+        throttle = self._throttle_of(followed)
+        return min(PARTITION_BYTES, throttle.available_bytes()) if throttle else PARTITION_BYTES
+
     def _request(self, wanted: list[Followed], wait_ms: int) -> Any:
         m = messages.fetch.request
         by_topic: dict[UUID, list[Any]] = {}
@@ -164,7 +178,7 @@ class ReplicaFetcher:
                     fetch_offset=log.log_end_offset,
                     last_fetched_epoch=log.epochs.latest_epoch if log.epochs.entries else -1,
                     log_start_offset=log.log_start_offset,
-                    partition_max_bytes=PARTITION_BYTES,
+                    partition_max_bytes=self._max_bytes(one),
                 )
             )
         return m.FetchRequest(
@@ -198,6 +212,8 @@ class ReplicaFetcher:
             followed.truncate_to(end_offset)
             return
         if row.records:
+            if throttle := self._throttle_of(followed):
+                throttle.record(len(row.records))
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
             if log.flusher.must_flush_before_ack:
                 await self._group_commit.wait_flushed(log, log.log_end_offset)

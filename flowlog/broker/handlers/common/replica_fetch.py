@@ -74,12 +74,18 @@ def _look(
 ) -> tuple[list[FetchTopicResult], int, list[Partition]]:
     """The answer now, how many bytes of records it has, and the partitions that `waiter` watches."""
     topics, partitions, size_bytes = [], [], 0
+    throttle = context.cluster.leader_throttle
     for topic in request.topics:
         rows = []
         for wanted in topic.partitions:
             room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
             try:
                 partition = context.services.partitions.find_by_id(topic.topic_id, wanted.index)
+                is_throttled = throttle.applies_to(
+                    partition.topic, wanted.index, request.replica_id
+                )
+                if is_throttled:
+                    room_bytes = min(room_bytes, throttle.available_bytes())
                 row = read_copy(partition, wanted, request, context, room_bytes)
             except KafkaError as error:
                 row = FetchPartitionResult(wanted.index, error.error_code)
@@ -87,9 +93,13 @@ def _look(
             except OSError:  # Storage has logged it.
                 row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
             else:
-                partition.watch_appends(waiter)
+                if room_bytes > 0:
+                    partition.watch_appends(waiter)
                 partitions.append(partition)
-                size_bytes += len(row.records) if isinstance(row.records, bytes) else 0
+                read_bytes = len(row.records or b"")
+                size_bytes += read_bytes
+                if is_throttled:
+                    throttle.record(read_bytes)
                 if row.diverging_epoch is not None:
                     size_bytes += request.min_bytes
             rows.append(row)
