@@ -92,6 +92,7 @@ NODE_MODULES: Final = (
     "envelope",
     "broker_registration",
     "broker_heartbeat",
+    "controller_registration",
     "allocate_producer_ids",
     "add_raft_voter",
     "remove_raft_voter",
@@ -133,15 +134,13 @@ HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
 
 _USERS = "no: users and their secrets are not there yet"
 _NODES = "between the nodes of a cluster; clients are not told of it"
-_CONTROLLERS = "no: between the nodes of a cluster"
 _VOTERS = "by a cluster, whose voters can change; not by a broker that is alone"
 _METRICS = "no: as Kafka without a receiver of clients' metrics"
 _STREAMS = "no: groups of Kafka Streams' own protocol"
 
 NOT_SERVED: Final = {
     **dict.fromkeys((17, 36, 38, 39, 40, 41, 51), _USERS),
-    **dict.fromkeys((52, 53, 54, 56, 58, 59, 62, 63, 67, 73, 82), _NODES),
-    **dict.fromkeys((70,), _CONTROLLERS),
+    **dict.fromkeys((52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82), _NODES),
     **dict.fromkeys((80, 81), _VOTERS),
     **dict.fromkeys((71, 72), _METRICS),
     **dict.fromkeys((88, 89), _STREAMS),

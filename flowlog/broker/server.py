@@ -211,7 +211,9 @@ class BrokerServer:
             producer_ids=node.producer_ids,
             topics=topics,
             configs=node.configs,
-            features=FeatureAdmin(node.controller),
+            features=FeatureAdmin(
+                node.controller, self._cluster.voter_changes.upgrade if self._cluster else None
+            ),
             quotas=QuotaAdmin(node.controller),
             groups=coordinators.groups,
             transactions=coordinators.transactions,

@@ -208,7 +208,10 @@ def _tell_health(chosen: Options, problems: Sequence[Problem]) -> None:
 @click.argument("change", type=click.Choice(("add", "remove")), required=False)
 @click.argument("node", type=int, required=False)
 @click.option("--apply", is_flag=True, help="Change it; without this only the plan is shown.")
-def quorum_command(change: str | None, node: int | None, apply: bool) -> None:
+@click.option(
+    "--address", metavar="HOST:PORT", help="With add: the controller listener of an Apache Kafka."
+)
+def quorum_command(change: str | None, node: int | None, apply: bool, address: str | None) -> None:
     """Show the metadata quorum and each node's lag.
 
     add NODE makes a broker that has joined a voter; remove NODE removes a voter.
@@ -221,11 +224,15 @@ def quorum_command(change: str | None, node: int | None, apply: bool) -> None:
     elif node is None:
         raise click.UsageError(f"{change} needs a NODE id")
     else:
-        _change_quorum(chosen, node, is_added=change == "add", apply=apply)
+        _change_quorum(chosen, node, address, is_added=change == "add", apply=apply)
 
 
-def _change_quorum(chosen: Options, node: int, *, is_added: bool, apply: bool) -> None:
+def _change_quorum(
+    chosen: Options, node: int, address: str | None, *, is_added: bool, apply: bool
+) -> None:
     """A node that votes with the folder of an earlier life loses that vote before it gets a new one."""
+    from flowlog.client.settings import ClientSettings
+
     with _admin(chosen) as admin:
         quorum = admin.quorum()
         voter = next((one for one in quorum.members if one.is_voter and one.node_id == node), None)
@@ -241,6 +248,14 @@ def _change_quorum(chosen: Options, node: int, *, is_added: bool, apply: bool) -
                 try_command="flowlog cluster quorum",
             )
         addresses = {broker.node_id: broker.address for broker in admin.describe().brokers}
+        if address is not None:
+            addresses[node] = ClientSettings(address).addresses()[0]
+        if is_added and not (node in addresses and admin.is_controller(addresses[node])):
+            raise FlowlogError(
+                f"it is not known where node {node} listens as a controller",
+                code="NOT_A_CONTROLLER",
+                hint="give its controller listener with --address HOST:PORT",
+            )
         before = {one.node_id for one in quorum.members if one.is_voter}
         after = before | {node} if is_added else before - {node}
         rows = [
@@ -272,7 +287,7 @@ def _add_voter(admin: ClusterAdmin, node: int, address: Address, timeout_s: floa
     while True:
         members = [one for one in admin.quorum().members if one.node_id == node]
         try:
-            return admin.add_voter(members[0], address)
+            return admin.add_voter(max(members, key=lambda one: one.fetched_ms or 0), address)
         except ClientError as error:
             if error.code != "REQUEST_TIMED_OUT" or time.monotonic() > deadline_s:
                 raise
@@ -365,25 +380,27 @@ _wait_option = click.option(
 
 
 @command.command("drain")
-@click.argument("node", type=int)
+@click.argument("nodes", type=int, nargs=-1, required=True)
 @click.option("--plan", is_flag=True, help="Only show what would move.")
 @_wait_option
 @_throttle_option
-def drain_command(node: int, plan: bool, wait: bool, throttle: int | None) -> None:
-    """Move all leaders and replicas off broker NODE, so that it can be removed."""
+def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | None) -> None:
+    """Move all leaders and replicas off the brokers NODES, so that they can be removed."""
     chosen = options.current()
     with _admin(chosen) as admin:
         state = admin.describe()
-        has_any = any(node in partition.replicas for partition in state.partitions)
-        if not has_any and node not in {broker.node_id for broker in state.brokers}:
+        known = {node for partition in state.partitions for node in partition.replicas}
+        if unknown := set(nodes) - known - {broker.node_id for broker in state.brokers}:
             raise FlowlogError(
-                f"no broker {node}", code="BROKER_NOT_FOUND", try_command="flowlog cluster info"
+                f"no broker {min(unknown)}",
+                code="BROKER_NOT_FOUND",
+                try_command="flowlog cluster info",
             )
-        moves = _plan(state, leaving=node)
+        moves = _plan(state, leaving=nodes)
         _emit_plan(chosen, state, moves)
         if not plan:
             _carry_out(chosen, admin, moves, wait=wait, throttle=throttle)
-            if wait:
+            for node in nodes if wait else ():
                 chosen.note(f"broker {node} has no partitions any more")
 
 
@@ -456,9 +473,9 @@ def _throttle(
 
 
 def _plan(
-    state: ClusterState, *, leaving: int | None = None, copies: int = 1
+    state: ClusterState, *, leaving: Sequence[int] = (), copies: int = 1
 ) -> dict[TopicPartition, Replicas]:
-    """What should move, to brokers that are there; `leaving`: only what this broker has.
+    """What should move, to brokers that are there; `leaving`: only what these brokers have.
 
     Raises:
         FlowlogError: a move is going on, or there are not enough brokers.
@@ -474,7 +491,7 @@ def _plan(
     racks = {
         broker.node_id: broker.rack
         for broker in state.brokers
-        if not broker.is_away and broker.node_id != leaving
+        if not broker.is_away and broker.node_id not in leaving
     }
     now = {(one.topic, one.partition): one.replicas for one in state.partitions}
     return plan_placement(now, racks, leaving=leaving, copies=copies)

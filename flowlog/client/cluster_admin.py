@@ -14,11 +14,11 @@ from flowlog.wire import messages
 from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
-from .wire_client import Range, WireClient, check
+from .wire_client import API_VERSIONS, Range, WireClient, check
 
 METADATA, ELECT_LEADERS, REASSIGN, LIST_MOVES = 3, 43, 45, 46
 DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER = 55, 60, 64
-ALTER_SETTINGS, ADD_VOTER, REMOVE_VOTER = 44, 80, 81
+ALTER_SETTINGS, VOTE, ADD_VOTER, REMOVE_VOTER = 44, 52, 80, 81
 ALL_BROKERS: Final = (4, "")
 """The type and name of the resource that has the settings of all brokers."""
 TOPIC_RESOURCE: Final = 2
@@ -29,6 +29,8 @@ VOTERS_LISTENER: Final = "CONTROLLER"
 """What Apache Kafka calls the listener of those who keep the metadata."""
 NO_CONTROLLER: Final = frozenset({TIMED_OUT, CANNOT_CONNECT, "NOT_LEADER_OR_FOLLOWER"})
 """How a broker answers, or does not, what only a controller knows."""
+LOST_DIRECTORY: Final = UUID(int=2)
+"""What a new node names as its folder until it may vote; Apache Kafka lists it for minutes."""
 SILENT_MS: Final = 10_000
 """A voter asks for news twice a second."""
 
@@ -211,7 +213,11 @@ class ClusterAdmin:
         row = answer.topics[0].partitions[0]
         check(row.error_code, "describe the quorum", row.error_message)
         members = [(True, state) for state in row.current_voters]
-        members += [(False, state) for state in row.observers]
+        members += [
+            (False, state)
+            for state in row.observers
+            if state.replica_directory_id != LOST_DIRECTORY
+        ]
         return QuorumState(
             row.leader_id,
             row.leader_epoch,
@@ -299,6 +305,12 @@ class ClusterAdmin:
         request = messages.unregister_broker.UnregisterBrokerRequest(broker_id=node_id)
         answer = self._call(UNREGISTER, (0, 0), request)
         check(answer.error_code, f"unregister broker {node_id}", answer.error_message)
+
+    def is_controller(self, address: Address) -> bool:
+        """Whether a listener takes part in elections; that of an Apache Kafka for clients does not."""
+        request = messages.api_versions.ApiVersionsRequest()
+        served = self._wire.call(address, API_VERSIONS, (0, 0), request).api_keys
+        return any(api.api_key == VOTE for api in served)
 
     def add_voter(self, member: QuorumMember, address: Address) -> None:
         """Have a broker that follows the metadata vote on it; return once that is settled."""

@@ -17,19 +17,19 @@ def plan_placement(
     now: Mapping[TopicPartition, Replicas],
     racks: Mapping[int, str | None],
     *,
-    leaving: int | None = None,
+    leaving: Collection[int] = (),
     copies: int = 1,
 ) -> dict[TopicPartition, Replicas]:
     """New replicas for the partitions that should move; the first one is to lead.
 
-    `racks` has the brokers that may have replicas, with their racks. `leaving`: only what this broker
-    has moves, and it is none of `racks`. `copies`: partitions with fewer get so many. Every topic is
+    `racks` has the brokers that may have replicas, with their racks. `leaving`: only what these brokers
+    have moves, and they are none of `racks`. `copies`: partitions with fewer get so many. Every topic is
     spread by itself, for its partitions are used alike, and different topics are not.
 
     Raises:
         FlowlogError: NOT_ENOUGH_BROKERS: a partition has more copies than there are brokers for it.
     """
-    wanted = {key for key, nodes in now.items() if leaving is None or leaving in nodes}
+    wanted = {key for key, nodes in now.items() if not leaving or set(leaving) & set(nodes)}
     for topic, index in sorted(wanted):
         count = max(copies, len(now[topic, index]))
         if count > len(racks):
@@ -40,7 +40,7 @@ def plan_placement(
             )
     plan = _Plan(now, racks, wanted)
     plan.fill({key: max(copies, len(now[key])) for key in wanted})
-    while leaving is None and plan.even_out():
+    while not leaving and plan.even_out():
         pass
     plan.count_leaders()
     while plan.choose_leaders():

@@ -64,7 +64,7 @@ def test_only_what_a_leaving_broker_has_moves(
     drawn: tuple[dict[TopicPartition, Replicas], dict[int, str | None]], leaving: int
 ) -> None:
     now, _ = drawn
-    plan = plan_placement(now, {n: None for n in NODES if n != leaving}, leaving=leaving)
+    plan = plan_placement(now, {n: None for n in NODES if n != leaving}, leaving=[leaving])
 
     assert plan.keys() == {key for key, replicas in now.items() if leaving in replicas}
     for key, replicas in plan.items():

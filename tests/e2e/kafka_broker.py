@@ -83,12 +83,14 @@ class KafkaNode(BrokerProcess):
         self.data_dir.mkdir(parents=True, exist_ok=True)
         name = "CONTROLLER" if self.properties["process.roles"] == "controller" else "PLAINTEXT"
         own = {"listeners": f"{name}://{self.bootstrap}", "log.dirs": f"{self.data_dir}/data"}
-        settings = {**SETTINGS, **self.properties, **own}
+        settings = {**SETTINGS, **own, **self.properties}
         path.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
 
     def _format(self, settings: Path) -> None:
         command = [self._run_class, "kafka.tools.StorageTool", "format"]
         command += ["-t", CLUSTER_ID, "-c", str(settings)]
+        if "controller.quorum.voters" not in self.properties:
+            command.append("--no-initial-controllers")
         done = subprocess.run(command, check=False, capture_output=True, env=QUICK_START, text=True)
         if done.returncode:
             raise FlowlogError(f"Kafka cannot format its folder:\n{done.stdout}{done.stderr}")

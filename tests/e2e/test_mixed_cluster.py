@@ -15,6 +15,7 @@ import pytest
 
 from tests.e2e.kill.brokers import mixed_cluster
 from tests.e2e.kill.rounds import kill_again_and_again
+from tests.e2e.migration.__main__ import migrate
 
 pytestmark = [
     pytest.mark.e2e,
@@ -35,3 +36,7 @@ def test_nothing_acknowledged_is_lost_between_both_kinds(
         assert kill_again_and_again(cluster, rounds=3, seed=seed) == []
     finally:
         cluster.stop()
+
+
+def test_a_cluster_moves_to_apache_kafka_and_back_while_clients_run(tmp_path: Path) -> None:
+    assert migrate(tmp_path, nodes=1) == []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 
@@ -62,9 +62,9 @@ def decide_feature(image: MetadataImage, update: FeatureUpdate) -> list[Metadata
         raise _refused(update, f"it is at level {now}; a downgrade must be requested explicitly")
     if update.level > now and update.upgrade_type != UpgradeType.UPGRADE:
         raise _refused(update, f"it is at level {now}; that is not a downgrade")
-    if update.name == KRAFT_VERSION and update.level != now:
-        raise _refused(update, "the quorum cannot change it yet")  # It is no record of this kind.
-    return [] if update.level == now else [FeatureLevelRecord(update.name, update.level)]
+    if update.level == now or update.name == KRAFT_VERSION:  # The quorum writes that one itself.
+        return []
+    return [FeatureLevelRecord(update.name, update.level)]
 
 
 def _refused(update: FeatureUpdate, reason: str) -> KafkaError:
@@ -77,7 +77,11 @@ def _refused(update: FeatureUpdate, reason: str) -> KafkaError:
 class FeatureAdmin:
     """Changes features through the controller, all of a request or none."""
 
-    def __init__(self, controller: Controller) -> None:
+    def __init__(
+        self, controller: Controller, upgrade_quorum: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """`upgrade_quorum` raises `kraft.version` to 1; a broker alone is there already."""
+        self._upgrade_quorum = upgrade_quorum
         self._controller = controller
 
     async def update(
@@ -88,10 +92,14 @@ class FeatureAdmin:
         Raises:
             KafkaError: as `decide_feature`.
         """
+        last = {update.name: update for update in updates}
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
-            last = {update.name: update for update in updates}
             records = [row for update in last.values() for row in decide_feature(image, update)]
             return [] if validate_only else records
 
+        kraft = last.get(KRAFT_VERSION)
+        if kraft and kraft.level and self._upgrade_quorum and not validate_only:
+            decide(self._controller.image)  # Nothing changes if any update is refused.
+            await self._upgrade_quorum()
         await self._controller.change_for_client(decide)

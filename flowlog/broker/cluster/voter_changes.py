@@ -64,6 +64,15 @@ class VoterChanges:
         keys = self._quorum.machine.without_voter(key, self._clock.monotonic_ms())
         await self._quorum.write_voters(self._known(keys))
 
+    async def upgrade(self) -> None:
+        """Write a fixed list of voters into the log, which is `kraft.version` 1. Raises as `add`.
+
+        A broker of Apache Kafka that was not given the list finds the controller by that record only.
+        """
+        if not self._quorum.voters:
+            keys = self._quorum.machine.same_voters(self._clock.monotonic_ms())
+            await self._quorum.write_voters(self._known(keys))
+
     async def update(self, voter: Voter) -> None:
         """Write where a voter is now. Raises as `add`."""
         voters = self._quorum.voters

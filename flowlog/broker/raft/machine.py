@@ -648,6 +648,10 @@ class RaftMachine:
             raise KafkaError(ErrorCode.invalid_request, "somebody has to keep the metadata")
         return self._checked(others, now_ms)
 
+    def same_voters(self, now_ms: float) -> list[Key]:
+        """The voters as they are, for a record that names them. Raises KafkaError as `with_voter`."""
+        return self._checked([self._named(key, now_ms) for key in self.voters.values()], now_ms)
+
     def _named(self, key: Key, now_ms: float) -> Key:
         """A voter with its folder. Raises KafkaError: it is of a fixed list, and away."""
         if key == self.me:
