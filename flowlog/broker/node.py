@@ -148,6 +148,7 @@ class Node:
             node_id=self.node_id,
             clock=self.clock,
             min_isr=self._min_isr,
+            needs_majority=self.config.string("durability") == "fsync",
         )
 
     def _min_isr(self, topic: str) -> int:

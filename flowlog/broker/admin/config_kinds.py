@@ -221,6 +221,7 @@ class BrokerConfigs:
             return [
                 ConfigEntry(self.keys[key], (ConfigLayer(key, text, source),))
                 for key, text in broker.every.items()
+                if key in self.keys  # An Apache Kafka in the cluster may have others.
             ]
         return [
             ConfigEntry(key, tuple(broker.layers(key)), is_read_only=not key.dynamic)

@@ -13,6 +13,7 @@ from flowlog.broker.config.layers import group_values, topic_layers, topic_value
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, ResourceType
+from flowlog.broker.controller.leadership import MIN_ISR, clear_elr
 from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
 from flowlog.errors import ConfigError, KafkaError
 
@@ -146,6 +147,8 @@ class ConfigAdmin:
                 if (text := decided(present, change)) is not None
                 or change.name in image.overrides(ResourceType(resource_type), name)
             ]
+            if records and any(change.name == MIN_ISR for change in alterations):
+                records += clear_elr(image, name if resource_type == ResourceType.TOPIC else None)
             return [] if validate_only else records
 
         await self._controller.change_for_client(decide)

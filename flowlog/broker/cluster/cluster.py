@@ -79,7 +79,9 @@ class Cluster:
         self.sessions = BrokerSessions(config.integer("broker.session.timeout.ms"))
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
-        self._balance_s = config.integer("leader.imbalance.check.interval.seconds")
+        self._balance_s: float = config.integer("leader.imbalance.check.interval.seconds")
+        if not config.boolean("auto.leader.rebalance.enable"):
+            self._balance_s = float("inf")
         self._min_isr = str(config.integer(MIN_ISR))
         self._asking = ActiveController(quorum, "forwarding")
         self._heartbeats = ActiveController(quorum, "heartbeat")

@@ -70,13 +70,16 @@ class IsrKeeper:
                 await self._ask(proposals)
 
     def _propose(self, partition: Partition, replicas: Replicas) -> frozenset[int] | None:
-        return replicas.propose(
+        isr = replicas.propose(
             partition.log.log_end_offset,
             partition.high_watermark,
             self._clock.monotonic_ms(),
             lag_max_ms=self._lag_max_ms,
             may_join=self._may_join,
         )
+        if not partition.is_committed(partition.log.log_end_offset):
+            partition.on_replicas_changed()  # A follower that was waited for may not join after all.
+        return isr
 
     def _may_join(self, node: int, broker_epoch: int) -> bool:
         """Not if it was restarted since it had everything, and may have lost records."""

@@ -280,6 +280,12 @@ _OWN = [
         for side, verb in (("leader", "sends"), ("follower", "fetches"))
     ),
     ConfigKey(
+        "auto.leader.rebalance.enable",
+        ConfigType.BOOLEAN,
+        "true",
+        "Whether the controller gives partitions back to the first of their replicas.",
+    ),
+    ConfigKey(
         "leader.imbalance.check.interval.seconds",
         ConfigType.LONG,
         "300",
@@ -372,7 +378,8 @@ _OWN = [
         "durability",
         ConfigType.STRING,
         "replicated",
-        "When an acknowledgement may leave: replicated (as Kafka) or fsync (after the disk's).",
+        "When an acknowledgement may leave: replicated (as Kafka) or fsync (once the disks of a "
+        "majority of the replicas have it).",
         choices=("replicated", "fsync"),
     ),
     ConfigKey(

@@ -209,6 +209,22 @@ def _if_new(new: V, old: V) -> V | None:
     return None if new == old else new
 
 
+def clear_elr(image: MetadataImage, topic_name: str | None) -> list[PartitionChangeRecord]:
+    """The minimum ISR of a topic changes, or (None) that of all: leaders may commit with fewer now.
+
+    A partition without a leader keeps its eligible replicas, because it needs one of them.
+    """
+    return [
+        PartitionChangeRecord(
+            partition.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=()
+        )
+        for topic in image.topics.values()
+        if topic_name in (None, topic.name)
+        for partition in topic.partitions
+        if partition.leader != NO_LEADER and (partition.elr or partition.last_known_elr)
+    ]
+
+
 # Brokers come and go
 
 

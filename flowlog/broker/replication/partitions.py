@@ -19,6 +19,7 @@ from flowlog.broker.controller.image import (
     TopicImage,
 )
 from flowlog.broker.controller.records import (
+    ClearElrRecord,
     ConfigRecord,
     MetadataRecord,
     PartitionChangeRecord,
@@ -136,8 +137,12 @@ class Partitions:
         node_id: int,
         clock: Clock,
         min_isr: Callable[[str], int] = lambda _: 1,
+        needs_majority: bool = False,
     ) -> None:
-        """`log_config` and `min_isr` give the settings in force for a topic's name."""
+        """`log_config` and `min_isr` give the settings in force for a topic's name.
+
+        `needs_majority`: nothing is committed unless most of a partition's replicas are in sync.
+        """
         self.may_lead = True
         """False until the controller knows of this life of the broker: what it led in its last one it may
         have lost the end of, so leadership from then does not count."""
@@ -146,6 +151,7 @@ class Partitions:
         self._node_id = node_id
         self._clock = clock
         self._min_isr = min_isr
+        self._needs_majority = needs_majority
         self.followed: dict[tuple[UUID, int], Followed] = {}
         """Copies of partitions that other brokers lead."""
         self._image = image
@@ -318,8 +324,12 @@ class Partitions:
                 case ConfigRecord(resource_type=ResourceType.TOPIC):
                     self._configure(record.resource_name)
                 case ConfigRecord(resource_type=ResourceType.BROKER):
-                    for name in self._by_topic:
+                    for name in self._image.topics:
                         self._configure(name)
+                case ClearElrRecord():
+                    for led in tuple(self):
+                        if (topic := self._image.topics_by_id.get(led.topic_id)) is not None:
+                            self._open(topic, topic.partitions[led.index])
 
     def _open(self, topic: TopicImage, image: PartitionImage) -> None:
         if (topic.topic_id, image.index) in self._offline:
@@ -349,9 +359,15 @@ class Partitions:
         self._count_in_sync(topic.name, image, partition)
 
     def _count_in_sync(self, topic: str, image: PartitionImage, partition: Partition) -> None:
-        """Fewer replicas than the minimum are never too few if there are no more."""
-        needed = min(self._min_isr(topic), len(image.replicas))
-        partition.lacks_replicas = len(image.isr) < needed
+        """The minimum is at most the replication factor, without replicas that a move is adding.
+
+        An eligible leader replica must have all that is committed, whatever the minimum is by now.
+        """
+        factor = len(image.replicas) - len(image.adding_replicas)
+        needed = min(self._min_isr(topic), factor)
+        if self._needs_majority:
+            needed = max(needed, factor // 2 + 1)
+        partition.lacks_replicas = len(image.isr) < needed or bool(image.elr)
         partition.on_replicas_changed()
 
     def _lead(self, topic: TopicImage, image: PartitionImage) -> None:
@@ -444,12 +460,14 @@ class Partitions:
                 unserved.remove(key)
                 self.directories.delete(*key)
 
-    def _configure(self, topic: str) -> None:
-        config = self._log_config(topic)
-        for partition in self.of_topic(topic).values():
-            partition.log.config = config
-            if (image := self._image.topic(topic)) is not None:  # Else it is deleted in a moment.
-                self._count_in_sync(topic, image.partitions[partition.index], partition)
-        for followed in self.followed.values():
-            if followed.topic == topic:
+    def _configure(self, name: str) -> None:
+        topic = self._image.topic(name)
+        if topic is None:  # It is deleted in a moment.
+            return
+        config, led = self._log_config(name), self._by_id.get(topic.topic_id, {})
+        for image in topic.partitions:
+            if (partition := led.get(image.index)) is not None:
+                partition.log.config = config
+                self._count_in_sync(name, image, partition)
+            elif (followed := self.followed.get((topic.topic_id, image.index))) is not None:
                 followed.log.config = config

@@ -15,6 +15,8 @@ from typing import Final
 from flowlog.broker.controller.image import PartitionImage
 
 NEVER: Final = float("-inf")
+JOINING_MS: Final = 250
+"""So long after its last fetch a follower that is about to join is still waited for."""
 
 
 @dataclass(slots=True)
@@ -27,6 +29,8 @@ class Copy:
     fetched_ms: float = NEVER
     leader_end: int = -1
     """The leader's end at that fetch: who gets there next was not behind then."""
+    keeps_up: bool = False
+    """At that fetch it had all that the leader had at the one before."""
     broker_epoch: int = -1
     """Of the life in which it said so: after a crash it may have less (KIP-903)."""
 
@@ -34,7 +38,16 @@ class Copy:
 class Replicas:
     """Kept by the leader of a partition with followers, for one leader epoch."""
 
-    __slots__ = ("_copies", "_is_asked", "_me", "epoch_start", "isr", "partition_epoch", "proposed")
+    __slots__ = (
+        "_copies",
+        "_is_asked",
+        "_joining",
+        "_me",
+        "epoch_start",
+        "isr",
+        "partition_epoch",
+        "proposed",
+    )
 
     def __init__(self, me: int, partition: PartitionImage, end_offset: int, now_ms: float) -> None:
         """`end_offset`: of the leader's log, where its epoch begins."""
@@ -45,6 +58,9 @@ class Replicas:
         self.proposed: frozenset[int] | None = None
         """The ISR that the controller was asked for and has not refused: it may hold already."""
         self._is_asked = False
+        self._joining: set[int] = set()
+        """Followers outside the ISR that keep up. Commits wait for them: under a steady load they
+        would never reach the high watermark otherwise."""
         self._copies = {
             node: Copy(caught_up_ms=now_ms) for node in partition.replicas if node != me
         }
@@ -92,14 +108,19 @@ class Replicas:
             copy.caught_up_ms = now_ms
         elif end_offset >= copy.leader_end:
             copy.caught_up_ms = max(copy.caught_up_ms, copy.fetched_ms)
+        copy.keeps_up = end_offset >= copy.leader_end >= 0
         copy.end_offset, copy.leader_end, copy.fetched_ms = end_offset, leader_end, now_ms
         copy.broker_epoch = broker_epoch
 
     def committed_end(self, leader_end: int) -> int:
         """Up to where all that are in sync, or may be, have the log (exclusive)."""
-        needed = self.isr if self.proposed is None else self.isr | self.proposed
-        ends = (self._copies[node].end_offset for node in needed if node in self._copies)
-        return min(leader_end, *ends, leader_end)
+        end = leader_end
+        for node, copy in self._copies.items():
+            if copy.end_offset < end and (
+                node in self.isr or node in self._joining or node in (self.proposed or ())
+            ):
+                end = copy.end_offset
+        return end
 
     def propose(
         self,
@@ -114,6 +135,7 @@ class Replicas:
 
         `may_join` is given a broker and the epoch of the life in which it had everything.
         """
+        self._joining.clear()
         if self.proposed is not None:
             if self._is_asked:
                 return None
@@ -125,10 +147,11 @@ class Replicas:
                 is_behind = copy.end_offset < leader_end
                 if not is_behind or now_ms - copy.caught_up_ms <= lag_max_ms:
                     wanted.add(node)
-            elif copy.end_offset >= max(high_watermark, self.epoch_start) and may_join(
-                node, copy.broker_epoch
-            ):
-                wanted.add(node)
+            elif copy.end_offset >= self.epoch_start and may_join(node, copy.broker_epoch):
+                if copy.end_offset >= high_watermark:
+                    wanted.add(node)
+                elif copy.keeps_up and now_ms - copy.fetched_ms <= JOINING_MS:
+                    self._joining.add(node)
         if wanted == self.isr:
             return None
         self.proposed, self._is_asked = frozenset(wanted), True

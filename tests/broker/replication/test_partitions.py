@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from typing import Any
 from uuid import UUID
 
 import pytest
@@ -10,7 +11,9 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.controller.records import (
+    ClearElrRecord,
     ConfigRecord,
+    MetadataRecord,
     PartitionChangeRecord,
     PartitionRecord,
     RemoveTopicRecord,
@@ -38,7 +41,8 @@ BATCH = build_batch([Record(None, b"v", (), 1)])
 class Broker:
     """Its topic `clicks` has one partition."""
 
-    def __init__(self, *replicas: int, isr: tuple[int, ...] = ()) -> None:
+    def __init__(self, *replicas: int, isr: tuple[int, ...] = (), **options: Any) -> None:
+        self._options = options
         self.files, self.clock = MemoryFiles(), SystemClock()
         self.image = MetadataImage()
         self.image.apply(TopicRecord("clicks", CLICKS))
@@ -68,9 +72,13 @@ class Broker:
             lambda _: self.config,
             node_id=ME,
             clock=self.clock,
+            **self._options,
         )
         sort_out_logs(self.image, self.directories)
         self.partitions.open_all()
+
+    def apply(self, record: MetadataRecord) -> None:
+        run_at_once(self.partitions.on_metadata(self.image.apply(record)))
 
     def restart(self) -> None:
         self.directories.close()
@@ -192,3 +200,37 @@ def test_a_topic_s_settings_are_those_of_its_log() -> None:
     values = {"retention.ms": 5, "cleanup.policy": ("compact", "delete"), "min.insync.replicas": 2}
     policy = frozenset({"compact", "delete"})
     assert log_config(values) == LogConfig(retention_ms=5, cleanup_policy=policy)
+
+
+def test_nothing_is_committed_while_a_replica_outside_the_isr_may_be_elected() -> None:
+    """The minimum was 2 when it left, and is 1 now."""
+    broker = Broker(ME, OTHER)
+    broker.apply(PartitionChangeRecord(0, CLICKS, isr=(ME,), eligible_leader_replicas=(OTHER,)))
+    partition = broker.partitions.find("clicks", 0)
+    partition.append(BATCH, now_ms=1)
+    assert not partition.is_committed(1)
+    broker.apply(ClearElrRecord(""))
+    assert partition.is_committed(1)
+
+
+def test_a_partition_with_one_replica_takes_writes_while_it_moves() -> None:
+    broker = Broker(ME, min_isr=lambda _: 2)
+    broker.apply(PartitionChangeRecord(0, CLICKS, replicas=(OTHER, ME), adding_replicas=(OTHER,)))
+    assert not broker.partitions.find("clicks", 0).lacks_replicas
+
+
+@pytest.mark.parametrize(("replicas", "majority"), [(2, 2), (3, 2), (5, 3)])
+def test_fsync_durability_needs_a_majority_whatever_the_minimum(
+    replicas: int, majority: int
+) -> None:
+    nodes = tuple(range(1, replicas + 1))
+    for count in nodes:
+        broker = Broker(*nodes, isr=nodes[:count], needs_majority=True)
+        assert broker.partitions.find("clicks", 0).lacks_replicas == (count < majority)
+
+
+def test_a_setting_of_all_brokers_reaches_topics_that_this_one_only_follows() -> None:
+    broker = Broker(OTHER, ME)
+    broker.config = LogConfig(retention_ms=-1)
+    broker.apply(ConfigRecord(ResourceType.BROKER, "", "log.retention.ms", "-1"))
+    assert broker.partitions.followed[CLICKS, 0].log.config.retention_ms == -1

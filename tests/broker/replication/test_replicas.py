@@ -124,3 +124,28 @@ def test_what_was_committed_is_on_every_replica_that_may_lead(steps: list[tuple[
         committed = max(committed, replicas.committed_end(end))
         for other in set(partition.isr) - {1}:
             assert ends[other] >= committed, "it could lead and lacks committed records"
+
+
+def one_fetch_behind() -> Replicas:
+    """Producers never pause, so the new replica never has the leader's last records."""
+    replicas = Replicas(1, replace(THREE, isr=(1,)), 0, 0)
+    replicas.on_fetch(2, 0, 10, 1)
+    assert replicas.propose(15, 15, 1, lag_max_ms=30, may_join=anybody) is None
+    assert replicas.committed_end(15) == 15, "a replica that is still catching up is not waited for"
+    replicas.on_fetch(2, 10, 20, 2)
+    assert replicas.propose(25, 25, 3, lag_max_ms=30, may_join=anybody) is None
+    return replicas
+
+
+def test_a_replica_that_keeps_up_joins_under_a_steady_load() -> None:
+    replicas = one_fetch_behind()
+    replicas.on_fetch(2, 20, 30, 4)
+    replicas.on_fetch(2, 30, 40, 5)
+    high_watermark = replicas.committed_end(45)
+    assert replicas.propose(45, high_watermark, 6, lag_max_ms=30, may_join=anybody) == {1, 2}
+
+
+def test_a_replica_that_falls_silent_before_it_joins_is_not_waited_for() -> None:
+    replicas = one_fetch_behind()
+    assert replicas.propose(45, 25, 1_000, lag_max_ms=30, may_join=anybody) is None
+    assert replicas.committed_end(45) == 45
