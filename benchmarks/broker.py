@@ -95,7 +95,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Measure, print progress and the tables."""
     options = _options(arguments)
     count = options.brokers
-    servers: list[Server] = [FlowlogCluster(count) if count > 1 else FlowlogServer()]
+    servers: list[Server] = [
+        FlowlogCluster(count) if count > 1 else FlowlogServer(processes=options.processes)
+    ]
     if options.kafka_script:
         port = options.kafka_port or free_port()
         servers.append(KafkaServer(Path(options.kafka_script), port, nodes=count))
@@ -114,7 +116,11 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.broker", description=__doc__)
     parser.add_argument("--kafka-script", default=os.environ.get("FLOWLOG_KAFKA_SCRIPT"))
     parser.add_argument("--kafka-port", type=int, help="its port; a free one otherwise")
-    parser.add_argument("--brokers", type=int, default=1, help="3: clusters with three copies")
+    shape = parser.add_mutually_exclusive_group()
+    shape.add_argument(
+        "--processes", type=int, default=1, help="of flowlog, with one copy, beside one Kafka"
+    )
+    shape.add_argument("--brokers", type=int, default=1, help="3: clusters with three copies")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument("--only", default="", help="loads whose area and name contain this")
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")

@@ -85,7 +85,7 @@ def produce(server: Server, producers: int, seconds: float) -> Measured:
     """`producers` connections with one request in flight each; every answer after its sync."""
     with fresh_topic(server, config={"flush.messages": "1"}) as topic:
         return produce_singles(
-            server.port, topic, connections=producers, in_flight=1, seconds=seconds, acks=-1
+            [server.port], topic, connections=producers, in_flight=1, seconds=seconds, acks=-1
         )
 
 

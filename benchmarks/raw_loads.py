@@ -7,6 +7,8 @@ import socket
 import struct
 import time
 from collections import deque
+from collections.abc import Sequence
+from itertools import cycle, islice
 
 from benchmarks import wire
 from benchmarks.measured import Measured
@@ -88,12 +90,17 @@ class _Lane:
 
 
 def produce_singles(
-    port: int, topic: str, *, connections: int, in_flight: int, seconds: float, acks: int
+    ports: Sequence[int], topic: str, *, connections: int, in_flight: int, seconds: float, acks: int
 ) -> Measured:
-    """One record of 100 bytes a request; a closed loop of `connections` times `in_flight`."""
-    request = wire.produce_request(topic, 0, wire.record_batch(1, b"x" * 100), acks=acks)
-    position = wire.produce_error_position(topic)
-    lanes = [_Lane(port, request, in_flight, position) for _ in range(connections)]
+    """One record of 100 bytes a request; a closed loop of `connections` times `in_flight`.
+
+    `ports`: of each partition's leader; the connections take the partitions in turn.
+    """
+    batch, position = wire.record_batch(1, b"x" * 100), wire.produce_error_position(topic)
+    lanes = [
+        _Lane(port, wire.produce_request(topic, index, batch, acks=acks), in_flight, position)
+        for index, port in islice(cycle(enumerate(ports)), connections)
+    ]
     waits_ns: list[int] = []
     try:
         with select.epoll() as poller:

@@ -47,16 +47,20 @@ class Server(Protocol):
 class FlowlogServer:
     """`flowlog broker` in a process of its own, data in a temporary folder."""
 
-    def __init__(self, name: str = "flowlog", *, module: str = "flowlog") -> None:
+    def __init__(
+        self, name: str = "flowlog", *, module: str = "flowlog", processes: int = 1
+    ) -> None:
         """`module`: what to run in place of `python -m flowlog`."""
         self.name = name
         self._folder = tempfile.TemporaryDirectory(prefix="flowlog-bench-")
         _compile_as_installers_do()
-        self._broker = BrokerProcess(self.data_dir, _PROPERTIES, module=module)
+        self._processes = processes
+        more = ("--processes", str(processes)) if processes > 1 else ()
+        self._broker = BrokerProcess(self.data_dir, _PROPERTIES, module=module, arguments=more)
 
     @property
     def data_dir(self) -> Path:
-        return Path(self._folder.name)
+        return Path(self._folder.name) / "data"  # Further processes have theirs beside it.
 
     @property
     def port(self) -> int:
@@ -68,7 +72,10 @@ class FlowlogServer:
 
     @property
     def pids(self) -> Sequence[int]:
-        return [self.pid]
+        if self._processes == 1:
+            return [self.pid]
+        running = (int(path.name) for path in Path("/proc").glob("[0-9]*"))
+        return [self.pid, *(pid for pid in running if _stat(pid)[1:2] == [str(self.pid)])]
 
     def start(self) -> float:
         before = time.perf_counter()
@@ -198,9 +205,12 @@ def cpu_seconds(*pids: int) -> float:
 
 
 def _cpu_seconds(pid: int) -> float:
+    return sum(map(int, _stat(pid)[11:13])) / _TICKS_PER_S
+
+
+def _stat(pid: int) -> list[str]:
+    """The fields of /proc/PID/stat from the state on; none if there is no such file."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
-        return 0.0
-    fields = stat.rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
+        return []

@@ -18,6 +18,7 @@ LOADS: Final[tuple[Load, ...]] = (
     batches.over_a_socket(1024, 1),
     singles.over_sockets(1, 1, -1),
     singles.over_sockets(50, 1, -1),
+    singles.over_sockets(50, 1, -1, partitions=2),
     singles.over_sockets(1, 64, 1),
     singles.through_librdkafka(),
     singles.end_to_end(1_000),

@@ -13,13 +13,13 @@ from benchmarks.servers import Server
 AREA = "one record a request"
 
 
-def over_sockets(connections: int, in_flight: int, acks: int) -> Load:
+def over_sockets(connections: int, in_flight: int, acks: int, partitions: int = 1) -> Load:
     """A closed loop over plain sockets."""
 
     def run(server: Server, size: Size) -> Iterator[Part]:
-        with fresh_topic(server) as topic:
+        with fresh_topic(server, partitions) as topic:
             produced = raw_loads.produce_singles(
-                leader_port(server, topic),
+                [leader_port(server, topic, index) for index in range(partitions)],
                 topic,
                 connections=connections,
                 in_flight=in_flight,
@@ -29,6 +29,8 @@ def over_sockets(connections: int, in_flight: int, acks: int) -> Load:
             yield Part("", "req/s", produced)
 
     ways = f"{connections} connection" + ("s" if connections > 1 else "")
+    if partitions > 1:
+        ways += f" to {partitions} partitions"
     return Load(AREA, f"{ways}, {in_flight} in flight, acks={'all' if acks < 0 else acks}", run)
 
 

@@ -58,10 +58,10 @@ def wait_led(server: Server, topics: Sequence[str]) -> None:
     raise TimeoutError(f"{len(topics)} topics were not led within {_WAIT_S} s")
 
 
-def leader_port(server: Server, topic: str) -> int:
-    """Where requests for the first partition have to go."""
+def leader_port(server: Server, topic: str, partition: int = 0) -> int:
+    """Where requests for a partition have to go."""
     found = _admin(server).list_topics(topic, timeout=_WAIT_S)
-    return found.brokers[found.topics[topic].partitions[0].leader].port
+    return found.brokers[found.topics[topic].partitions[partition].leader].port
 
 
 def end_offsets(server: Server, topics: Sequence[str]) -> int:
