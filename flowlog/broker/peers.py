@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from flowlog.wire import codec
 from flowlog.wire.framing import API_VERSIONS_KEY, SIZE_BYTES
@@ -15,6 +15,7 @@ from flowlog.wire.primitives import ProtocolError
 from flowlog.wire.schema import is_flexible
 
 RESPONSE_BYTES_MAX: Final = 128 * 2**20
+SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
 
 _request_start: Final = Struct(">ihhih")
@@ -42,6 +43,62 @@ class PeerGoneError(PeerError):
     """Its machine answers, and says that nobody listens there: the process has ended."""
 
 
+class _Link(asyncio.BufferedProtocol):
+    """A socket with at most one response under way. A large one is read into a buffer of its own."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._buffer = self._small = memoryview(bytearray(SMALL_BYTES))
+        self._filled = 0
+        self._response: asyncio.Future[memoryview] | None = None
+
+    async def exchange(self, request: bytes, timeout_s: float) -> memoryview:
+        """The response without its size. Raises OSError or EOFError."""
+        if self.transport.is_closing():
+            raise EOFError("it closed the connection")
+        self._response = self._loop.create_future()
+        timer = self._loop.call_later(timeout_s, self._fail, TimeoutError)
+        try:
+            self.transport.write(request)
+            return await self._response
+        finally:
+            self._response = None
+            timer.cancel()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._fail(exc or EOFError("it closed the connection"))
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer[self._filled :]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._filled += nbytes
+        buffer, filled = self._buffer, self._filled
+        if filled < SIZE_BYTES:
+            return
+        (size,) = _size.unpack_from(buffer)
+        end = SIZE_BYTES + size
+        if not SIZE_BYTES <= size <= RESPONSE_BYTES_MAX:
+            self._fail(PeerError(f"an answer of {size} bytes"))
+        elif filled > end or self._response is None or self._response.done():
+            self._fail(PeerError("an answer to no request"))
+        elif end > len(buffer):
+            self._buffer = memoryview(bytearray(end))
+            self._buffer[:filled] = buffer[:filled]
+        elif filled == end:
+            frame = buffer[SIZE_BYTES:end]
+            self._response.set_result(memoryview(bytes(frame)) if buffer is self._small else frame)
+            self._buffer, self._filled = self._small, 0
+
+    def _fail(self, error: Exception | type[Exception]) -> None:
+        if self._response is not None and not self._response.done():
+            self._response.set_exception(error)
+        self.transport.abort()
+
+
 class Peer:
     """One connection, opened when it is needed; one request at a time, others wait their turn."""
 
@@ -50,8 +107,7 @@ class Peer:
         self._client_id = client_id.encode()
         self._numbers = itertools.count(1)
         self._turn = asyncio.Lock()
-        self._reader: asyncio.StreamReader | None = None
-        self._writer: asyncio.StreamWriter | None = None
+        self._link: _Link | None = None
 
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any:
         """The answer to a request. Raises PeerError; then the connection is closed."""
@@ -67,11 +123,11 @@ class Peer:
         self, api_key: int, version: int, body: bytes, *, timeout_s: float
     ) -> memoryview:
         """As `call`, for bodies that are bytes already."""
-        deadline_s = asyncio.get_running_loop().time() + timeout_s  # The wait for its turn counts.
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + timeout_s  # The wait for its turn counts.
         async with self._turn:
             try:
-                async with asyncio.timeout_at(deadline_s):
-                    return await self._exchange(api_key, version, body)
+                return await self._exchange(api_key, version, body, deadline_s - loop.time())
             except ConnectionRefusedError as error:
                 self.close()
                 raise PeerGoneError(f"nobody listens on {self.address}") from error
@@ -83,20 +139,18 @@ class Peer:
                 self.close()  # The answer would pass for that of the next request.
                 raise
 
-    async def _exchange(self, api_key: int, version: int, body: bytes) -> memoryview:
-        if self._writer is None or self._reader is None:
-            async with asyncio.timeout(CONNECT_S):
-                self._reader, self._writer = await asyncio.open_connection(*self.address)
+    async def _exchange(
+        self, api_key: int, version: int, body: bytes, timeout_s: float
+    ) -> memoryview:
+        if self._link is None or self._link.transport.is_closing():
+            loop = asyncio.get_running_loop()
+            async with asyncio.timeout(min(CONNECT_S, timeout_s)):
+                _, self._link = await loop.create_connection(_Link, *self.address)
         number, name = next(self._numbers), self._client_id
         tags = b"\0" if is_flexible(api_key, version) else b""
         size = _request_start.size - SIZE_BYTES + len(name) + len(tags) + len(body)
         start = _request_start.pack(size, api_key, version, number, len(name))
-        self._writer.writelines((start, name, tags, body))
-        await self._writer.drain()
-        (size,) = _size.unpack(await self._reader.readexactly(SIZE_BYTES))
-        if not SIZE_BYTES <= size <= RESPONSE_BYTES_MAX:
-            raise PeerError(f"an answer of {size} bytes")
-        answer = memoryview(await self._reader.readexactly(size))
+        answer = await self._link.exchange(b"".join((start, name, tags, body)), timeout_s)
         if int.from_bytes(answer[:SIZE_BYTES], "big") != number:
             raise PeerError("a response to another request")
         has_tags = api_key != API_VERSIONS_KEY and is_flexible(api_key, version)
@@ -104,10 +158,10 @@ class Peer:
 
     def close(self) -> None:
         """Hang up; the next call connects again."""
-        if self._writer is not None:
+        if self._link is not None:
             with suppress(OSError, RuntimeError):
-                self._writer.close()
-        self._reader = self._writer = None
+                self._link.transport.abort()
+        self._link = None
 
 
 async def is_gone(address: Address) -> bool:

@@ -52,6 +52,8 @@ from .segment_policy import Reason, SegmentFacts, deletable, must_roll
 BATCH_BYTES_MAX: Final = 2**31 - 1
 NEVER_CLEAN: Final = -1
 
+_Checked = tuple[RecordBatchView, EndTransactionMarker | None]
+
 logger = logging.getLogger(__name__)
 
 
@@ -323,21 +325,51 @@ class PartitionLog:
         self.check_open()
         self._health.check()
         base_offset = self.log_end_offset
+        end_offset = base_offset
+        checked: list[_Checked] = []
         try:
-            for batch in iter_batches(batches):
-                batch.check_crc()
-                if batch.base_offset < self.log_end_offset:
-                    raise CorruptBatchError(
-                        f"batch at {batch.base_offset} in a log that ends at {self.log_end_offset}"
-                    )
-                marker = _read_marker(batch)
-                epoch = batch.leader_epoch
-                self._write(batch, (batch.encoded,), batch.last_offset, epoch, now_ms)
-                if batch.producer_id >= 0:
-                    self._note_producer(batch, marker, batch.base_offset, now_ms)
+            try:
+                for batch in iter_batches(batches):
+                    batch.check_crc()
+                    if batch.base_offset < end_offset:
+                        raise CorruptBatchError(
+                            f"batch at {batch.base_offset} in a log that ends at {end_offset}"
+                        )
+                    checked.append((batch, _read_marker(batch)))
+                    end_offset = batch.next_offset
+            finally:
+                self._write_checked(checked, now_ms)
         except CorruptBatchError as error:
             raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
         return AppendResult(base_offset, self.log_end_offset - 1, -1, self.log_start_offset, False)
+
+    def _write_checked(self, checked: Sequence[_Checked], now_ms: int) -> None:
+        """Write a leader's batches: with one system call if the growing segment takes them all."""
+        together = self._together(checked, now_ms) if len(checked) > 1 else None
+        for batch, marker in checked:
+            buffers: tuple[Buffer, ...] = ()
+            if together is None:
+                buffers = (batch.encoded,)
+            elif not batch.position:
+                buffers = (together,)
+            self._write(batch, buffers, batch.last_offset, batch.leader_epoch, now_ms)
+            if batch.producer_id >= 0:
+                self._note_producer(batch, marker, batch.base_offset, now_ms)
+
+    def _together(self, checked: Sequence[_Checked], now_ms: int) -> memoryview | None:
+        """The bytes of all batches; None if the segment's size or age could end it between them."""
+        last, segment = checked[-1][0], self.segments.active
+        size_bytes = last.position + last.size_bytes
+        if not segment.size_bytes or must_roll(
+            segment,
+            self.config,
+            incoming_bytes=size_bytes,
+            last_offset=last.last_offset,
+            max_timestamp_ms=max([batch.max_timestamp_ms for batch, _ in checked]),
+            now_ms=now_ms,
+        ):
+            return None
+        return memoryview(last.buffer)[:size_bytes]
 
     def _write(
         self,
@@ -349,7 +381,10 @@ class PartitionLog:
         *,
         must_roll_now: bool = False,
     ) -> None:
-        """Put a batch at the end of the log, in a new segment if the old one is full."""
+        """Put a batch at the end of the log, in a new segment if the old one is full.
+
+        `buffers` may go on with later batches. Those are then given without any: they are in the file.
+        """
         config = self.config
         size_bytes = batch.size_bytes
         segment = self.segments.active
@@ -359,13 +394,16 @@ class PartitionLog:
                 f"the batch has {size_bytes} bytes, segment.bytes is {config.segment_bytes}",
             )
         try:
-            if must_roll_now or must_roll(
-                segment,
-                config,
-                incoming_bytes=size_bytes,
-                last_offset=last_offset,
-                max_timestamp_ms=batch.max_timestamp_ms,
-                now_ms=now_ms,
+            if must_roll_now or (
+                buffers
+                and must_roll(
+                    segment,
+                    config,
+                    incoming_bytes=size_bytes,
+                    last_offset=last_offset,
+                    max_timestamp_ms=batch.max_timestamp_ms,
+                    now_ms=now_ms,
+                )
             ):
                 segment = self.roll()
                 if not segment.has_room_for(last_offset):

@@ -153,6 +153,8 @@ class LogSegment:
     ) -> int:
         """Write one batch (its offset and epoch set) in one or more buffers; return its position.
 
+        Without buffers it was written with the batch before it, and is only noted.
+
         Raises:
             OSError: nothing was appended; what may stand behind the end is overwritten next time.
         """
@@ -161,7 +163,7 @@ class LogSegment:
         position = self.size_bytes
         if len(buffers) == 1:
             self.log.pwrite(buffers[0], position)
-        else:
+        elif buffers:
             self.log.pwritev(buffers, position)
         if self._bytes_since_index > index_interval_bytes:
             self._add_index_entry(last_offset, max_timestamp_ms, position)
