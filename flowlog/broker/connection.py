@@ -1,9 +1,10 @@
 """One client's connection: bytes to requests, requests to handlers, responses in their order.
 
 A request whose handler need not wait is read, carried out and answered within the callback that
-brought its last byte: no task, no queue. One that waits is finished by a task of the server, and
-the requests behind it wait in the connection, as Kafka serves one request of a connection at a
-time. A client that does not read its responses, or sends faster than it is served, is paused.
+brought its last byte: no task, no queue. One that waits is finished by a task of the server, or
+by a callback if it is `Parked`. The requests behind it wait in the connection, as Kafka serves one
+request of a connection at a time.
+A client that does not read its responses, or sends faster than it is served, is paused.
 
 A response of many records (`StoredRecords`) leaves in pieces, each read from its file when the
 client has taken the one before.
@@ -15,6 +16,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from time import perf_counter
 from typing import Any, Final, cast
 
@@ -22,6 +24,7 @@ from flowlog.broker import long_requests
 from flowlog.broker.cluster.cluster import Cluster
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
 from flowlog.broker.handlers.common.context import Client, RequestContext, Services
+from flowlog.broker.handlers.common.parked import Parked
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
@@ -79,6 +82,7 @@ class Connection(asyncio.Protocol):
         self._response_bytes = 0
         self._unsent: deque[Buffer | StoredRecords] = deque()
         """The rest of a large response; the next request waits until it is sent."""
+        self._parked: Parked[Any] | None = None
         self._busy = False
         """A request is in hand: it waits for something, or its response is large and not sent. Or it
         is the turn of other connections.
@@ -160,6 +164,8 @@ class Connection(asyncio.Protocol):
             self._counted_bytes = 0
         if self._arriving_since_ms:
             self._services.request_memory.leave(self._on_room)
+        if self._parked is not None:
+            self._parked.end_wait()
         self.client.leave()
         self._on_close(self)
 
@@ -361,7 +367,23 @@ class Connection(asyncio.Protocol):
     def _begin_waiting(self, frame: Buffer, waiting: Waiting) -> None:
         self._busy = True
         self._in_hand_bytes = len(frame)
-        self._spawn(self._finish, waiting)
+        api, header, response, _ = waiting
+        if isinstance(response, Parked):
+            self._parked = response
+            response.when_due(partial(self._finish_parked, api, header, response))
+        else:
+            self._spawn(self._finish, waiting)
+
+    def _finish_parked(self, api: Api, header: RequestHeader, parked: Parked[Any]) -> None:
+        self._parked = None
+        if self.client.is_gone:
+            return
+        try:
+            body = api.write(header.api_version, parked.answer())
+        except Exception:
+            self._fail(api, header)
+        else:
+            self._answer_waiting(header, body)
 
     async def _finish(self, waiting: Waiting) -> None:
         """Answer a request whose handler waits, then go on with those behind it."""
@@ -377,6 +399,9 @@ class Connection(asyncio.Protocol):
             self._busy = False
             self._fail(api, header)
             return
+        self._answer_waiting(header, body)
+
+    def _answer_waiting(self, header: RequestHeader, body: Body) -> None:
         self._busy = False
         self._in_hand_bytes = 0
         self._send(header, body)

@@ -1,7 +1,8 @@
 """Fetch (API key 1): read batches from partitions, waiting for some where there are none.
 
 Versions 4-18. v5 adds the log start, v7 sessions (KIP-227), v9 leader epochs, v11 racks and reading
-from followers (KIP-392), v12 divergence (KIP-595), v13 topic ids, v15 to v18 concern followers.
+from followers (KIP-392), v12 divergence (KIP-595), v13 topic ids, v16 leader hints (KIP-951);
+the other versions from 15 on concern followers.
 Byte limits are soft: the first batch of the first partition that has data comes whole (KIP-74).
 A session names its partitions once and is answered with what changed (`FetchSession`).
 A client that asks again for what it was just given may be unable to read it, and some say nothing
@@ -21,6 +22,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.broker.handlers.common.context import Body, RequestContext
+from flowlog.broker.handlers.common.leader_hints import add_leader_hints
 from flowlog.broker.handlers.common.replica_fetch import (
     fetch_for_follower,
     fetch_metadata,
@@ -51,6 +53,7 @@ API_KEY: Final = 1
 VERSIONS: Final = (4, 18)
 UNKNOWN_EPOCH: Final = -1
 READS_FOLLOWERS_SINCE: Final = 11
+LEADER_HINTS_SINCE: Final = 16
 CHECK_MAX_BYTES: Final = 256 * 1024
 """More than this is checked in a thread before it is served: a millisecond or two of small batches."""
 READ_ALWAYS_BYTES: Final = 16 * 1024
@@ -82,12 +85,14 @@ class Fetched:
     """What was left out because its checksums take too long to verify on the event loop."""
     given: list[Given] = field(default_factory=list)
     endpoints: Sequence[NodeEndpoint] = ()
-    """Where the metadata's leader listens, for nodes that look for it."""
+    """Where the leaders listen that the rows name."""
 
 
 def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitable[Fetched]:
     if request.replica_id >= 0 and context.services.cluster is not None:
-        return _for_node(request, context)
+        if is_for_metadata(request):
+            return _metadata_for_node(request, context)
+        return fetch_for_follower(request, context, lambda topics: Fetched(topics=topics))
     try:
         session = context.services.fetch_sessions.session_of(request)
     except KafkaError as error:
@@ -100,13 +105,10 @@ def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitabl
     return _answer(request, context, fetched, session)
 
 
-async def _for_node(request: FetchRequest, context: RequestContext) -> Fetched:
-    """Another node fetches, for itself."""
+async def _metadata_for_node(request: FetchRequest, context: RequestContext) -> Fetched:
     try:
-        if is_for_metadata(request):
-            topics = await fetch_metadata(request, context)
-            return Fetched(topics=topics, endpoints=leader_endpoint(context.cluster))
-        return Fetched(topics=await fetch_for_follower(request, context))
+        topics = await fetch_metadata(request, context)
+        return Fetched(topics=topics, endpoints=leader_endpoint(context.cluster))
     except KafkaError as error:
         return Fetched(error_code=error.error_code)
 
@@ -264,6 +266,8 @@ def _look(
                 fetched.is_urgent = True
             rows.append(row)
         fetched.topics.append(FetchTopicResult(topic.name, topic.topic_id, rows))
+    if fetched.is_urgent and context.version >= LEADER_HINTS_SINCE:
+        fetched.endpoints = add_leader_hints(fetched.topics, context)
     return fetched
 
 

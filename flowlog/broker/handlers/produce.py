@@ -17,12 +17,15 @@ import asyncio
 import logging
 from collections.abc import Awaitable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
 from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.leader_hints import add_leader_hints
+from flowlog.broker.handlers.common.parked import Parked
 from flowlog.broker.handlers.common.transaction_gate import (
     NO_ADMISSIONS,
     Admissions,
@@ -37,6 +40,7 @@ from flowlog.broker.storage.record_reading import TooLongHereError
 from flowlog.errors import KafkaError
 from flowlog.records.batch import RejectedRecordsError
 from flowlog.wire.produce import (
+    NodeEndpoint,
     ProducePartitionResult,
     ProduceRequest,
     ProduceTopic,
@@ -69,6 +73,12 @@ Results = list[ProduceTopicResult]
 Appended = tuple[Partition, int, ProducePartitionResult]  # partition, end offset, its answer
 
 
+class Redirected(Results):
+    """Results that name other leaders, and where those listen."""
+
+    endpoints: list[NodeEndpoint]
+
+
 class Deferred(NamedTuple):
     """A batch that `PartitionLog.conform` has to read first, or one of many that create their log."""
 
@@ -93,9 +103,11 @@ def handle(
     results = [
         _append_topic(topic, request, context, uncommitted, deferred) for topic in request.topics
     ]
-    if uncommitted or deferred:
+    if not uncommitted and not deferred:
+        return _answer(request, context, results)
+    if deferred or any(one.waits_for_disk for one, _, _ in uncommitted):
         return _finish(request, context, results, uncommitted, deferred)
-    return _answer(request, results)
+    return _wait_for_replicas(request, context, results, uncommitted)
 
 
 async def _handle_transactional(
@@ -120,6 +132,8 @@ async def _handle_transactional(
 
 
 def write_response(version: int, results: Results | None) -> tuple[bytearray] | None:
+    if type(results) is Redirected:
+        return (write_produce_response(version, results, node_endpoints=results.endpoints),)
     return None if results is None else (write_produce_response(version, results),)
 
 
@@ -145,14 +159,11 @@ async def _finish(
                 _append(partition, conformed, row, context, uncommitted, verification, is_read=True)
         except (KafkaError, OSError) as error:
             _reject(row, error, partition)
+    kept = []
     for partition, end_offset, row in uncommitted:
         try:
-            if request.acks == ALL:
-                await partition.wait_committed(end_offset, timeout_ms=request.timeout_ms)
-                if partition.lacks_replicas:
-                    raise KafkaError(ErrorCode.not_enough_replicas_after_append)
-            else:
-                await partition.wait_kept(end_offset)
+            await partition.wait_kept(end_offset)
+            kept.append((partition, end_offset, row))
         except OSError as error:
             # Not an error line for each request: storage said it once, when it began.
             logger.debug("%r: not kept by the disk: %s", partition, error)
@@ -161,7 +172,8 @@ async def _finish(
         except KafkaError as error:  # The topic was deleted meanwhile.
             row.error_code = error.error_code
             row.base_offset = -1
-    return _answer(request, results)
+    answer = _wait_for_replicas(request, context, results, kept)
+    return await answer if isinstance(answer, Parked) else answer
 
 
 def _check_still_leader(partition: Partition) -> None:
@@ -171,8 +183,52 @@ def _check_still_leader(partition: Partition) -> None:
         raise KafkaError(ErrorCode.not_leader_or_follower)
 
 
-def _answer(request: ProduceRequest, results: Results) -> Results | None:
+def _wait_for_replicas(
+    request: ProduceRequest, context: RequestContext, results: Results, appended: list[Appended]
+) -> Results | Parked[Results | None] | None:
+    """The leader has the records. With acks=all the answer waits until they are committed."""
+    if request.acks != ALL:
+        return _answer(request, context, results)
+    answer = partial(_answer_committed, request, context, results, appended)
+    is_ready = partial(_drop_settled, appended.copy())
+    if is_ready():
+        return answer()
+    partitions = [partition for partition, _, _ in appended]
+    parked = Parked(partitions, answer, timeout_ms=request.timeout_ms, is_ready=is_ready)
+    for partition in partitions:
+        partition.watch(parked)
+    return parked
+
+
+def _drop_settled(waiting: list[Appended]) -> bool:
+    """Take what needs no more waiting from the end of the list; return whether nothing is left."""
+    while waiting:
+        partition, end_offset, _ = waiting[-1]
+        if partition.is_led_here and not partition.is_committed(end_offset):
+            return False
+        waiting.pop()
+    return True
+
+
+def _answer_committed(
+    request: ProduceRequest, context: RequestContext, results: Results, appended: list[Appended]
+) -> Results | None:
+    """The wait is over: only what is committed is acknowledged."""
+    for partition, end_offset, row in appended:
+        if not partition.is_led_here:
+            row.error_code, row.base_offset = ErrorCode.not_leader_or_follower, -1
+        elif not partition.is_committed(end_offset):
+            row.error_code, row.base_offset = ErrorCode.request_timed_out, -1
+        elif partition.lacks_replicas:
+            row.error_code, row.base_offset = ErrorCode.not_enough_replicas_after_append, -1
+    return _answer(request, context, results)
+
+
+def _answer(request: ProduceRequest, context: RequestContext, results: Results) -> Results | None:
     if request.acks != NO_RESPONSE:
+        if context.services.cluster and (endpoints := add_leader_hints(results, context)):
+            results = Redirected(results)
+            results.endpoints = endpoints
         return results
     for topic in results:
         for row in topic.partitions:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from typing import Protocol
 from uuid import UUID
 
 import anyio
@@ -23,6 +24,16 @@ from flowlog.records.markers import ControlType, EndTransactionMarker
 
 from .replicas import Replicas
 from .verification import ONGOING, Verification, Verifications
+
+
+class Watcher(Protocol):
+    """Waits for news of partitions; `FetchWaiter` says what the members mean."""
+
+    reads_committed: bool
+
+    def on_readable(self, size_bytes: int) -> None: ...
+
+    def wake(self) -> None: ...
 
 
 class FetchWaiter:
@@ -117,8 +128,8 @@ class Partition:
         self.high_watermark = log.log_end_offset if high_watermark is None else high_watermark
         log.on_high_watermark(self.high_watermark)
         self._group_commit = group_commit
-        self._waiters: set[FetchWaiter] = set()
-        self._append_waiters: set[FetchWaiter] = set()
+        self._waiters: set[Watcher] = set()
+        self._append_waiters: set[Watcher] = set()
         """Followers' fetches, which may read what is not committed."""
         self._verifications = Verifications()
 
@@ -317,7 +328,7 @@ class Partition:
         """
         until_s = anyio.current_time() + timeout_ms / 1000
         while self.high_watermark < end_offset:
-            if self.replicas is None or self.log.flusher.must_flush_before_ack:
+            if self.waits_for_disk:
                 await self._group_commit.wait_flushed(self.log, end_offset)
                 self._advance_high_watermark()
             if self.replicas is not None and self.high_watermark < end_offset:
@@ -336,6 +347,11 @@ class Partition:
         if not self.is_led_here:
             raise KafkaError(ErrorCode.not_leader_or_follower)
 
+    @property
+    def waits_for_disk(self) -> bool:
+        """Whether uncommitted records need `wait_kept`, and not only followers."""
+        return self.replicas is None or self.log.flusher.must_flush_before_ack
+
     async def wait_kept(self, end_offset: int) -> None:
         """Return once this broker alone has the records as its flush policy says (acks=1).
 
@@ -344,7 +360,8 @@ class Partition:
         """
         if self.log.flusher.must_flush_before_ack:
             await self._group_commit.wait_flushed(self.log, end_offset)
-            self._advance_high_watermark()
+        if self.is_led_here:
+            self._advance_high_watermark()  # Somebody else may have flushed them.
 
     def on_replica_fetch(
         self, node_id: int, end_offset: int, now_ms: float, *, broker_epoch: int
@@ -372,15 +389,15 @@ class Partition:
         self.is_led_here = False
         self.wake_all()
 
-    def watch(self, waiter: FetchWaiter) -> None:
+    def watch(self, waiter: Watcher) -> None:
         """Tell `waiter` of records that become readable."""
         self._waiters.add(waiter)
 
-    def unwatch(self, waiter: FetchWaiter) -> None:
+    def unwatch(self, waiter: Watcher) -> None:
         self._waiters.discard(waiter)
         self._append_waiters.discard(waiter)
 
-    def watch_appends(self, waiter: FetchWaiter) -> None:
+    def watch_appends(self, waiter: Watcher) -> None:
         """Tell `waiter` of records as soon as they are in the log; `unwatch` ends it."""
         self._append_waiters.add(waiter)
 

@@ -71,6 +71,7 @@ class Broker:
         self.services = SimpleNamespace(
             transaction_gate=self.coordinator,
             partitions=self,
+            cluster=None,
             clock=SimpleNamespace(now_ms=lambda: NOW_MS),
         )
 

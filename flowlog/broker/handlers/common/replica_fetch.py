@@ -7,15 +7,19 @@ Source: ReplicaManager and Partition in apache/kafka, core.
 
 from __future__ import annotations
 
-from typing import Final
+import logging
+from collections.abc import Callable
+from typing import Final, TypeVar
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.cluster.cluster import Cluster
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.replication.partition import FetchWaiter, Partition
+from flowlog.broker.handlers.common.parked import Parked
+from flowlog.broker.replication.partition import Partition
 from flowlog.errors import KafkaError
+from flowlog.logs import RARELY
 from flowlog.wire.fetch import (
     FetchPartition,
     FetchPartitionResult,
@@ -25,7 +29,9 @@ from flowlog.wire.fetch import (
 )
 
 METADATA_TOPIC_ID: Final = UUID(int=1)
-ANY: Final = 1
+
+R = TypeVar("R")
+logger = logging.getLogger(__name__)
 
 
 def is_for_metadata(request: FetchRequest) -> bool:
@@ -51,28 +57,24 @@ def leader_endpoint(cluster: Cluster) -> list[NodeEndpoint]:
     return [] if address is None else [NodeEndpoint(quorum.leader_id, address.host, address.port)]
 
 
-async def fetch_for_follower(
-    request: FetchRequest, context: RequestContext
-) -> list[FetchTopicResult]:
+def fetch_for_follower(
+    request: FetchRequest, context: RequestContext, respond: Callable[[list[FetchTopicResult]], R]
+) -> R | Parked[R]:
     """Records of partitions that this broker leads, for one that has copies of them."""
-    waiter = FetchWaiter(ANY)
-    topics, size_bytes, partitions = _look(request, context, waiter)
-    if size_bytes < request.min_bytes and request.max_wait_ms > 0 and partitions:
-        try:
-            await context.wait(waiter, request.max_wait_ms)
-        finally:
-            for partition in partitions:
-                partition.unwatch(waiter)
-        topics, _, partitions = _look(request, context, waiter)
+    topics, size_bytes, partitions = _look(request, context)
+    if size_bytes >= request.min_bytes or request.max_wait_ms <= 0:
+        return respond(topics)
+    wait_ms = min(request.max_wait_ms, context.services.fetch_max_wait_ms)
+    parked = Parked(partitions, lambda: respond(_look(request, context)[0]), timeout_ms=wait_ms)
     for partition in partitions:
-        partition.unwatch(waiter)
-    return topics
+        partition.watch_appends(parked)
+    return parked
 
 
 def _look(
-    request: FetchRequest, context: RequestContext, waiter: FetchWaiter
+    request: FetchRequest, context: RequestContext
 ) -> tuple[list[FetchTopicResult], int, list[Partition]]:
-    """The answer now, how many bytes of records it has, and the partitions that `waiter` watches."""
+    """The answer now, how many bytes of records it has, and the partitions that may give more."""
     topics, partitions, size_bytes = [], [], 0
     throttle = context.cluster.leader_throttle
     for topic in request.topics:
@@ -94,8 +96,7 @@ def _look(
                 row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
             else:
                 if room_bytes > 0:
-                    partition.watch_appends(waiter)
-                partitions.append(partition)
+                    partitions.append(partition)
                 read_bytes = len(row.records or b"")
                 size_bytes += read_bytes
                 if is_throttled:
@@ -137,5 +138,9 @@ def read_copy(
     )
     row.high_watermark = partition.high_watermark
     if wanted.fetch_offset < log.log_end_offset and room_bytes > 0:
-        row.records = log.reader.read(wanted.fetch_offset, max_bytes=room_bytes)
+        try:
+            row.records = log.reader.read(wanted.fetch_offset, max_bytes=room_bytes)
+        except OSError as error:
+            logger.error("%s: cannot read: %s", log.name, error, extra=RARELY)
+            raise KafkaError(ErrorCode.kafka_storage_error) from error
     return row
