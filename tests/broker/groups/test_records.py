@@ -267,3 +267,17 @@ def test_bytes_that_end_too_early_are_refused(
 def test_any_bytes_are_read_or_refused(key: bytes, value: bytes) -> None:
     with suppress(ValueError):
         decode(CoordinatorRecord(key, value))
+
+
+def test_a_member_of_the_consumer_protocol_has_a_null_for_its_classic_metadata() -> None:
+    """Without that tag Kafka takes it for a classic member with a session timeout of 0."""
+    of_kafka = CoordinatorRecord(
+        b"\x00\x05\x00\x04live\x00\x16HVGROMqxT7So1Npll9bs8A",
+        b"\x00\x00\x00\x00\x08rdkafka\x0b/127.0.0.1\x02\x11exactly-once-out"
+        b"\x00\x00\x04\x93\xe0\x00\x01\x00\x01\x00",
+    )
+    record = decode(of_kafka)
+    assert isinstance(record, MemberRecord)
+    assert isinstance(record.member, MemberMetadata)
+    assert record.member.classic is None
+    assert encode(record) == of_kafka

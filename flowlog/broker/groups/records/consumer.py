@@ -3,7 +3,7 @@
     key 3   group              value  epoch i32 | tag 0: metadata hash i64
     key 5   group, member      value  instance?, rack?, client id, client host, topics [],
                                       regex?, rebalance timeout i32, assignor?
-                                      | tag 0: i8 1, session timeout i32, protocols []
+                                      | tag 0: i8 0, or i8 1, session timeout i32, protocols []
     key 6   group              value  target epoch i32 | tag 0: time i64
     key 7   group, member      value  topics []: topic id, partitions [] of i32
     key 8   group, member      value  epoch i32, previous epoch i32, state i8, assigned [], revoking []
@@ -161,12 +161,14 @@ def encode_metadata(metadata: MemberMetadata) -> bytes:
             compact_nullable_string(metadata.regex or None),
             integer(metadata.rebalance_timeout_ms, 4),
             compact_nullable_string(metadata.assignor),
-            NO_TAGS if metadata.classic is None else tagged(0, _encode_classic(metadata.classic)),
+            tagged(0, _encode_classic(metadata.classic)),
         )
     )
 
 
-def _encode_classic(classic: ClassicMetadata) -> bytes:
+def _encode_classic(classic: ClassicMetadata | None) -> bytes:
+    if classic is None:
+        return b"\x00"  # To Kafka a missing tag is not null: it is a classic member without protocols.
     protocols = array(
         classic.protocols, lambda p: compact_string(p.name) + compact_bytes(p.metadata) + NO_TAGS
     )
@@ -191,7 +193,7 @@ def decode_metadata(data: bytes) -> MemberMetadata:
 
 def _decode_classic(data: bytes) -> ClassicMetadata | None:
     fields = FieldReader(data)
-    if fields.int8() < 0:
+    if fields.int8() <= 0:
         return None
     return ClassicMetadata(fields.int32(), tuple(read_array(fields, _decode_protocol)))
 
