@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any, Final
 from uuid import UUID
 
@@ -40,6 +41,8 @@ SOON_MS: Final = 20
 """The first pause after an error, which doubles: a new leader may not know yet that it leads."""
 RECONNECT_S: Final = 0.2
 LATEST, EARLIEST = -1, -2
+
+_turn_of: Final = attrgetter("turn")
 
 logger = logging.getLogger(__name__)
 
@@ -113,6 +116,10 @@ class ReplicaFetcher:
                 if address is None or not wanted:
                     await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
                     continue
+                if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
+                    await self._flush_all(unflushed)
+                    continue
+                wanted.sort(key=_turn_of)
                 try:
                     is_answered = await self._fetch(self._peers.at(address), wanted, wait_ms)
                 except PeerError as error:
@@ -120,6 +127,19 @@ class ReplicaFetcher:
                     await asyncio.sleep(RECONNECT_S)
         finally:
             self._running.discard(leader)
+
+    async def _flush_all(self, unflushed: list[Followed]) -> None:
+        """A fetch acknowledges all records before its offset, so `flush.messages` comes first."""
+
+        async def flush(followed: Followed) -> None:
+            try:
+                await self._group_commit.flush(followed.log)
+            except (KafkaError, OSError) as error:
+                self._back_off(followed, error)
+
+        async with anyio.create_task_group() as flushes:
+            for one in unflushed:
+                flushes.start_soon(flush, one)
 
     async def _fetch(self, peer: Peer, wanted: list[Followed], wait_ms: int) -> bool:
         """False: it was interrupted. One that does not wait never is, so there is progress."""
@@ -133,12 +153,16 @@ class ReplicaFetcher:
             return False
         if response.error_code:
             raise PeerError(f"{peer.address}: {ErrorCode(response.error_code).name}")
+        served, size_bytes = [], 0
         for topic in response.responses:
             for row in topic.partitions:
                 key = topic.topic_id, row.partition_index
                 followed = self._partitions.followed.get(key)
                 if followed is None or followed.leader_epoch != epochs.get(key):
                     continue  # It leads no more.
+                if row.records:
+                    served.append(followed)
+                    size_bytes += len(row.records)
                 try:
                     await self.take(peer, followed, row)
                     followed.backoff_ms = 0
@@ -146,6 +170,10 @@ class ReplicaFetcher:
                     if isinstance(error, PeerError):
                         raise
                     self._back_off(followed, error)
+        if size_bytes > MAX_BYTES // 2:  # There may have been no room for the last ones.
+            last_turn = wanted[-1].turn
+            for followed in served:
+                followed.turn = last_turn + 1
         return True
 
     def _back_off(self, followed: Followed, error: Exception) -> None:
@@ -215,8 +243,6 @@ class ReplicaFetcher:
             if throttle := self._throttle_of(followed):
                 throttle.record(len(row.records))
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
-            if log.flusher.must_flush_before_ack:
-                await self._group_commit.wait_flushed(log, log.log_end_offset)
         high_watermark = min(row.high_watermark, log.log_end_offset)
         if high_watermark > followed.high_watermark:
             followed.advance(high_watermark)

@@ -94,6 +94,8 @@ class Followed:
     backoff_ms: int = 0
     retry_ms: int = 0
     """After an error it is not fetched until then."""
+    turn: int = 0
+    """Partitions are fetched in this order, so that a backlog of some does not starve the others."""
 
     def advance(self, high_watermark: int) -> None:
         """More is committed, and it is here."""

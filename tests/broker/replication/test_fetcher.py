@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 from uuid import UUID
 
 import anyio
@@ -367,3 +368,27 @@ async def test_a_new_leader_is_fetched_from_without_waiting_for_the_long_poll(
         fetcher.follow()
         await anyio.wait_all_tasks_blocked()
         assert len(leader.asked) == 2, "constant changes must not keep every fetch from finishing"
+
+
+@pytest.mark.parametrize("disk_fails", [False, True])
+async def test_a_follower_reports_no_offset_that_it_has_not_flushed(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch, disk_fails: bool
+) -> None:
+    """Also not of records that it wrote as the leader, or before its process was killed."""
+    log = partitions.followed[CLICKS, 0].log
+    log.append_as_follower(records(0, 3), now_ms=1)
+    if disk_fails:
+        monkeypatch.setattr(GroupCommit, "wait_flushed", AsyncMock(side_effect=OSError("EIO")))
+    leader = ScriptedLeader([])
+    await copy_until_done(partitions, leader)
+    assert [row[:2] for row in leader.asked[0]] == ([(1, 0)] if disk_fails else [(0, 3), (1, 0)])
+    assert log.recovery_point == (0 if disk_fails else 3)
+
+
+async def test_a_partition_that_fills_a_response_is_asked_for_last(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fetcher_module, "MAX_BYTES", len(records(0, 1)))
+    leader = ScriptedLeader([{0: {"records": records(0, 1)}}, {1: {"records": records(0, 1)}}])
+    await copy_until_done(partitions, leader)
+    assert [[row[0] for row in rows] for rows in leader.asked] == [[0, 1], [1, 0], [0, 1]]

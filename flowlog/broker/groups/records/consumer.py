@@ -168,7 +168,9 @@ def encode_metadata(metadata: MemberMetadata) -> bytes:
 
 def _encode_classic(classic: ClassicMetadata | None) -> bytes:
     if classic is None:
-        return b"\x00"  # To Kafka a missing tag is not null: it is a classic member without protocols.
+        return (
+            b"\x00"  # To Kafka a missing tag is not null: it is a classic member without protocols.
+        )
     protocols = array(
         classic.protocols, lambda p: compact_string(p.name) + compact_bytes(p.metadata) + NO_TAGS
     )
