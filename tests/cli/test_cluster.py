@@ -56,8 +56,9 @@ def test_partitions_move_and_brokers_come_and_go(
     members = ask("cluster", "quorum")["members"]
     assert sorted(row["role"] for row in members) == ["leader", "voter", "voter"]
 
-    moved = ask("cluster", "drain", "3")
+    moved = ask("cluster", "drain", "3", "--throttle", "1MB")
     assert moved
+    assert "0:3" not in str(ask("topics", "describe", "t")), "the throttle ends with the moves"
     assert all(3 not in row["new_replicas"] for row in moved)
     info = ask("cluster", "info")
     assert [row["replicas"] for row in info["brokers"]] == [6, 6, 0]

@@ -1,0 +1,66 @@
+"""`Peer` against a node that answers well, badly, or not at all."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import struct
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing, suppress
+
+import pytest
+
+from flowlog.broker.peers import SMALL_BYTES, Address, Peer, PeerError
+
+pytestmark = pytest.mark.anyio
+
+API_VERSIONS = 18
+
+
+@asynccontextmanager
+async def echo(change: Callable[[bytes], bytes | None]) -> AsyncIterator[Peer]:
+    """A node that answers with the request's body, after `change`; for None it hangs up."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(EOFError, OSError):
+            while True:
+                request = await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+                response = request[4:8] + request[10:]
+                if (changed := change(struct.pack(">i", len(response)) + response)) is None:
+                    return
+                writer.write(changed)
+
+    async with asyncio.TaskGroup() as tasks:
+
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            tasks.create_task(serve(reader, writer))
+
+        async with await asyncio.start_server(accept, "127.0.0.1") as server:
+            with closing(Peer(Address(*server.sockets[0].getsockname()), "")) as peer:
+                yield peer
+
+
+async def test_responses_of_any_size_stay_as_they_came() -> None:
+    sizes = (0, 9, SMALL_BYTES - 9, SMALL_BYTES - 8, SMALL_BYTES - 7, 3_000_000, 5)
+    bodies = [random.Random(size).randbytes(size) for size in sizes]
+    async with echo(lambda response: response) as peer:
+        got = [await peer.exchange(API_VERSIONS, 0, body, timeout_s=60) for body in bodies]
+    assert list(map(bytes, got)) == bodies
+
+
+@pytest.mark.parametrize(
+    ("change", "timeout_s"),
+    [
+        pytest.param(lambda response: None, 600, id="hangs up"),
+        pytest.param(lambda response: response[:-1], 0.05, id="stalls"),
+        pytest.param(lambda response: response * 2, 600, id="answers twice"),
+        pytest.param(lambda response: b"\x7f" + response[1:], 600, id="announces 2 GB"),
+    ],
+)
+async def test_a_bad_response_is_an_error_and_the_next_request_is_served(
+    change: Callable[[bytes], bytes | None], timeout_s: float
+) -> None:
+    async with echo(lambda response: change(response) if b"bad" in response else response) as peer:
+        with pytest.raises(PeerError):
+            await peer.exchange(API_VERSIONS, 0, b"bad", timeout_s=timeout_s)
+        assert bytes(await peer.exchange(API_VERSIONS, 0, b"good", timeout_s=60)) == b"good"
