@@ -3,7 +3,8 @@
 A request whose handler need not wait is read, carried out and answered within the callback that
 brought its last byte: no task, no queue. One that waits is finished by a task of the server, or
 by a callback if it is `Parked`. The requests behind it wait in the connection, as Kafka serves one
-request of a connection at a time.
+request of a connection at a time. Only Produce requests go ahead while earlier ones wait for followers,
+so that the leader and its followers work at the same time.
 A client that does not read its responses, or sends faster than it is served, is paused.
 
 A response of many records (`StoredRecords`) leaves in pieces, each read from its file when the
@@ -38,6 +39,8 @@ logger = logging.getLogger(__name__)
 
 WAITING_FRAMES_MAX: Final = 32
 WAITING_BYTES_MAX: Final = 1024 * 1024
+PIPELINED_MAX: Final = 5
+"""Produce requests in hand at once: as many as an idempotent producer has in flight."""
 COPIED_BYTES_MAX: Final = 65536
 TURN_BYTES: Final = 1024 * 1024
 """After so many bytes of a large response it is the turn of other connections."""
@@ -82,7 +85,8 @@ class Connection(asyncio.Protocol):
         self._response_bytes = 0
         self._unsent: deque[Buffer | StoredRecords] = deque()
         """The rest of a large response; the next request waits until it is sent."""
-        self._parked: Parked[Any] | None = None
+        self._in_hand: deque[tuple[Waiting, int]] = deque()
+        """Requests that wait, with their sizes. The first is answered first."""
         self._busy = False
         """A request is in hand: it waits for something, or its response is large and not sent. Or it
         is the turn of other connections.
@@ -126,6 +130,7 @@ class Connection(asyncio.Protocol):
                     self._services.request_memory.leave(self._on_room)
                 if self._busy or self._write_paused:
                     self._waiting.append(frame)
+                    self._serve_ahead()
                 else:
                     self._serve(frame)
         except ProtocolError as error:
@@ -164,8 +169,9 @@ class Connection(asyncio.Protocol):
             self._counted_bytes = 0
         if self._arriving_since_ms:
             self._services.request_memory.leave(self._on_room)
-        if self._parked is not None:
-            self._parked.end_wait()
+        for (_, _, response, _), _ in self._in_hand:
+            if isinstance(response, Parked):
+                response.end_wait()
         self.client.leave()
         self._on_close(self)
 
@@ -217,6 +223,7 @@ class Connection(asyncio.Protocol):
         try:
             while self._waiting and not self._busy and not self._write_paused:
                 self._serve(self._waiting.popleft())
+            self._serve_ahead()
         except ProtocolError as error:
             self._refuse(error)
         self._flush()
@@ -240,6 +247,16 @@ class Connection(asyncio.Protocol):
             return not api.read(version, body, self._services.metadata.names_max).acks
         except ProtocolError:
             return False
+
+    def _serve_ahead(self) -> None:
+        """Append the next Produce requests if all before them are appended. Raises ProtocolError."""
+        while self._waiting and 0 < len(self._in_hand) < PIPELINED_MAX:
+            (api, _, response, _), _ = self._in_hand[-1]
+            next_key = int.from_bytes(self._waiting[0][:2])
+            is_pipelined = api.key == next_key == PRODUCE and isinstance(response, Parked)
+            if not is_pipelined or self._transport.is_closing():
+                return
+            self._serve(self._waiting.popleft())
 
     def _regulate_reading(self) -> None:
         """Read on, unless there is no memory for the client's next request, or it has to wait and
@@ -326,6 +343,8 @@ class Connection(asyncio.Protocol):
             return
         if hasattr(response, "__await__"):  # `inspect.isawaitable` costs three calls more
             self._begin_waiting(frame, (api, header, response, api.write))
+        elif self._in_hand:
+            self._begin_waiting(frame, (api, header, _ready(response), api.write))
         else:
             self._send(header, api.write(version, response))
             self._turn_s += perf_counter() - started_s
@@ -365,21 +384,22 @@ class Connection(asyncio.Protocol):
         self._go_on()
 
     def _begin_waiting(self, frame: Buffer, waiting: Waiting) -> None:
+        self._in_hand.append((waiting, len(frame)))
+        self._in_hand_bytes += len(frame)
+        if not self._busy:
+            self._wait_for_first()
+
+    def _wait_for_first(self) -> None:
         self._busy = True
-        self._in_hand_bytes = len(frame)
-        api, header, response, _ = waiting
+        api, header, response, _ = waiting = self._in_hand[0][0]
         if isinstance(response, Parked):
-            self._parked = response
             response.when_due(partial(self._finish_parked, api, header, response))
         else:
             self._spawn(self._finish, waiting)
 
     def _finish_parked(self, api: Api, header: RequestHeader, parked: Parked[Any]) -> None:
-        self._parked = None
-        if self.client.is_gone:
-            return
         try:
-            body = api.write(header.api_version, parked.answer())
+            body = None if self.client.is_gone else api.write(header.api_version, parked.answer())
         except Exception:
             self._fail(api, header)
         else:
@@ -403,7 +423,7 @@ class Connection(asyncio.Protocol):
 
     def _answer_waiting(self, header: RequestHeader, body: Body) -> None:
         self._busy = False
-        self._in_hand_bytes = 0
+        self._in_hand_bytes -= self._in_hand.popleft()[1]
         self._send(header, body)
         self._flush()
         self._go_on()
@@ -412,7 +432,9 @@ class Connection(asyncio.Protocol):
         """The request in hand is answered, unless its response is large: on to those behind it."""
         if self._busy:
             return
-        if self._draining:
+        if self._in_hand:
+            self._wait_for_first()
+        if self._draining and not self._busy:
             self._transport.close()
         else:
             self._serve_waiting()
@@ -554,6 +576,11 @@ class Connection(asyncio.Protocol):
         """A bug of ours in a handler: say so in full, and let the client try again elsewhere."""
         logger.exception("%s version %d failed", api.name, header.api_version)
         self._transport.abort()
+
+
+async def _ready(response: Any) -> Any:
+    """For a response that only waits for those before it."""
+    return response
 
 
 def _written(_: int, body: Body) -> Body:

@@ -24,7 +24,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.cluster_process import free_ports
 from flowlog.wire import messages
-from tests.broker.raw_client import RawClient
+from tests.broker.raw_client import API_VERSIONS, RawClient
 
 pytestmark = pytest.mark.anyio
 
@@ -113,6 +113,22 @@ async def test_only_what_the_follower_has_is_acknowledged(pair: Pair, stalled: s
     await pair.send("acks", 0, 1)
     stalled.clear()
     assert await pair.outcomes() == [(ErrorCode.none, 1)] * 2
+
+
+async def test_writes_go_ahead_of_those_that_wait_and_responses_stay_in_order(
+    pair: Pair, stalled: set[str]
+) -> None:
+    stalled.add("ahead-0")
+    await pair.create("ahead", (1, 2), (1,))
+    indexes = [0, 0, 1, 0, 1, 1, *[0] * 40]
+    for index in indexes:
+        await pair.send("ahead", index)
+    last = await pair.client.send(API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest())
+    await until(lambda: pair.first.partitions.find("ahead", 1).log.log_end_offset)
+    stalled.clear()
+    for place, index in enumerate(indexes):
+        assert await pair.outcomes() == [(ErrorCode.none, indexes[:place].count(index))]
+    assert (await pair.client.receive(API_VERSIONS, 0))[0] == last
 
 
 async def test_a_deposed_leader_acknowledges_nothing_and_names_the_new_one(
