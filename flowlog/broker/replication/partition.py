@@ -373,7 +373,8 @@ class Partition:
         replicas.on_fetch(
             node_id, end_offset, self.log.log_end_offset, now_ms, broker_epoch=broker_epoch
         )
-        self._advance_high_watermark()
+        if self.high_watermark < self.log.log_end_offset:
+            self._advance_high_watermark()
 
     def on_replicas_changed(self) -> None:
         """Others are in sync than before: more may be committed."""

@@ -83,7 +83,8 @@ def _look(
             room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
             try:
                 partition = context.services.partitions.find_by_id(topic.topic_id, wanted.index)
-                is_throttled = throttle.applies_to(
+                has_more = wanted.fetch_offset < partition.log.log_end_offset
+                is_throttled = has_more and throttle.applies_to(
                     partition.topic, wanted.index, request.replica_id
                 )
                 if is_throttled:
