@@ -97,6 +97,8 @@ NODE_MODULES: Final = (
     "add_raft_voter",
     "remove_raft_voter",
     "update_raft_voter",
+    "sasl_handshake",
+    "sasl_authenticate",
 )
 """What the nodes of a cluster ask each other, and what only a cluster can be asked."""
 

@@ -185,3 +185,9 @@ async def test_a_fixed_list_of_voters_is_upgraded_to_one_in_the_log(pair: Pair) 
     assert pair.second.metadata.kraft_version == 0
     await pair.first.features.update([FeatureUpdate("kraft.version", 1, UpgradeType.UPGRADE)])
     await until(lambda: pair.second.metadata.kraft_version == 1)
+
+
+@pytest.mark.parametrize("api_key", [17, 36])
+async def test_a_login_is_refused_as_by_kafkas_plaintext_listener(pair: Pair, api_key: int) -> None:
+    answer = await pair.client.call(api_key, 1, messages.request_class(api_key)())
+    assert answer.error_code is ErrorCode.illegal_sasl_state
