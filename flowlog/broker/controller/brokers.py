@@ -75,11 +75,11 @@ class BrokerSessions:
     def begin(self, image: MetadataImage, now_ms: float, *, predecessor: int = -1) -> None:
         """This node has become the active controller: nobody is overdue yet.
 
-        The controller before it gets half a session: its silence is the usual cause of an election.
+        The controller before it gets a shorter session: its silence is the usual cause of an election.
         """
         self._heard_ms = {broker.node_id: now_ms for broker in image.live_brokers()}
         if predecessor in self._heard_ms:
-            self._heard_ms[predecessor] -= self._session_ms / 2
+            self._heard_ms[predecessor] -= 0.6 * self._session_ms
 
     def touch(self, node_id: int, now_ms: float) -> None:
         self._heard_ms[node_id] = now_ms

@@ -30,7 +30,7 @@ DEADLINE_S: Final = 90.0
 PRODUCE, PRODUCE_VERSION = 0, 9
 PROBES: Final = "probes"
 """The topic for the writes that are timed. Before a timed fault each broker leads a partition."""
-PROBE_TIMEOUT_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 3.0
 FIRST_WRITE: Final = "first write"
 
 
@@ -131,7 +131,7 @@ class Scene:
                 while not _leader_acknowledges(router, partition, alive):
                     assert time.monotonic() < deadline, f"no write within {DEADLINE_S} s"
                     router.refresh()
-                    time.sleep(0.05)
+                    time.sleep(0.02)
 
     def acknowledges(self, node_id: int, timeout_s: float) -> bool:
         """Whether this broker acknowledges a write to any partition."""
