@@ -49,8 +49,7 @@ def test_the_present_level_needs_no_record(image: MetadataImage) -> None:
 
 def test_the_level_of_kraft_version_never_becomes_a_record(image: MetadataImage) -> None:
     image.kraft_version = 0
-    with pytest.raises(KafkaError):
-        decide_feature(image, FeatureUpdate("kraft.version", 1, UP))
+    assert decide_feature(image, FeatureUpdate("kraft.version", 1, UP)) == []
 
 
 @pytest.mark.parametrize(
