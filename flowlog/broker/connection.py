@@ -25,7 +25,7 @@ from flowlog.broker import long_requests
 from flowlog.broker.cluster.cluster import Cluster
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
 from flowlog.broker.handlers.common.context import Client, RequestContext, Services
-from flowlog.broker.handlers.common.parked import Parked
+from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
@@ -116,6 +116,7 @@ class Connection(asyncio.Protocol):
         local = transport.get_extra_info("sockname") or ("", 0)
         self.client = Client(peer[0], peer[1], local[0], local[1])
         self._context = RequestContext(self._services, self.client, -1, None)
+        self._parked = ParkedWaiter()
         if not self._on_open(self):
             self._transport.abort()
 
@@ -172,6 +173,7 @@ class Connection(asyncio.Protocol):
         for (_, _, response, _), _ in self._in_hand:
             if isinstance(response, Parked):
                 response.end_wait()
+        self._parked.close()
         self.client.leave()
         self._on_close(self)
 
@@ -393,7 +395,7 @@ class Connection(asyncio.Protocol):
         self._busy = True
         api, header, response, _ = waiting = self._in_hand[0][0]
         if isinstance(response, Parked):
-            response.when_due(partial(self._finish_parked, api, header, response))
+            self._parked.wait(response, partial(self._finish_parked, api, header, response))
         else:
             self._spawn(self._finish, waiting)
 

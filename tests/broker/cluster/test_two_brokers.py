@@ -113,6 +113,9 @@ async def test_only_what_the_follower_has_is_acknowledged(pair: Pair, stalled: s
     await pair.send("acks", 0, 1)
     stalled.clear()
     assert await pair.outcomes() == [(ErrorCode.none, 1)] * 2
+    stalled.add("acks-0")
+    await pair.send("acks", 0, timeout_ms=20)
+    assert await pair.outcomes() == [(ErrorCode.request_timed_out, -1)], "after a long timeout"
 
 
 async def test_writes_go_ahead_of_those_that_wait_and_responses_stay_in_order(

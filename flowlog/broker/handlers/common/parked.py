@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from time import monotonic
 from typing import Any, Generic, TypeVar
 
 from flowlog.broker.replication.partition import Partition
@@ -18,7 +20,7 @@ R = TypeVar("R")
 class Parked(Generic[R]):
     """A handler has it watch partitions and returns it. Its connection calls `answer` when it is due."""
 
-    __slots__ = ("_is_ready", "_loop", "_on_due", "_partitions", "_timer", "answer", "is_due")
+    __slots__ = ("_is_ready", "_on_due", "_partitions", "answer", "deadline_s", "is_due")
 
     reads_committed = False
 
@@ -35,14 +37,12 @@ class Parked(Generic[R]):
         self.is_due = False
         self._partitions = partitions
         self._is_ready = is_ready
-        self._on_due: Callable[[], None] | None = None
-        self._loop = asyncio.get_running_loop()
-        self._timer = self._loop.call_later(timeout_ms / 1000, self.end_wait)
+        self._on_due: Callable[[], object] | None = None
+        self.deadline_s = monotonic() + timeout_ms / 1000
 
-    def when_due(self, callback: Callable[[], None]) -> None:
-        """Have the event loop call back, so never in the middle of another request."""
+    def when_due(self, callback: Callable[[], object]) -> None:
         if self.is_due:
-            self._loop.call_soon(callback)
+            callback()
         else:
             self._on_due = callback
 
@@ -56,19 +56,59 @@ class Parked(Generic[R]):
     def end_wait(self) -> None:
         """Be due now, ready or not."""
         self.is_due = True
-        self._timer.cancel()
         for partition in self._partitions:
             partition.unwatch(self)
         if self._on_due is not None:
-            self._loop.call_soon(self._on_due)
+            self._on_due()
             self._on_due = None
 
     def __await__(self) -> Generator[Any, None, R]:
         """For a request that has a task already."""
-        due = asyncio.Event()
-        self.when_due(due.set)
+        due, waiter = asyncio.Event(), ParkedWaiter()
+        waiter.wait(self, due.set)
         try:
             yield from due.wait().__await__()
         finally:
+            waiter.close()
             self.end_wait()
         return self.answer()
+
+
+class ParkedWaiter:
+    """Waits for one parked request after the other. They share a timer, because few time out."""
+
+    __slots__ = ("_loop", "_parked", "_timer", "_timer_s")
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._parked: Parked[Any] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = 0.0
+
+    def wait(self, parked: Parked[Any], callback: Callable[[], None]) -> None:
+        """The event loop calls back when it is due, so never in the middle of another request."""
+        self._parked = parked
+        parked.when_due(partial(self._on_due, callback))
+        if self._timer is None or parked.deadline_s < self._timer_s:
+            self._check_deadline()
+
+    def close(self) -> None:
+        """Stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _on_due(self, callback: Callable[[], None]) -> None:
+        self._parked = None
+        self._loop.call_soon(callback)
+
+    def _check_deadline(self) -> None:
+        self.close()
+        if self._parked is None:
+            return
+        self._timer_s = self._parked.deadline_s
+        left_s = self._timer_s - monotonic()
+        if left_s > 0:  # uvloop rounds to milliseconds, and would call back too early.
+            self._timer = self._loop.call_later(left_s + 0.001, self._check_deadline)
+        else:
+            self._parked.end_wait()
