@@ -21,7 +21,7 @@ from tests.conformance.running import served_versions
 
 CLUSTER_ID: Final = "AAAAAAAAQACAAAAAAAAAAA"
 CONTROLLER_ID: Final = 100
-START_S: Final = 60.0
+START_S: Final = 180.0
 STOP_S: Final = 60.0
 SETTINGS: Final[Mapping[str, str]] = {
     "controller.listener.names": "CONTROLLER",
