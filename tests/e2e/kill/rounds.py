@@ -29,6 +29,7 @@ from tests.e2e.kill.load import (
 )
 from tests.e2e.kill.sharing import JobSharer
 from tests.e2e.kill.side_topics import SideTopics, UncertainError, topic_facts, topic_id
+from tests.e2e.waiting import wait_until
 
 _DEADLINE_S = 60.0
 LIGHT_PAUSE_S = 0.5
@@ -71,6 +72,8 @@ def kill_again_and_again(
         load.enter_context(running(producer, history, pause_s / 4))
         for number in range(1, rounds + 1):
             _wait_for_progress(history)
+            if is_light:  # Such runs have the time: the group must recover, too.
+                _wait_for_reader(history)
             time.sleep(pace.life_s())  # The load runs on: this is how long, not what for.
             history.waits_s.append(0)
             _kill_and_start(broker, pace)
@@ -127,6 +130,11 @@ def _wait_for_progress(history: History) -> None:
         if time.monotonic() > deadline:
             raise NoProgressError(f"no record acknowledged within {_DEADLINE_S} s")
         time.sleep(0.02)
+
+
+def _wait_for_reader(history: History) -> None:
+    before = len(history.seen)
+    wait_until(lambda: len(history.seen) > before, what="reading", deadline_s=_DEADLINE_S)
 
 
 def _until_answered(ask: Callable[[], Any]) -> Any:
