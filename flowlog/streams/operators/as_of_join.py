@@ -3,6 +3,7 @@
 The join keeps the versions itself: the table's topic is compacted, so it cannot give them back.
 
 - A record waits until stream time is `grace` past it, so that a version that arrives late counts.
+  Without a grace it does not wait, also where stream time lags behind it.
 - A record is late once stream time is past it by more than `history`.
 - A version is dropped when its key is next used and only late records could need it.
 
@@ -20,6 +21,7 @@ import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
+from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
@@ -71,6 +73,7 @@ class AsOfJoin:
         self._writes = PendingWrites()
         self._versions: dict[bytes, list[Version]] = {}
         self._cached_count = 0
+        self._used: list[tuple[int, bytes]] = []  # a heap: when to look for old versions of a key
         self._waiting: list[Waiting] = []  # a heap; the store gives them in order
         for stored_key, stored in store.scan(b"r", b"s"):
             _, timestamp_ms, sequence = _RECORD.unpack_from(stored_key)
@@ -103,7 +106,8 @@ class AsOfJoin:
     def advance(self, stream_time_ms: int) -> list[Joined]:
         """Join, in order of time, the records that have waited for long enough."""
         results: list[Joined] = []
-        while self._waiting and self._waiting[0][0] + self._grace_ms <= stream_time_ms:
+        until_ms = stream_time_ms - self._grace_ms if self._grace_ms else inf
+        while self._waiting and self._waiting[0][0] <= until_ms:
             timestamp_ms, sequence, key, encoded, message = heappop(self._waiting)
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
             versions = self._versions_of(key)
@@ -112,6 +116,9 @@ class AsOfJoin:
             if version != _DELETED or not self._is_inner:
                 row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
                 self._emit(row, version, results)
+            heappush(self._used, (timestamp_ms, key))
+        while self._used and self._used[0][0] <= stream_time_ms:
+            timestamp_ms, key = heappop(self._used)
             self._drop_versions(key, before_ms=min(timestamp_ms, stream_time_ms - self._history_ms))
         return results
 

@@ -11,7 +11,7 @@ before the next time are noted.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from flowlog.streams.records import UNSET
@@ -23,6 +23,20 @@ from .rows import Row
 LOOKS_PER_TTL: Final = 10
 
 
+def read_at(
+    tables: Sequence[ExpiringTable], read: Callable[[bytes], Any], key: bytes, time_ms: int
+) -> Any:
+    """Read a key of a join of these tables, without the rows that are too old at a time."""
+    before = [(table, table.now_ms) for table in tables]
+    for table in tables:
+        table.now_ms = time_ms
+    try:
+        return read(key)
+    finally:
+        for table, now_ms in before:
+            table.now_ms = now_ms
+
+
 class ExpiringTable(KeyedTable):
     """One partition of a table with a `ttl`."""
 
@@ -30,7 +44,7 @@ class ExpiringTable(KeyedTable):
         """`stream_time_ms` is the task's, as of the last commit; the others: see `KeyedTable`."""
         super().__init__(*arguments, **options)
         self._ttl_ms = ttl_ms
-        self._now_ms = stream_time_ms
+        self.now_ms = stream_time_ms
         self._aging: list[tuple[int, bytes]] = []
         """A heap of all keys that were last changed before `_noted_ms`, and of some changed since."""
         self._noted_ms = -1
@@ -51,10 +65,10 @@ class ExpiringTable(KeyedTable):
 
     def advance(self, stream_time_ms: int) -> None:
         """Note how far stream time is."""
-        self._now_ms = stream_time_ms
+        self.now_ms = stream_time_ms
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
-        return self.value_at(key, self._now_ms)
+        return self.value_at(key, self.now_ms)
 
     def value_at(self, key: bytes, stream_time_ms: int) -> tuple[Any, int]:
         """The state and its timestamp as of a stream time; see `Lookup`."""
@@ -65,8 +79,8 @@ class ExpiringTable(KeyedTable):
 
     def flush(self) -> Flushed:
         for entry in self._dirty:
-            self._end_if_old(entry, self._now_ms)
-        self._end_old_keys(self._now_ms - self._ttl_ms)
+            self._end_if_old(entry, self.now_ms)
+        self._end_old_keys(self.now_ms - self._ttl_ms)
         flushed = super().flush()
         for key, encoded, timestamp_ms in flushed.changelog:
             if timestamp_ms < self._noted_ms and encoded is not None and key is not None:
@@ -94,4 +108,4 @@ class ExpiringTable(KeyedTable):
             heapq.heapify(self._aging)
         while self._aging and self._aging[0][0] < before_ms:
             _, key = heapq.heappop(self._aging)
-            self._end_if_old(self._young.get(key) or self._load(key), self._now_ms)
+            self._end_if_old(self._young.get(key) or self._load(key), self.now_ms)

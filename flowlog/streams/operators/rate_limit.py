@@ -21,19 +21,24 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None, bytes | None])
 class RateLimit:
     """Holds back the updates of one partition of a table."""
 
-    def __init__(self, schedule: Schedule, serde: Serde[Any], every_ms: int) -> None:
+    def __init__(
+        self, schedule: Schedule, serde: Serde[Any], every_ms: int, stream_time_ms: int
+    ) -> None:
         self._schedule = schedule
         self._serde = serde
         self._every_ms = every_ms
+        self._committed_ms = stream_time_ms
 
     def exchange(self, updates: Iterable[Update], stream_time_ms: int) -> list[Update]:
         """Take the updates of a commit, and give those that have waited for long enough."""
         for key, _, timestamp_ms, encoded, old in updates:
-            due_ms = stream_time_ms + self._every_ms
+            # On a backlog one commit covers hours: the update's time says when in it the key changed.
+            due_ms = min(max(timestamp_ms, self._committed_ms), stream_time_ms) + self._every_ms
             held = self._schedule.get(key)
             if held is not None:
                 due_ms, old = held[0], _decode(held[1])[2]
             self._schedule.put(key, due_ms, _encode((timestamp_ms, encoded, old)))
+        self._committed_ms = stream_time_ms
         due: list[Update] = []
         while found := self._schedule.pop_due(stream_time_ms):
             key, _, note = found

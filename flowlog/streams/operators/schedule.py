@@ -7,6 +7,7 @@ Only keys and times are in memory. A stored value is the time, then the note:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from typing import Final
 
@@ -26,6 +27,11 @@ class Schedule:
         self._due_ms = {key: _unpack(stored)[0] for key, stored in store.scan(b"", None)}
         self._heap: list[tuple[int, bytes]] = []  # with stale entries of notes that were moved
         self._rebuild_heap()
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is no note."""
+        return not self._due_ms
 
     def get(self, key: bytes) -> tuple[int, bytes] | None:
         """When a key's note is due, in ms, and the note; None if it has none."""
@@ -55,6 +61,15 @@ class Schedule:
                 self.remove(key)
                 return key, due_ms, note
         return None
+
+    def pop_due_of(self, keys: Iterable[bytes], time_ms: int) -> tuple[bytes, int, bytes] | None:
+        """The same among these keys."""
+        due_ms, key = min((self._due_ms.get(key, time_ms + 1), key) for key in keys)
+        if due_ms > time_ms:
+            return None
+        _, note = self._read(key)
+        self.remove(key)
+        return key, due_ms, note
 
     def dirty_count(self) -> int:
         """How many keys the next commit writes."""

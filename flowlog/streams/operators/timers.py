@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from .schedule import Schedule
@@ -43,7 +44,7 @@ class Timers:
             raise _unhandled(name)
         if at_ms is not None and at_ms <= self._firing_ms:
             raise ValueError(f'timer "{name}" must be later than the timer that sets it')
-        self._asked.append((name.encode() + b"\0" + key, at_ms, every_ms))
+        self._asked.append((_stored_key(name, key), at_ms, every_ms))
 
     def dispatcher(self, on_record: Call, on_timer: Mapping[str, Call]) -> Call:
         """The step's function for both: values of records, and timers."""
@@ -67,15 +68,24 @@ class Timers:
 
     def among(self, records: Iterable[Record], stream_time_ms: int) -> Iterator[Record]:
         """The records, each after the timers that its time makes due. Call the step one by one."""
+        pop_due = self._schedule.pop_due
         for record in records:
-            now_ms = min(record[4], stream_time_ms)
-            yield from self._due(now_ms)
+            key, timestamp_ms, now_ms = record[0], record[2], min(record[4], stream_time_ms)
+            yield from self._fire(pop_due, now_ms)
+            self._now_ms = max(self._now_ms, now_ms)
+            if timestamp_ms > now_ms and key is not None:
+                # Stream time lags behind a new key: the record must not replace a timer that is due.
+                own = [_stored_key(name, key) for name in self._names]
+                yield from self._fire(partial(self._schedule.pop_due_of, own), timestamp_ms)
             yield record
-            yield from self._due(now_ms)
-        yield from self._due(stream_time_ms)
+            yield from self._fire(pop_due, now_ms)
+        yield from self._fire(pop_due, stream_time_ms)
+        self._now_ms = max(self._now_ms, stream_time_ms)
 
-    def _due(self, now_ms: int) -> Iterator[Record]:
-        while found := self._schedule.pop_due(now_ms):
+    def _fire(
+        self, pop_due: Callable[[int], tuple[bytes, int, bytes] | None], now_ms: int
+    ) -> Iterator[Record]:
+        while found := pop_due(now_ms):
             stored_key, at_ms, note = found
             if every_ms := int(note):  # Once, however many periods time has jumped.
                 at_ms += (now_ms - at_ms) // every_ms * every_ms
@@ -85,7 +95,10 @@ class Timers:
             # For the steps behind it time has not jumped yet: the results are not late.
             yield key, Fired(name.decode()), at_ms, None, max(at_ms, self._now_ms), None
         self._firing_ms = -1
-        self._now_ms = max(self._now_ms, now_ms)
+
+
+def _stored_key(name: str, key: bytes) -> bytes:
+    return name.encode() + b"\0" + key
 
 
 def _unhandled(name: str) -> ValueError:

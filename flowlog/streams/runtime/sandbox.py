@@ -146,9 +146,25 @@ class Sandbox:
                 return
             for task in self._tasks.values():
                 task.note_idle()
-            if not any(task.is_dirty for task in self._tasks.values()):
+            if not self._is_dirty:
+                for task in 2 * list(self._tasks.values()):  # Time follows at the second call.
+                    task.settle_time()
+            if not self._is_dirty:
                 return
             self.commit()
+
+    @property
+    def _is_dirty(self) -> bool:
+        return any(task.is_dirty for task in self._tasks.values())
+
+    def process(self, task: Task, *, limit: int) -> bool:
+        """Work through one batch of a task, of at most so many records; whether there was any."""
+        self._give_messages(task)
+        if not task.process(limit):
+            return False
+        self._idleness.note_input(task.id, self._now_ms)
+        task.outputs.drain(self)
+        return True
 
     def work(self, records: int) -> None:
         """Work through at most so many records of each task, without a commit."""
@@ -313,11 +329,7 @@ class Sandbox:
                 self.global_rows.apply(table.name, log[at:])
                 self._given[table.name, partition] = len(log)
         for task in list(self._tasks.values()):
-            self._give_messages(task)
-            if task.process(limit=1):
-                is_busy = True
-                self._idleness.note_input(task.id, self._now_ms)
-                task.outputs.drain(self)
+            is_busy |= self.process(task, limit=1)
         return is_busy
 
     def _flush(self) -> None:

@@ -14,12 +14,11 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.windows.kinds import SessionWindow
 
-from .functions import Form
+from .delays import gathers, goes_by_time, holders, input_delay_ms, is_awaited, output_delay_ms
 from .fuse import Fuser
 from .loops import check_loops, late_joins
 from .names import changelog_topic, repartition_topic
 from .nodes import (
-    AsOfJoinNode,
     FilterNode,
     FoldNode,
     FunctionNode,
@@ -32,7 +31,6 @@ from .nodes import (
     Node,
     SinkNode,
     SourceNode,
-    StatefulNode,
     StoreNode,
     StreamJoinNode,
     TableKeyNode,
@@ -271,15 +269,20 @@ def _sub_topology(
     looked_up = {
         table for node in nodes if isinstance(node, MapNode) for table in tables_read(node)
     }
+    moves_time = {
+        root: _moves_time(readers.get(root, root) if isinstance(root, SourceNode) else root, nodes)
+        for root in roots
+    }
     sources = tuple(
         Source(
             root,
             Fuser(root.topic.name, repartitions, has_marks=has_marks).fuse_source(
-                root, is_repartition=root in readers, moves_time=_moves_time(root, nodes)
+                root, is_repartition=root in readers, moves_time=moves_time[root]
             ),
             is_repartition=root in readers,
             is_one_by_one=_looks_itself_up(found[root]),
             is_looked_up=not looked_up.isdisjoint(found[root]),
+            moves_time=moves_time[root],
         )
         for root in roots
     )
@@ -289,13 +292,9 @@ def _sub_topology(
         stages=tuple(
             _stage(node, repartitions, has_marks=has_marks)
             for node in _with_schedules(nodes)
-            if _gathers(node)
+            if gathers(node)
         ),
-        writes=tuple(
-            Repartition(topic, _delay_ms(node), grace_behind_ms(node), node)
-            for node, topic in repartitions.items()
-            if node in nodes
-        ),
+        writes=tuple(_written(node, repartitions) for node in repartitions if node in nodes),
     )
 
 
@@ -307,12 +306,12 @@ def _with_schedules(nodes: Iterable[Node]) -> Iterator[Node]:
             yield node.schedule
 
 
-def _moves_time(root: Root, nodes: Sequence[Node]) -> bool:
+def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
     """Whether a topic's timestamps move stream time: not those of a table beside a stream.
 
     A table is loaded first. Customers that were written today would make all older orders late.
     """
-    return isinstance(root, SourceNode) or not any(map(_has_stream, nodes))
+    return _has_stream(origin) or not any(map(_has_stream, nodes))
 
 
 def _has_stream(node: Node) -> bool:
@@ -327,13 +326,6 @@ def _looks_itself_up(nodes: Sequence[Node]) -> bool:
     )
 
 
-def _gathers(node: Node) -> bool:
-    """Whether records are gathered there, to be worked through together."""
-    return isinstance(node, StoreNode) or (
-        isinstance(node, MapNode) and node.function.form is Form.COROUTINE
-    )
-
-
 def _stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
     fuser = Fuser(node.name, repartitions, has_marks=has_marks)
     segment = None
@@ -343,34 +335,18 @@ def _stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
         elif isinstance(node, StoreNode):
             segment = fuser.fuse_updates(node)
     assert isinstance(node, StoreNode | MapNode), node
-    return Stage(node, segment, _delay_in_task_ms(node, repartitions))
+    return Stage(node, segment, input_delay_ms(node, repartitions) if goes_by_time(node) else None)
 
 
-def _delay_in_task_ms(node: Node, repartitions: Repartitions) -> int | None:
-    """See `Stage.delay_ms`. The marks in a repartition topic allow for the steps before it."""
-    delays = []
-    for parent in node.parents:
-        gives_versions = isinstance(node, AsOfJoinNode) and isinstance(parent, TableSourceNode)
-        if parent in repartitions or gives_versions:
-            continue
-        before_ms = _delay_in_task_ms(parent, repartitions)
-        holds_back = isinstance(parent, StoreNode) and not isinstance(parent, StatefulNode)
-        if holds_back or before_ms is not None:
-            delays.append((before_ms or 0) + _own_delay_ms(parent))
-    return max(delays, default=None)
-
-
-def _delay_ms(node: Node) -> int:
-    """How far behind stream time the records may be that leave a step, all steps before it counted."""
-    return max(map(_delay_ms, node.parents), default=0) + _own_delay_ms(node)
-
-
-def _own_delay_ms(node: Node) -> int:
-    if isinstance(node, FoldNode):
-        return node.emit.every_ms if node.window is None else node.window.wait_ms
-    if isinstance(node, StreamJoinNode):
-        return max(node.before_ms, node.after_ms, 0) + node.grace_ms
-    return 0
+def _written(node: Node, repartitions: Repartitions) -> Repartition:
+    return Repartition(
+        repartitions[node],
+        output_delay_ms(node, repartitions),
+        grace_behind_ms(node),
+        node,
+        is_awaited=is_awaited(node),
+        holders=frozenset(holders(node, repartitions)),
+    )
 
 
 def _repartition_topics(

@@ -18,6 +18,7 @@ from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 
 from .code_writer import CodeWriter, Cursor
+from .delays import output_delay_ms
 from .functions import Form
 from .nodes import (
     AsOfJoinNode,
@@ -39,6 +40,7 @@ from .nodes import (
     SubscriptionsNode,
     TableKeyNode,
     TableSourceNode,
+    expiring_tables,
 )
 from .rekeying import grace_behind_ms, leads_to_state
 from .segment import Segment
@@ -72,8 +74,6 @@ class Fuser(CodeWriter):
         """The variable that says what time it was for a record: if it is late."""
         self._joined_at = "stream_time"
         """The same for joins, which go by the task's time alone."""
-        self._has_records = True
-        """Whether these are records of a topic, and not rows that a table or a join hands on."""
 
     def fuse_source(
         self,
@@ -85,7 +85,7 @@ class Fuser(CodeWriter):
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
         `is_repartition`: among the messages are marks of time, which have no key.
-        `moves_time`: of a table, whether its timestamps move stream time.
+        `moves_time`: whether its timestamps move stream time.
         """
         topic = source.topic
         self._step = source
@@ -106,8 +106,9 @@ class Fuser(CodeWriter):
             self._close()
         has_times = is_repartition and grace_behind_ms(source) is not None
         clock = "latest" if self._has_marks and not is_repartition else "stream_time"
+        moved = clock if moves_time else None
         if isinstance(source, TableSourceNode):
-            self._source_time(cursor, clock if moves_time else None)
+            self._source_time(cursor, moved)
             append = self._stage(source)
             self._line(f"{append}((key, raw, time, message, stream_time))")
             self._versions(source, cursor)
@@ -118,7 +119,7 @@ class Fuser(CodeWriter):
             self._close()
             if topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
                 cursor = self._decode(cursor)
-            self._source_time(cursor, clock, topic, condition="leads and " * is_repartition)
+            self._source_time(cursor, moved, topic, condition="leads and " * is_repartition)
             self._line("headers = message.headers()")
             if has_times:
                 self._late_at = "late_at"
@@ -136,7 +137,6 @@ class Fuser(CodeWriter):
     def fuse_updates(self, table: StoreNode) -> Segment:
         """`run(updates, stream_time)` over what a table hands on."""
         self._step = table
-        self._has_records = False
         may_delete = not (
             isinstance(table, SubscriptionsNode)
             or (isinstance(table, FoldNode) and table.emits_on_close)
@@ -171,10 +171,8 @@ class Fuser(CodeWriter):
     def fuse_results(self, node: FunctionNode) -> Segment:
         """`run(rows, stream_time)` over the results of a step that gathers."""
         self._step = node
-        self._has_records = not isinstance(node, StreamJoinNode)
-        if self._has_records:
-            self._late_at = "late_at"
-            self._joined_at = "stream_time" if self._has_marks else "late_at"
+        self._late_at = "late_at"
+        self._joined_at = "min(late_at, stream_time)" if self._has_marks else "late_at"
         self._open("def run(rows, stream_time):")
         self._open("for key, value, time, message, late_at, headers in rows:")
         self._open("try:")
@@ -252,7 +250,7 @@ class Fuser(CodeWriter):
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
             if node.history is not None:
                 key += f", {cursor.time}"
-            elif isinstance(table, FoldNode) and table.ttl_ms is not None:
+            elif expiring_tables(table):
                 key += f", max({cursor.time}, {self._late_at})"
             self._line(f"{other} = {self._lookup_in(table)}({key})")
             if node.is_inner:
@@ -447,7 +445,7 @@ class Fuser(CodeWriter):
             self._line(f"{sent} = {cursor.time}")
             self._close()
         grace_ms = grace_behind_ms(node)
-        if grace_ms is not None and self._has_records:
+        if grace_ms is not None and output_delay_ms(node, self._repartitions) is None:
             headers = self._name_for("headers")
             self._line(f"{headers} = {cursor.headers}")
             grace = str(grace_ms) if self._has_marks else f"{sent.removeprefix('sent_')}.grace_ms"

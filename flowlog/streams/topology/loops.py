@@ -10,11 +10,18 @@ one task, with a repartition topic between them. Such a task must not wait for i
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from flowlog.streams.errors import TopologyError
 
-from .nodes import FoldNode, MapNode, Node, StoreNode, StreamJoinNode, TableSourceNode
+from .delays import measures_gaps, waits_for_time
+from .nodes import AsOfJoinNode, FoldNode, MapNode, Node, TableSourceNode
 from .topology import Repartition, SubTopology, Topology
+
+_JOIN_A_COPY: Final = (
+    "join a copy the second time: stream.repartition(name=...) for a stream,"
+    " a second topic with the same records for a table"
+)
 
 
 def loop_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, Node]:
@@ -25,6 +32,16 @@ def loop_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, Node
         for writer in topology.sub_topologies
         for written in writer.writes
         if written.topic.name in read and topology.is_in_loop(written.topic.name)
+    }
+
+
+def loops_fed(topology: Topology, sub_topology: SubTopology) -> dict[str, list[str]]:
+    """For each of its inputs outside loops, the inputs through which its records come back."""
+    loops = loop_inputs(topology, sub_topology)
+    return {
+        source.topic.name: [name for name, writer in loops.items() if writer in _after(source.node)]
+        for source in sub_topology.sources
+        if source.topic.name not in loops
     }
 
 
@@ -43,7 +60,7 @@ def late_joins(topology: Topology) -> Iterator[MapNode]:
         writers = loop_inputs(topology, sub_topology).values()
         looped = [node for writer in writers for node in _after(writer)]
         for node in looped:
-            if not isinstance(node, MapNode) or any(map(_waits_for_time, _before(node))):
+            if not isinstance(node, MapNode) or any(map(_delays, _before(node))):
                 continue
             table = node.table
             is_plain = isinstance(table, TableSourceNode) or (
@@ -57,31 +74,39 @@ def check_loops(topology: Topology) -> None:
     """A task has one stream time: it cannot both release records into a loop and wait for them.
 
     Raises:
-        TopologyError: windows on both sides of a loop.
+        TopologyError: windows on both sides of a loop, or timers or a `ttl` behind one.
     """
     for sub_topology in topology.sub_topologies:
         for written in sub_topology.writes:
+            _check_order(topology, written)
             if not inputs_behind(topology, sub_topology, written):
                 continue
             own = [n for n in (written.node, *_before(written.node)) if n in sub_topology.stores]
-            first = next(filter(_waits_for_time, own), None)
-            second = next(filter(_waits_for_time, _after(written.node)), None)
+            first = next(filter(waits_for_time, own), None)
+            second = next(filter(waits_for_time, _after(written.node)), None)
             if first is not None and second is not None:
                 raise TopologyError(
                     f"{first.name} and {second.name} would wait for each other's time: a topic"
                     f" or table is joined both before and after the new key of {written.node.name}",
                     code="WINDOWS_IN_LOOP",
-                    hint="join a copy the second time: stream.repartition(name=...) for a stream,"
-                    " a second topic with the same records for a table",
+                    hint=_JOIN_A_COPY,
                 )
 
 
-def _waits_for_time(node: Node) -> bool:
-    if isinstance(node, StoreNode) and node.schedule is not None:
-        return True
-    return isinstance(node, StreamJoinNode) or (
-        isinstance(node, FoldNode) and node.window is not None
-    )
+def _check_order(topology: Topology, written: Repartition) -> None:
+    """Records in a loop are not sorted: on a backlog there would be gaps that never were."""
+    step = next(filter(measures_gaps, _after(written.node)), None)
+    if step is not None and written.delay_ms is None and topology.is_in_loop(written.topic.name):
+        raise TopologyError(
+            f"{step.name} needs its records in order for its timers or ttl, but a topic or table is"
+            f" joined both before and after the new key of {written.node.name}",
+            code="ORDER_IN_LOOP",
+            hint=_JOIN_A_COPY,
+        )
+
+
+def _delays(node: Node) -> bool:
+    return node.grace_ms > 0 if isinstance(node, AsOfJoinNode) else waits_for_time(node)
 
 
 def _before(node: Node) -> list[Node]:

@@ -340,6 +340,13 @@ def connect_join(join: StreamJoinNode | TableJoinNode, *inputs: Node) -> None:
         node.add(join)
 
 
+def expiring_tables(table: Node) -> list[FoldNode]:
+    """The tables with a `ttl` that are read when a key is looked up in this one."""
+    if isinstance(table, TableJoinNode):
+        return [found for side in table.tables for found in expiring_tables(side)]
+    return [table] if isinstance(table, FoldNode) and table.ttl_ms is not None else []
+
+
 def tables_read(node: Node) -> tuple[StoreNode, ...]:
     """The tables that a step looks values up in."""
     if isinstance(node, MapNode) and node.table is not None:

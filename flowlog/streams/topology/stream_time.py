@@ -1,14 +1,14 @@
 """What time it is in a task: the time up to which its input has come.
 
 A task that reads topics of others goes by the greatest timestamp it has seen, and so does one behind
-a repartition topic that a single task writes. Where many tasks write it, one of them may be hours
+a repartition topic that a single task writes directly. Where many tasks write it, one of them may be hours
 ahead on a backlog. So each writes marks between its records, of how far it has come, and the
 reader's time is the smallest of them. A task that has had nothing more to send for a while says so,
-and is not waited for.
+and is not waited for, unless it still holds results back, as those of open windows.
 
     value of a mark, whose key is null:   partition of the writing task, uint32 | time ms, int64 | state, uint8
 
-The state is `BEHIND`, `IDLE`, or `AT_END`. What the last is good for, and the mark's timestamp, says
+The state is `BEHIND`, `IDLE`, `HOLDING` or `AT_END`. What the last is good for, and the mark's timestamp, says
 `progress`.
 """
 
@@ -28,11 +28,14 @@ BEHIND: Final = 0
 IDLE: Final = 1
 AT_END: Final = 2
 """The task has sent all there is, but is not idle yet: to stream time that is the same as `BEHIND`."""
+HOLDING: Final = 3
+"""The task is idle, but holds results back: stream time must not pass them."""
 
 WRITERS_MAX: Final = 2_000
 """As many writers as fit into the metadata of an offset commit, a byte each."""
 _IDLE: Final = 255
 _UNKNOWN: Final = 254
+_HOLDING: Final = 128
 
 pack_mark = _MARK.pack
 read_mark = _MARK.unpack
@@ -79,7 +82,8 @@ def time_in(headers: Headers, stream_time_ms: int) -> tuple[int, Headers | None]
 class WriterTimes:
     """How far the tasks have come that write one partition of a repartition topic."""
 
-    def __init__(self, topic: str, writer_count: int) -> None:
+    def __init__(self, topic: str, writer_count: int, *, moves_time: bool = True) -> None:
+        """Without `moves_time` they are waited for, but take stream time no further."""
         if writer_count > WRITERS_MAX:
             raise TopologyError(
                 f"{writer_count} tasks write {topic}; {WRITERS_MAX} are the most",
@@ -87,6 +91,8 @@ class WriterTimes:
             )
         self._times = [-1] * writer_count
         self._is_idle = [False] * writer_count
+        self._holding: set[int] = set()
+        self._moves_time = moves_time
         self._doubted: dict[int, int] = {}
         """Writers that have more to read than their last marks knew, and where newer marks begin."""
 
@@ -105,10 +111,14 @@ class WriterTimes:
         if offset >= self._doubted.get(writer, 0):
             self._doubted.pop(writer, None)
         self._is_idle[writer] = state == IDLE and writer not in self._doubted
+        self._holding.discard(writer)
+        if state == HOLDING and writer not in self._doubted:
+            self._holding.add(writer)
 
     def doubt(self, writer: int, end_offset: int) -> None:
         """A writer has more to read: what it said before this offset of being idle does not count."""
         self._doubted[writer] = end_offset
+        self._holding.discard(writer)
         self._is_idle[writer] = False
 
     def wake(self, time_ms: int) -> None:
@@ -132,6 +142,16 @@ class WriterTimes:
         return min((time_ms for time_ms, is_idle in pairs if not is_idle), default=None)
 
     @property
+    def are_idle(self) -> bool:
+        """Whether nothing more comes unless they get more to read."""
+        return self._is_idle.count(False) == len(self._holding)
+
+    @property
+    def are_holding(self) -> bool:
+        """Whether an idle writer holds results back."""
+        return bool(self._holding)
+
+    @property
     def has_idle_writer(self) -> bool:
         """Whether some are not waited for."""
         return True in self._is_idle
@@ -139,7 +159,7 @@ class WriterTimes:
     @property
     def latest_ms(self) -> int:
         """The time of the writer that is furthest ahead."""
-        return max(self._times)
+        return max(self._times) if self._moves_time else -1
 
     def pack(self, base_ms: int) -> bytes:
         """A byte for each writer: its time as `base_ms` plus the power of two below the rest."""
@@ -147,9 +167,11 @@ class WriterTimes:
             _IDLE
             if is_idle
             else _UNKNOWN
-            if time_ms < 0
-            else max(0, time_ms - base_ms).bit_length()
-            for time_ms, is_idle in zip(self._times, self._is_idle, strict=True)
+            if time_ms < 0 and writer not in self._holding
+            else max(0, time_ms - base_ms).bit_length() + _HOLDING * (writer in self._holding)
+            for writer, (time_ms, is_idle) in enumerate(
+                zip(self._times, self._is_idle, strict=True)
+            )
         )
 
     def restore(self, packed: bytes, base_ms: int) -> None:
@@ -157,7 +179,10 @@ class WriterTimes:
         for writer, code in enumerate(packed[: len(self._times)]):
             self._is_idle[writer] = code == _IDLE
             if code not in (_IDLE, _UNKNOWN):
-                self._times[writer] = base_ms + (1 << code - 1 if code else 0)
+                is_holding, bits = divmod(code, _HOLDING)
+                self._times[writer] = base_ms + (1 << bits - 1 if bits else 0)
+                if is_holding:
+                    self._holding.add(writer)
 
 
 class StreamTime:
@@ -168,10 +193,13 @@ class StreamTime:
     """
 
     def __init__(
-        self, now_ms: int, writers: Mapping[str, WriterTimes], loops: Collection[str] = ()
+        self,
+        now_ms: int,
+        writers: Mapping[str, WriterTimes],
+        loops: Mapping[str, Collection[str]] | None = None,
     ) -> None:
-        """`writers`: by repartition topic. `loops`: those topics that are in a loop."""
-        self._loops = loops
+        """`writers`: by repartition topic. `loops`: see `loops.loops_fed`."""
+        self._loops = loops or {}
         self._parts: list[StreamTime] = []
         self.now_ms = now_ms
         self._writers = writers
@@ -192,10 +220,10 @@ class StreamTime:
 
     def marked(self, topic: str, mark: bytes, offset: int = 0) -> int:
         """A mark was read; the stream time now."""
-        if self._loops and topic not in self._loops:
+        if loops := self._loops.get(topic):
             _, time_ms, _ = read_mark(mark)
             if time_ms > max(self.now_ms, self._writers[topic].latest_ms):
-                for loop in self._loops:
+                for loop in loops:
                     self._writers[loop].wake(time_ms)
         self._writers[topic].note(mark, offset)
         for part in self._parts:
@@ -237,7 +265,7 @@ class StreamTime:
         """The time by the writers that are not idle."""
         times = [writers.time_ms for writers in self._writers.values()]
         busy = [time_ms for time_ms in times if time_ms is not None]
-        return min(busy) if busy else max(self._latest_ms, self._seen_ms)
+        return min([*busy, max(self._latest_ms, self._seen_ms)])
 
     @property
     def _latest_ms(self) -> int:
@@ -246,7 +274,12 @@ class StreamTime:
     @property
     def are_writers_idle(self) -> bool:
         """Whether nothing more is on its way."""
-        return all(writers.time_ms is None for writers in self._writers.values())
+        return all(writers.are_idle for writers in self._writers.values())
+
+    @property
+    def are_writers_holding(self) -> bool:
+        """Whether an idle writer holds results back."""
+        return any(writers.are_holding for writers in self._writers.values())
 
     def pack(self) -> dict[str, str]:
         """The writers' times by topic, for the metadata of a commit."""

@@ -9,8 +9,9 @@ from typing import Any
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
+from .delays import measures_gaps
 from .names import changelog_topic
-from .nodes import FoldNode, GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
+from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
 from .topics import Topic
 
@@ -20,7 +21,7 @@ class Stage:
     """A step that gathers rows, and the segment that runs on what it gives (None: nothing).
 
     delay_ms: how far behind stream time its rows may be at a commit, because tables or joins of
-        the same task held them back; None where no such step is before it.
+        the same task held them back; None where no such step is before it, or time does not count.
     """
 
     node: StoreNode | MapNode
@@ -35,6 +36,7 @@ class Source:
     is_repartition: written by this app only, trimmed after commits, with marks of time in it.
     is_one_by_one: each message has to be finished before the next, for it reads what that changed.
     is_looked_up: what comes from it changes a table that others look values up in.
+    moves_time: false for the rows of a table beside a stream.
     """
 
     node: SourceNode | TableSourceNode
@@ -42,6 +44,7 @@ class Source:
     is_repartition: bool
     is_one_by_one: bool = False
     is_looked_up: bool = False
+    moves_time: bool = True
 
     @property
     def topic(self) -> Topic[Any, Any]:
@@ -53,15 +56,20 @@ class Source:
 class Repartition:
     """A repartition topic as its writers see it.
 
-    delay_ms: how far behind the writer's stream time its records may be.
+    delay_ms: how far behind the writer's stream time its records may be; None: they keep the
+        order in which the writer reads them.
     grace_ms: the shortest grace of the windows behind it; None: there are none.
     node: the step whose records go there.
+    is_awaited: a step behind it goes by time, and has to wait for results that are held back.
+    holders: the writer's steps that may hold such results.
     """
 
     topic: Topic[Any, Any]
-    delay_ms: int
+    delay_ms: int | None
     grace_ms: int | None
     node: Node
+    is_awaited: bool
+    holders: frozenset[Node]
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,15 +152,35 @@ class Topology:
             if any(written.topic.name == repartition_topic for written in sub_topology.writes)
         ]
 
+    def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
+        """Whether its stream time goes by marks, as records do not come in their first order."""
+        for topic in (s.topic.name for s in sub_topology.sources if s.is_repartition):
+            writer, *others = self.writers_of(topic)
+            if (
+                others
+                or writer.task_count(partition_counts) > 1
+                or any(w.topic.name == topic and w.delay_ms is not None for w in writer.writes)
+                or self.is_in_loop(topic)
+                or self.needs_marks(writer, partition_counts)
+            ):
+                return True
+        return False
+
     def meets_others(self, repartition_topic: str) -> bool:
         """Whether its records are put in the order of their times among those of other topics.
 
-        Also among themselves before a table with a `ttl`, where the gaps between them count.
+        Also among themselves before timers or a `ttl`, where the gaps between them count, and where
+        they go on into such a topic: that keeps the order of each writer.
         Not in a loop: tasks that write what they read themselves would wait for themselves.
         """
+        if self.is_in_loop(repartition_topic):
+            return False
         reader = self.sub_topology_of(repartition_topic)
-        expires = any(isinstance(node, FoldNode) and node.ttl_ms for node in reader.stores)
-        return (len(reader.sources) > 1 or expires) and not self.is_in_loop(repartition_topic)
+        return (
+            len(reader.sources) > 1
+            or any(map(measures_gaps, reader.stores))
+            or any(w.delay_ms is None and self.meets_others(w.topic.name) for w in reader.writes)
+        )
 
     def tells_progress(self, repartition_topic: str) -> bool:
         """Whether those who write it say how far they have come: it, or one behind it, meets others."""

@@ -44,7 +44,7 @@ def every(time: Duration) -> Emit:
 
     The time is stream time, as for Kafka Streams' `suppress(untilTimeLimit(...))`: so much after
     the first change that was not handed on, the latest value goes out, and a window's last value when
-    it closes. A table without windows counts that time from the commit of the change.
+    it closes. A table without windows counts that time from the key's last change in a commit.
 
     Raises:
         ConfigError: a duration that cannot be read, or is 0.

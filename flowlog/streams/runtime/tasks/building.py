@@ -112,14 +112,14 @@ def make_window_table(
 
 def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -> TaskStage:
     """The stage of a step, on the task's store of its name."""
-    node = stage.node
+    node, now_ms = stage.node, delayed_ms(task.stream_time_ms, stage.delay_ms)
     match node:
         case MapNode():
             return AsyncStage(node, runner, task.send, task.fail_in(node), then)
         case StatefulNode():
-            return _stateful(task, node, then)
+            return _stateful(task, node, then, now_ms)
         case StreamJoinNode():
-            return _stream_join(task, node, then, stage.delay_ms)
+            return _stream_join(task, node, then, now_ms)
         case ScheduleNode():
             return StoreStage(task.schedules[node], then)
         case TableJoinNode():
@@ -134,7 +134,7 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
         case HistoryNode():
             return _history(task, node, then)
         case FoldNode():
-            return _table(task, node, then, stage.delay_ms)
+            return _table(task, node, then, now_ms)
     source = SourceTable(
         task.stores[node.name],
         node.state_serde,
@@ -144,13 +144,13 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
     return TableStage(source, then)
 
 
-def _stateful(task: Task, node: StatefulNode, then: Continue) -> TaskStage:
+def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
     function = node.function
     context, state = Ctx(node.state_key_serde, task.send), State[Any]()
     call, timers = _with_injected(function, context, state), None
     if node.schedule is not None:
         schedule = task.schedules[node.schedule]
-        timers = Timers(schedule, node.timers, stream_time_ms=task.stream_time_ms)
+        timers = Timers(schedule, node.timers, stream_time_ms=now_ms)
         context.set_timer = timers.set
         handlers = {name: _with_injected(one, context, state) for name, one in node.timers.items()}
         call = timers.dispatcher(call, handlers)
@@ -187,13 +187,10 @@ def _with_injected(
     return call
 
 
-def _stream_join(
-    task: Task, node: StreamJoinNode, then: Continue, delay_ms: int | None
-) -> TaskStage:
-    now_ms = delayed_ms(task.stream_time_ms, delay_ms)
+def _stream_join(task: Task, node: StreamJoinNode, then: Continue, now_ms: int) -> TaskStage:
     late = [_late(task, node, serde) for serde in node.side_serdes]
     join = _join_operator(task, node, now_ms)
-    return StreamJoinStage(join, then, late, delay_ms=delay_ms, now_ms=now_ms)
+    return StreamJoinStage(join, then, late, now_ms=now_ms)
 
 
 def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
@@ -298,7 +295,7 @@ def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:
     return [name for name in names if name not in known]
 
 
-def _table(task: Task, node: FoldNode, then: Continue, delay_ms: int | None) -> TaskStage:
+def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage:
     fold = _fold(task, node)
     state_serde = stored_state_serde(task.app, node)
     on_failure = _on_failure(task, node)
@@ -311,16 +308,15 @@ def _table(task: Task, node: FoldNode, then: Continue, delay_ms: int | None) -> 
         }
         stage: TableStage
         if node.ttl_ms is not None:
-            options |= {"ttl_ms": node.ttl_ms, "stream_time_ms": task.stream_time_ms}
+            options |= {"ttl_ms": node.ttl_ms, "stream_time_ms": now_ms}
             stage = ExpiringStage(ExpiringTable(store, state_serde, fold, **options), then)
         else:
             kind = CountTable if node.is_count else KeyedTable
             stage = TableStage(kind(store, state_serde, fold, **options), then)
         if node.schedule is not None:
             schedule = task.schedules[node.schedule]
-            stage.rate_limit = RateLimit(schedule, node.result_serde, node.emit.every_ms)
+            stage.rate_limit = RateLimit(schedule, node.result_serde, node.emit.every_ms, now_ms)
         return stage
-    now_ms = delayed_ms(task.stream_time_ms, delay_ms)
     windows = make_window_table(
         store,
         state_serde,
@@ -332,7 +328,7 @@ def _table(task: Task, node: FoldNode, then: Continue, delay_ms: int | None) -> 
         cache_entries=task.cache_entries,
     )
     late = [_late(task, node, node.input_value_serde)]
-    return WindowStage(windows, then, late, delay_ms=delay_ms, now_ms=now_ms)
+    return WindowStage(windows, then, late, now_ms=now_ms)
 
 
 def hands_on_old(node: StoreNode) -> bool:

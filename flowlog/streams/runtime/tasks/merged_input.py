@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final
 
-from flowlog.streams.topology.progress import EVERYTHING, Progress, take_signature
+from flowlog.streams.topology.progress import EVERYTHING, NOBODY, Progress, take_signature
 from flowlog.streams.topology.stream_time import read_mark
 
 from .async_steps import Concurrency
@@ -94,7 +94,9 @@ class MergedInput(InputTopic):
             if message.key() is None:
                 self.progress.note(message)
                 writer, time_ms, _ = read_mark(message.value())
-                rows.append((max(time_ms, last.get(writer, (-1, 0))[0]), offset, _MARK, message))
+                # After its writer's records, which are not signed if it is the only one.
+                sent_ms, _ = last.get(writer) or last.get(NOBODY, (-1, 0))
+                rows.append((max(time_ms, sent_ms), offset, _MARK, message))
                 continue
             writer, time_ms = take_signature(message), message.timestamp()[1]
             if offset < done.get(writer, 0):

@@ -211,41 +211,19 @@ class TimerStage(StoreStage):
 class TimedStage(StoreStage):
     """A step whose results also come with time: closed windows, records without a partner.
 
-    Rows that are too late go to `late`, by side. Behind steps that hold rows back its own time
-    stays `delay_ms` behind the task's and moves only at a commit, when they have handed theirs on.
+    Rows that are too late go to `late`, by side.
     """
 
-    def __init__(
-        self, table: Any, then: Continue, late: Sequence[Late], *, delay_ms: int | None, now_ms: int
-    ) -> None:
+    def __init__(self, table: Any, then: Continue, late: Sequence[Late], *, now_ms: int) -> None:
         """`now_ms` is its own time, as of the last commit."""
         super().__init__(table, then, sides=len(late))
         self._late = late
-        self._delay_ms = delay_ms
-        self.now_ms = self._next_ms = now_ms
+        self.now_ms = now_ms
 
     def process(self, stream_time_ms: int) -> None:
-        self._next_ms = delayed_ms(stream_time_ms, self._delay_ms)
-        if self._delay_ms is not None:
-            for rows in self.inputs:
-                rows[:] = [(*row[:4], self.now_ms) for row in rows]
         super().process(stream_time_ms)
-        if self._delay_ms is None:
-            self._advance()
-
-    def flush(self, node: Node) -> Flushed:
-        if self._delay_ms is not None:
-            self._advance()
-        return super().flush(node)
-
-    def idle_stream_time_ms(self) -> int | None:
-        """The task's stream time at which nothing is open here; None if nothing is."""
-        time_ms: int | None = self.table.idle_stream_time_ms()
-        return None if time_ms is None else time_ms + (self._delay_ms or 0)
-
-    def _advance(self) -> None:
-        self.now_ms = self._next_ms
-        self._hand_on(self.table.advance(self.now_ms))
+        self.now_ms = stream_time_ms
+        self._hand_on(self.table.advance(stream_time_ms))
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         super()._take(side, rows)
@@ -257,8 +235,32 @@ class TimedStage(StoreStage):
             self.table.late.clear()
 
 
+class DelayedStage:
+    """Gives a stage its own time, behind steps that hold rows back.
+
+    That stays `delay_ms` behind the task's and moves only at a commit, when they have handed theirs on.
+    """
+
+    def __init__(self, stage: TaskStage, delay_ms: int, stream_time_ms: int) -> None:
+        self.inputs = stage.inputs
+        self._stage = stage
+        self._delay_ms = delay_ms
+        self._now_ms = delayed_ms(stream_time_ms, delay_ms)
+
+    def process(self, stream_time_ms: int) -> None:
+        now = (self._now_ms,)
+        for rows in self.inputs:
+            rows[:] = [row[:4] + now + row[5:] for row in rows]
+        self._stage.process(self._now_ms)
+
+    def catch_up(self, stream_time_ms: int) -> None:
+        """The steps before it are flushed, and their rows processed: move time."""
+        self._now_ms = delayed_ms(stream_time_ms, self._delay_ms)
+        self._stage.process(self._now_ms)
+
+
 def delayed_ms(stream_time_ms: int, delay_ms: int | None) -> int:
-    """The time of a `TimedStage`; -1 before any record."""
+    """The time of a stage; -1 before any record."""
     return max(-1, stream_time_ms - (delay_ms or 0))
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.context import Ctx, Send
+from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Headers, Tombstone
@@ -29,7 +30,7 @@ from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.loops import inputs_behind, loop_inputs
+from flowlog.streams.topology.loops import inputs_behind, loop_inputs, loops_fed
 from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
@@ -38,12 +39,14 @@ from flowlog.streams.topology.nodes import (
     SinkNode,
     StoreNode,
     TableSourceNode,
+    expiring_tables,
 )
 from flowlog.streams.topology.progress import EVERYTHING, WRITERS_MAX, Progress, signature
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.stream_time import (
     AT_END,
     BEHIND,
+    HOLDING,
     IDLE,
     SETTLE_S,
     SentTime,
@@ -63,6 +66,7 @@ from .merged_input import PATIENCE_S, MergedInput
 from .outputs import Outputs, Refused
 from .stages import (
     AsyncStage,
+    DelayedStage,
     ExpiringStage,
     HistoryStage,
     StoreStage,
@@ -193,7 +197,12 @@ class Task:
         self.asks_tables = any(stage.may_suspend for stage in self._async_stages())
         """Whether a step may ask for keys of any table, and wait for the answer."""
         self._concurrency = self._shared_concurrency()
-        self._in_order = [self._stages[stage.node] for stage in sub_topology.stages]
+        self._in_order = [
+            self._stages[stage.node]
+            if stage.delay_ms is None
+            else DelayedStage(self._stages[stage.node], stage.delay_ms, self.stream_time_ms)
+            for stage in sub_topology.stages
+        ]
         self._runs = {
             source.topic.name: self._bind(source.segment, source.topic.name)
             for source in sub_topology.sources
@@ -319,13 +328,14 @@ class Task:
 
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
-        for name, stage in self._store_stages():
-            if name in tables and isinstance(stage, TimedStage):
-                time_ms = stage.idle_stream_time_ms()
-                if time_ms is not None and time_ms > self.stream_time_ms:
-                    self.stream_time_ms = time_ms
+        for step in self.sub_topology.stages:
+            stage, delay_ms = self._stages[step.node], step.delay_ms or 0
+            if step.node.name in tables and isinstance(stage, TimedStage):
+                time_ms = stage.table.idle_stream_time_ms()
+                if time_ms is not None and time_ms + delay_ms > self.stream_time_ms:
+                    self.stream_time_ms = time_ms + delay_ms
                     if self._time is not None:
-                        self._time.now_ms = time_ms
+                        self._time.now_ms = self.stream_time_ms
                     self._is_dirty = True
         self._process_stages()
 
@@ -352,8 +362,10 @@ class Task:
         for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
-        for node, stage in self._stages_by_node():
-            stage.process(self.stream_time_ms)
+        for (node, stage), timed in zip(self._stages_by_node(), self._in_order, strict=True):
+            timed.process(self.stream_time_ms)
+            if isinstance(timed, DelayedStage):
+                timed.catch_up(self.stream_time_ms)
             if isinstance(stage, StoreStage):
                 if stage.keyless is not None:
                     self._warn_of_keyless(node, stage.keyless.topic())
@@ -464,6 +476,11 @@ class Task:
 
     def doubt_marks(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
         """These tasks have more to read, whatever they said before these offsets of such topics."""
+        if self.id in behind:  # Its own readers wait until it says anew that it is idle.
+            self._marked.clear()
+            self._is_idle = False
+            for loop in self._loop_outputs.values():
+                loop.is_idle = False
         for topic in self._time.topics if self._time else ():
             for writer, task_id in enumerate(self._writers(topic)):
                 if self._time and task_id in behind:
@@ -491,12 +508,9 @@ class Task:
             self._idle_since_s = now_s
         elif self._time is not None and now_s - self._idle_since_s > PATIENCE_S:
             self._time.end_doubts()
-        if self._time is not None and now_s >= self._next_settle_s:
+        if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
-            for topic, loop in self._loop_outputs.items():
-                self._is_dirty |= loop.time.settle() > self._sent[topic].time_ms
-            self._is_dirty |= self._time.settle() > self.stream_time_ms
-            self.stream_time_ms = self._time.now_ms
+            self.settle_time()
         for merged in self._merged.values():
             is_held = self.inputs.is_held and not is_restoring
             missing = merged.note_held(now_s, is_held=is_held)
@@ -511,6 +525,14 @@ class Task:
                     PATIENCE_S,
                     merged.name,
                 )
+
+    def settle_time(self) -> None:
+        """See `StreamTime.settle`."""
+        if self._time is not None:
+            for topic, loop in self._loop_outputs.items():
+                self._is_dirty |= loop.time.settle() > self._sent[topic].time_ms
+            self._is_dirty |= self._time.settle() > self.stream_time_ms
+            self.stream_time_ms = self._time.now_ms
 
     def expects_records(self) -> bool:
         """Whether records may be on their way to it that need the rows that its tables have now."""
@@ -529,9 +551,10 @@ class Task:
     def _write_marks(self) -> None:
         """Tell the readers of repartition topics how far this task has come."""
         for written in self.sub_topology.writes:
-            topic = written.topic.name
-            now_ms = self._sent[topic].time_ms if self._time is None else self.stream_time_ms
-            time_ms = max(-1, now_ms - written.delay_ms)
+            topic, delay_ms = written.topic.name, written.delay_ms or 0
+            is_direct = not (self._own_topics or written.holders)
+            now_ms = self._sent[topic].time_ms if is_direct else self.stream_time_ms
+            time_ms = max(-1, now_ms - delay_ms)
             state, worked_ms, told_count = IDLE if self._is_idle else BEHIND, time_ms, 0
             if loop := self._loop_outputs.get(topic):
                 time_ms = worked_ms = self._sent[topic].time_ms = loop.time.now_ms
@@ -541,12 +564,29 @@ class Task:
                 if state == BEHIND and self._is_at_end:
                     state = AT_END
                 elif state == BEHIND:
-                    worked_ms = self._worked_to_ms() - written.delay_ms
+                    worked_ms = self._worked_to_ms() - delay_ms
+            if state == IDLE and written.is_awaited and self._holds_results(written):
+                state = HOLDING
             if self._marked.get(topic) != (time_ms, state, told_count):
                 self._marked[topic] = time_ms, state, told_count
                 mark = pack_mark(self._writer_number(topic), time_ms, state)
                 for partition in range(self._partition_counts[topic]):
                     self.outputs.add_to(topic, partition, [(None, mark, max(0, worked_ms))])
+
+    def _holds_results(self, written: Repartition) -> bool:
+        """Whether results for a topic wait for time, here or in the tasks before this one."""
+        if loop := self._loop_outputs.get(written.topic.name):
+            return loop.time.are_writers_holding
+        if self._time is not None and self._time.are_writers_holding:
+            return True
+        for node in written.holders:
+            stage = self._stages.get(node)  # Of a merge, other tasks run some branches.
+            if isinstance(stage, TimedStage) and stage.table.idle_stream_time_ms() is not None:
+                return True
+            schedule = node.schedule if isinstance(node, StoreNode) else None
+            if schedule in self.schedules and not self.schedules[schedule].is_empty:
+                return True
+        return False
 
     def _worked_to_ms(self) -> int:
         """The time up to which it has worked through its input."""
@@ -631,13 +671,16 @@ class Task:
     def lookup_in(self, table: StoreNode) -> Callable[..., Any]:
         """The function from a key to its value in a table of this task; None: it has none.
 
-        Where the table has a `ttl`, it takes the stream time too; a history takes the record's time.
+        Where a `ttl` counts, it takes the stream time too; a history takes the record's time.
         """
         if isinstance(history := self._stages[table], HistoryStage):
             value_at: Callable[..., Any] = history.table.value_at
             return value_at
         stage = self.table_stage(table)
-        return stage.value_at if isinstance(stage, ExpiringStage) else stage.value_of
+        if isinstance(stage, ExpiringStage):
+            return stage.value_at
+        expiring = [self.table_stage(node).table for node in expiring_tables(table)]
+        return partial(read_at, expiring, stage.value_of) if expiring else stage.value_of
 
     def reader_of(self, table: StoreNode) -> Lookup:
         """The same with the value's timestamp."""
@@ -710,15 +753,18 @@ class Task:
         return PlacementCheck(self.partition, count, names)
 
     def _make_time(self, position: TaskPosition) -> StreamTime | None:
-        """Only tasks behind repartition topics with several writers need one, and those in loops."""
+        """None where the times of records say how far the writers of repartition topics have come."""
         writers = {}
         for source in self.sub_topology.sources:
             if source.is_repartition:
                 name = source.topic.name
-                writers[name] = WriterTimes(name, len(self._writers(name)))
-        if not self._loop_inputs and all(times.writer_count == 1 for times in writers.values()):
+                writers[name] = WriterTimes(
+                    name, len(self._writers(name)), moves_time=source.moves_time
+                )
+        if not self._topology.needs_marks(self.sub_topology, self._partition_counts):
             return None
-        time = StreamTime(position.stream_time_ms, writers, self._loop_inputs)
+        loops = loops_fed(self._topology, self.sub_topology)
+        time = StreamTime(position.stream_time_ms, writers, loops)
         time.restore(position.writers)
         return time
 

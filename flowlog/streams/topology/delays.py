@@ -1,0 +1,112 @@
+"""Which steps hold records back, and how far behind stream time their results may be.
+
+A closed window has the time of its last record, but comes out later. What follows it and goes by time
+must stay behind by as much: in the same task see `Stage.delay_ms`, in others `Repartition`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from flowlog.streams.windows.emit import When
+from flowlog.streams.windows.kinds import SlidingWindow
+
+from .functions import Form
+from .nodes import (
+    AsOfJoinNode,
+    FoldNode,
+    MapNode,
+    Node,
+    StatefulNode,
+    StoreNode,
+    StreamJoinNode,
+    TableSourceNode,
+)
+from .rekeying import leads_to_state
+
+
+def gathers(node: Node) -> bool:
+    """Whether records are gathered there, to be worked through together."""
+    return isinstance(node, StoreNode) or (
+        isinstance(node, MapNode) and node.function.form is Form.COROUTINE
+    )
+
+
+def waits_for_time(node: Node) -> bool:
+    """Whether a step has windows, timers or records that wait for stream time."""
+    if isinstance(node, StoreNode) and node.schedule is not None:
+        return True
+    return isinstance(node, StreamJoinNode) or (
+        isinstance(node, FoldNode) and node.window is not None
+    )
+
+
+def measures_gaps(node: Node) -> bool:
+    """Whether the time between two records of a key counts: for timers and a `ttl`."""
+    if isinstance(node, StatefulNode):
+        return node.schedule is not None
+    return isinstance(node, FoldNode) and node.ttl_ms is not None
+
+
+def goes_by_time(node: Node) -> bool:
+    """Whether a step's results depend on stream time."""
+    return waits_for_time(node) or measures_gaps(node)
+
+
+def is_awaited(node: Node) -> bool:
+    """Whether a step's results get to one that goes by time, in any task."""
+    return any(goes_by_time(child) or is_awaited(child) for child in node.children)
+
+
+def holders(node: Node, repartitions: Container[Node]) -> set[Node]:
+    """The steps of the task, up to this one, that may keep results beyond a commit."""
+    found = {one for p in _parents(node, repartitions) for one in holders(p, repartitions)}
+    emits_at_once = isinstance(node, FoldNode) and node.emit.when in (When.COMMIT, When.CHANGE)
+    return found | {node} if waits_for_time(node) and not emits_at_once else found
+
+
+def input_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
+    """How far behind the task's time a step's input may be at a commit.
+
+    None: it comes at once, in the order in which the task reads it.
+    """
+    parents = _parents(node, repartitions)
+    delays = [ms for p in parents if (ms := output_delay_ms(p, repartitions)) is not None]
+    is_merge = len(node.parents) > 1 and not isinstance(node, StreamJoinNode)
+    if is_merge and any(_comes_in_batches(parent, repartitions) for parent in parents):
+        delays.append(0)  # A batch of one branch overtakes that of the other.
+    return max(delays, default=None)
+
+
+def output_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
+    """The same for its results."""
+    before_ms, own_ms = input_delay_ms(node, repartitions), _own_delay_ms(node)
+    return before_ms if own_ms is None else (before_ms or 0) + own_ms
+
+
+def _own_delay_ms(node: Node) -> int | None:
+    match node:
+        case FoldNode(window=SlidingWindow() as window):
+            return window.size_ms + window.grace_ms
+        case FoldNode():
+            return node.emit.every_ms if node.window is None else node.window.wait_ms
+        case StreamJoinNode():
+            return max(node.before_ms, node.after_ms, 0) + node.grace_ms
+        case StatefulNode(schedule=None):
+            return None
+    return 0 if isinstance(node, StoreNode) else None
+
+
+def _comes_in_batches(node: Node, repartitions: Container[Node]) -> bool:
+    parents = _parents(node, repartitions)
+    return gathers(node) or any(_comes_in_batches(parent, repartitions) for parent in parents)
+
+
+def _parents(node: Node, repartitions: Container[Node]) -> list[Node]:
+    """Those in the same task, without the table whose versions a join keeps."""
+    return [
+        parent
+        for parent in node.parents
+        if not (parent in repartitions and leads_to_state(node))
+        and not (isinstance(node, AsOfJoinNode) and isinstance(parent, TableSourceNode))
+    ]
