@@ -1,0 +1,511 @@
+"""Random small apps, each with the results that the guide promises for its input.
+
+Every method of `RandomApp` declares one step and computes the step's results from plain lists.
+Records are out of order by at most the grace, so none may be late. Heartbeats follow them: records
+with negative values that pass all steps, reach all partitions and close all windows.
+"""
+
+import random
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+import flowlog as fl
+
+KEYS = ("a", "b", "c", "d")
+HEARTBEATS = ("z", "y", "t")  # on all of 2 or 3 partitions
+START_MS, END_MS = 1_000, 10_000
+
+Event = tuple[int, str, int]
+"""Time, key and value."""
+
+Input = tuple[int, str, str, int | None]
+"""Time, topic, key and value."""
+
+
+@dataclass
+class Stream:
+    name: str
+    handle: Any
+    events: list[Event]
+    topics: frozenset[str]
+    """Where its records come from."""
+    prompt: bool = True
+    """Its records are in order, and no step before it holds them back."""
+
+
+@dataclass
+class Table:
+    name: str
+    handle: Any
+    at: Callable[[int], dict[str, int]]
+    """Its rows at a time."""
+    topics: frozenset[str]
+    prompt: bool = True
+
+
+def mix(left: int | None, right: int | None) -> int:
+    """A value that depends on both; a heartbeat stays what it is."""
+    first = left or right or 0
+    return first if first < 0 else ((left or 0) * 31 + (right or 0) * 17) % 1009 + 1
+
+
+def key_of(value: int) -> str:
+    return HEARTBEATS[~value % len(HEARTBEATS)] if value < 0 else KEYS[value % len(KEYS)]
+
+
+def same(value: int) -> int:
+    return value
+
+
+def add(total: int, value: int) -> int:
+    return total + value
+
+
+def by_key(events: list[Event]) -> dict[str, list[tuple[int, int]]]:
+    found = defaultdict(list)
+    for time, key, value in sorted(events):
+        found[key].append((time, value))
+    return found
+
+
+def spans(kind: str, size: int, times: list[int]) -> set[tuple[int, int]]:
+    """The first and last millisecond of the windows for one key's sorted times."""
+    if kind == "sliding":
+        return {span for t in times for span in ((t - size, t), (t + 1, t + 1 + size))}
+    if kind == "session":
+        starts = {t for t in times if not any(t - size <= other < t for other in times)}
+        ends = {t for t in times if not any(t < other <= t + size for other in times)}
+        return set(zip(sorted(starts), sorted(ends), strict=True))
+    step = size if kind == "tumbling" else size // 2
+    return {(s, s + size - 1) for t in times for s in range(t - t % step, t - size, -step)}
+
+
+class RandomApp:
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.partitions = self.random.choice((1, 2, 2, 3))
+        self.app = fl.App(f"random{seed}", partitions=self.partitions)
+        self.late = self.app.topic("late", value=int)
+        self.lines: list[str] = []
+        self.inputs: list[Input] = []
+        self.streams: list[Stream] = []
+        self.tables: list[Table] = []
+        self.times = self.random.sample(range(START_MS, START_MS + 300), 300)
+        self.stream_topics: list[str] = []
+        self.waits = 0
+        self.disorder_ms = self.random.choice((0, 0, 0, 35))
+        steps = [
+            *(self.map, self.flat_map, self.awaited, self.merge, self.by, self.by, self.by),
+            *(self.repartition, self.numbered, self.delayed, self.silence, self.fold, self.fold),
+            *(self.window, self.window, self.window, self.pairs, self.pairs, self.lookup),
+            *(self.lookup, self.history, self.table_join, self.foreign_key, self.regroup),
+        ]
+        steps += [self.changes, self.updates]
+        # Few kinds of steps in one app make rare combinations of them likely.
+        steps = self.random.sample(steps, self.random.choice((4, 6, len(steps))))
+        for step in self.random.choices(steps, k=self.random.randint(3, 8)):
+            made = step()
+            if isinstance(made, Stream):
+                self.streams.append(made)
+            elif made:
+                self.tables.append(made)
+        for node in self.nodes():
+            node.handle.to(self.app.topic(f"out-{node.name}", key=str, value=int))
+        self.inputs.sort(
+            key=lambda r: (
+                r[0] + self.random.randint(0, self.disorder_ms) * (r[1] in self.stream_topics)
+            )
+        )
+        # At its first start an app reads all of a table first; that is over after these.
+        self.first: list[Input] = [
+            (START_MS // 2, topic, key, ~index)
+            for topic in sorted({topic for _, topic, _, _ in self.inputs})
+            for index, key in enumerate(HEARTBEATS)
+        ]
+        self.heartbeats: list[list[Input]] = [
+            [
+                (END_MS * (turn + 2), topic, key, ~index)
+                for topic in self.stream_topics
+                for index, key in enumerate(HEARTBEATS)
+            ]
+            for turn in range(self.waits + 1)
+        ]
+
+    def __str__(self) -> str:
+        return "\n".join([f"partitions={self.partitions}", *self.lines])
+
+    def nodes(self) -> list[Stream | Table]:
+        return sorted([*self.streams, *self.tables], key=lambda node: int(node.name[1:]))
+
+    def differences(
+        self, read: Callable[[str], list[tuple[int, str, int | None]]]
+    ) -> Iterator[str]:
+        """What is wrong in the output topics."""
+        for node in self.nodes():
+            records = [record for record in read(f"out-{node.name}") if record[1] in KEYS]
+            got: Counter[Any]
+            wanted: Counter[Any]
+            if isinstance(node, Stream):
+                got, wanted = Counter(records), Counter(node.events)
+            else:
+                rows = {key: value for _, key, value in records}
+                got = Counter(row for row in rows.items() if row[1])
+                wanted = Counter(node.at(END_MS).items())
+            if got != wanted:
+                yield f"{node.name} lacks {sorted(wanted - got)[:3]}, has {sorted(got - wanted)[:3]}"
+        if late := [record for record in read("late") if record[1] in KEYS]:
+            yield f"late: {late[:3]}"
+
+    def name(self, step: str, *arguments: object) -> str:
+        name = f"n{len(self.lines)}"
+        shown = ", ".join(str(getattr(argument, "name", argument)) for argument in arguments)
+        self.lines.append(f"{name} = {step}({shown})")
+        return name
+
+    def grace(self) -> int:
+        return self.disorder_ms or self.random.choice((0, 0, 35))
+
+    # Sources
+
+    def records(self, count: int) -> list[Event]:
+        pick = self.random
+        return sorted(
+            (self.times.pop(), pick.choice(KEYS), pick.randint(1, 99)) for _ in range(count)
+        )
+
+    def stream(self, *, new: float = 0.05) -> Stream:
+        """Mostly the latest stream, for long chains; else any, for diamonds; or a new topic."""
+        if not self.streams or self.random.random() < new:
+            name, events = self.name("topic"), self.records(16)
+            self.stream_topics.append(name)
+            self.inputs += [(time, name, key, value) for time, key, value in events]
+            topic = self.app.topic(name, key=str, value=int)
+            self.streams.append(
+                Stream(name, topic, events, frozenset([name]), not self.disorder_ms)
+            )
+        elif self.random.random() < 0.3 + new:
+            return self.random.choice(self.streams)
+        return self.streams[-1]
+
+    def table(self, *, new: float = 0.2) -> Table:
+        if self.tables and self.random.random() > new:
+            return self.random.choice(self.tables)
+        name = self.name("table")
+        changes = [
+            (time, key, value if value % 5 else None) for time, key, value in self.records(12)
+        ]
+        self.inputs += [(time, name, key, value) for time, key, value in changes]
+
+        def at(now: int) -> dict[str, int]:
+            rows = {key: value for time, key, value in changes if time <= now}
+            return {key: value for key, value in rows.items() if value}
+
+        self.tables.append(
+            Table(name, self.app.table(name, key=str, value=int), at, frozenset([name]))
+        )
+        return self.tables[-1]
+
+    # Steps without state
+
+    def step(self, what: str, source: Stream, function: Any, events: list[Event]) -> Stream:
+        name = self.name(what, source)
+        handle = self.app.stream(source.handle, name=name)(function)
+        return replace(source, name=name, handle=handle, events=events)
+
+    def map(self) -> Stream:
+        source = self.stream()
+        name = self.name("filter_map", source)
+        kept = source.handle.filter(lambda v: v < 0 or v % 3, name=f"{name}-kept")
+        handle = kept.map(lambda v: mix(v, 1), name=name, value=int)
+        events = [(t, k, mix(v, 1)) for t, k, v in source.events if v % 3]
+        return replace(source, name=name, handle=handle, events=events)
+
+    def flat_map(self) -> Stream:
+        def some(value: int) -> Iterator[int]:
+            yield from (mix(value, i) for i in range(1 if value < 0 else value % 3))
+
+        source = self.stream()
+        events = [(t, k, each) for t, k, v in source.events for each in some(v)]
+        return self.step("flat_map", source, some, events)
+
+    def awaited(self) -> Stream:
+        async def call(value: int) -> int:
+            return mix(value, 2)
+
+        source = self.stream()
+        return self.step("awaited", source, call, [(t, k, mix(v, 2)) for t, k, v in source.events])
+
+    def merge(self) -> Stream | None:
+        one, other = self.stream(), self.stream(new=0.4)
+        if one is other:
+            return None
+        name = self.name("merge", one, other)
+        handle, events = one.handle.merge(other.handle, name=name), one.events + other.events
+        return Stream(name, handle, events, one.topics | other.topics, one.prompt and other.prompt)
+
+    def by(self) -> Stream:
+        source = self.stream()
+        name = self.name("by", source)
+        events = [(t, key_of(v), v) for t, _, v in source.events]
+        return replace(source, name=name, handle=source.handle.by(key_of, name=name), events=events)
+
+    def repartition(self) -> Stream:
+        source = self.stream()
+        partitions = self.random.choice((None, None, 1, 3))
+        name = self.name("repartition", source, partitions)
+        return replace(
+            source, name=name, handle=source.handle.repartition(name=name, partitions=partitions)
+        )
+
+    # Steps with fl.State
+
+    def numbered(self) -> Stream:
+        def number(value: int, ctx: fl.Ctx, seen: fl.State[list[tuple[int, int]]]) -> int:
+            seen.value = [*(seen.value or []), (ctx.timestamp, value)]
+            return mix(value, seen.value.count((ctx.timestamp, value)))
+
+        source = self.stream()
+        counts = Counter(source.events)
+        events = [(t, k, mix(v, i + 1)) for (t, k, v), n in counts.items() for i in range(n)]
+        return self.step("numbered", source, number, events)
+
+    def delayed(self) -> Stream:
+        """Every record comes 25 ms later, from a timer."""
+
+        def hold(value: int, ctx: fl.Ctx, held: fl.State[list[tuple[int, int]]]) -> int | None:
+            held.value = sorted([*(held.value or []), (ctx.timestamp + 25, value)])
+            ctx.timer("due", at=held.value[0][0])
+            return None
+
+        def release(ctx: fl.Ctx, held: fl.State[list[tuple[int, int]]]) -> Iterator[int]:
+            yield from [value for due, value in held.value or [] if due == ctx.timestamp]
+            held.value = [entry for entry in held.value or [] if entry[0] != ctx.timestamp]
+            if held.value:
+                ctx.timer("due", at=held.value[0][0])
+
+        source = self.stream()
+        made = self.step("delayed", source, hold, [(t + 25, k, v) for t, k, v in source.events])
+        made.handle.on_timer("due")(release)
+        self.waits += 1
+        return replace(made, prompt=False)
+
+    def silence(self) -> Stream | None:
+        """A record for each key that had none for 40 ms."""
+
+        def watch(value: int, ctx: fl.Ctx, last: fl.State[int]) -> int | None:
+            last.value = value if value < 0 else ctx.timestamp
+            ctx.timer("silent", after=40)
+            return None
+
+        def silent(ctx: fl.Ctx, last: fl.State[int]) -> int | None:
+            return last.value
+
+        source = self.stream()
+        if not source.prompt:
+            return None
+        events = [
+            (end + 40, key, end)
+            for key, records in by_key(source.events).items()
+            for _, end in spans("session", 39, [time for time, _ in records])
+        ]
+        made = self.step("silence", source, watch, events)
+        made.handle.on_timer("silent")(silent)
+        self.waits += 1
+        return replace(made, prompt=False)
+
+    # Folds and windows
+
+    def fold(self) -> Table:
+        source = self.stream()
+        kind = self.random.choice(("plain", "plain", "ttl", "every"))
+        name = self.name("fold", source, kind)
+        ttl = 50 if kind == "ttl" else None
+        emit: Any = fl.every(30) if kind == "every" else "update"
+        self.waits += kind != "plain"
+
+        def at(now: int) -> dict[str, int]:
+            rows: dict[str, int] = {}
+            for key, records in by_key([e for e in source.events if e[0] <= now]).items():
+                after = now
+                for time, value in reversed(records):
+                    if ttl and after - time > ttl:
+                        break
+                    rows[key], after = rows.get(key, 0) + value, time
+            return rows
+
+        handle = self.app.table(source.handle, name=name, ttl=ttl, emit=emit)(add)
+        return Table(name, handle, at, source.topics, source.prompt and kind != "every")
+
+    def window(self) -> Stream:
+        """The sums of closed windows, with the keys that the records had."""
+        source = self.stream()
+        kind = self.random.choice(("tumbling", "hopping", "sliding", "session"))
+        size, grace = self.random.choice((20, 60)), self.grace()
+        name = self.name(kind, source, size, f"grace={grace}")
+        window = getattr(fl, kind)(
+            size, grace=grace, **({"every": size // 2} if kind == "hopping" else {})
+        )
+        options: Any = {
+            "name": f"{name}-sums",
+            "window": window,
+            "emit": "close",
+            "late": self.late,
+        }
+        if self.random.random() < 0.3:
+            sums = self.app.table(source.handle, agg=fl.agg(sum=fl.sum(lambda v: v)), **options)
+        else:
+            sums = self.app.table(source.handle, **options)(add)
+            if kind == "session":
+                sums.merge(add)
+
+        def closed(total: Any, ctx: fl.Ctx) -> fl.Rec[str, int]:
+            key = ctx.key.key
+            total = total if isinstance(total, int) else int(total["sum"])
+            return fl.rec(total if key in KEYS else ~HEARTBEATS.index(key), key=key)
+
+        events = []
+        for key, records in by_key(source.events).items():
+            for first, last in spans(kind, size, [time for time, _ in records]):
+                if inside := [record for record in records if first <= record[0] <= last]:
+                    events.append((inside[-1][0], key, sum(value for _, value in inside)))
+        self.waits += 1
+        return Stream(name, self.app.stream(sums, name=name)(closed), events, source.topics, False)
+
+    def updates(self) -> Table:
+        """The greatest sum of a window, from the updates of all windows."""
+
+        def unwindowed(total: int, ctx: fl.Ctx) -> fl.Rec[str, int]:
+            return fl.rec(total, key=ctx.key.key)
+
+        def greatest(most: int, total: int) -> int:
+            return max(most or total, total)
+
+        source = self.stream()
+        emit: Any = self.random.choice(("update", fl.every(30), fl.changes()))
+        name, window = self.name("updates", source, emit), fl.tumbling(60, grace=self.grace())
+        options = {"name": f"{name}-sums", "window": window, "emit": emit, "late": self.late}
+        sums = self.app.table(source.handle, **options)(add)
+        totals = self.app.stream(sums, name=f"{name}-totals")(unwindowed)
+        rows = {
+            key: max(sum(v for t, v in records if t // 60 == time // 60) for time, _ in records)
+            for key, records in by_key(source.events).items()
+        }
+        self.waits += 1
+        handle = self.app.table(totals, name=name)(greatest)
+        return Table(name, handle, lambda _: rows, source.topics, False)
+
+    def changes(self) -> None:
+        """How many changes a table hands on depends on the commits, but none of them is late."""
+        source = self.table()
+        name = self.name("changes", source)
+        changed = self.app.stream(source.handle, name=f"{name}-changes")(same)
+        if self.random.random() < 0.5:
+            changed = changed.by(key_of, name=self.name("by", name))
+        changed.count(name=name, window=fl.tumbling(20, grace=self.grace()), late=self.late)
+
+    def regroup(self) -> Table:
+        def undo(total: int, value: int) -> int:
+            return total - value or fl.Tombstone  # type: ignore[return-value]
+
+        def at(now: int) -> dict[str, int]:
+            sums: Counter[str] = Counter()
+            for value in source.at(now).values():
+                sums[key_of(value)] += value
+            return sums
+
+        source = self.table()
+        name = self.name("regroup", source)
+        handle = self.app.table(source.handle, by=key_of, name=name)(add)
+        handle.undo(undo)
+        return Table(name, handle, at, source.topics, False)
+
+    # Joins
+
+    def pairs(self) -> Stream:
+        left, right = self.stream(), self.stream(new=0.4)
+        how: Any = self.random.choice(("inner", "left", "outer"))
+        low, high = within = self.random.choice(((-20, 20), (0, 40), (-30, 0)))
+        grace = self.grace()
+        name = self.name("pairs", left, right, how, within, f"grace={grace}")
+        join = self.app.join(
+            left.handle,
+            right.handle,
+            how=how,
+            within=within,
+            grace=grace,
+            late=self.late,
+            name=name,
+        )
+        met = [
+            (a, b)
+            for a in left.events
+            for b in right.events
+            if a[1] == b[1] and low <= b[0] - a[0] <= high
+        ]
+        events = [(max(a[0], b[0]), a[1], mix(a[2], b[2])) for a, b in met]
+        lefts, rights = {a for a, _ in met}, {b for _, b in met}
+        if how != "inner":
+            events += [(t, k, mix(v, None)) for t, k, v in left.events if (t, k, v) not in lefts]
+        if how == "outer":
+            events += [(t, k, mix(None, v)) for t, k, v in right.events if (t, k, v) not in rights]
+        self.waits += 1
+        return Stream(name, join(mix), events, left.topics | right.topics, False)
+
+    def lookup(self) -> Stream:
+        source, table = self.stream(new=0.2), self.table()
+        # Otherwise the guide does not say which row a record meets, only that it comes once.
+        exact = source.prompt and table.prompt and not source.topics & table.topics
+
+        def meet(value: int, row: int | None) -> int:
+            return mix(value, row if exact else None)
+
+        name = self.name("lookup", source, table, f"exact={exact}")
+        handle = self.app.join(source.handle, table.handle, how="left", name=name)(meet)
+        events = [(t, k, meet(v, table.at(t).get(k))) for t, k, v in source.events]
+        return replace(source, name=name, handle=handle, events=events)
+
+    def history(self) -> Stream:
+        source, table = self.stream(), self.table()
+        if table.name not in table.topics:
+            table = self.table(new=1)
+        grace = self.grace()
+        name = self.name("history", source, table, f"grace={grace}")
+        join = self.app.join(
+            source.handle,
+            table.handle,
+            how="left",
+            history=100,
+            grace=grace,
+            late=self.late,
+            name=name,
+        )
+        events = [(t, k, mix(v, table.at(t).get(k))) for t, k, v in source.events]
+        self.waits += 1
+        return Stream(name, join(mix), events, source.topics, source.prompt and not grace)
+
+    def table_join(self) -> Table:
+        left, right = self.table(), self.table(new=0.4)
+        how: Any = self.random.choice(("inner", "left", "outer"))
+
+        def at(now: int) -> dict[str, int]:
+            a, b = left.at(now), right.at(now)
+            keys = {"inner": a.keys() & b, "left": set(a), "outer": a.keys() | b}[how]
+            return {key: mix(a.get(key), b.get(key)) for key in keys}
+
+        name = self.name("table_join", left, right, how)
+        handle = self.app.join(left.handle, right.handle, how=how, name=name)(mix)
+        return Table(name, handle, at, left.topics | right.topics, left.prompt and right.prompt)
+
+    def foreign_key(self) -> Table:
+        left, right = self.table(), self.table(new=0.4)
+        how: Any = self.random.choice(("inner", "left"))
+
+        def at(now: int) -> dict[str, int]:
+            found = [(k, v, right.at(now).get(key_of(v))) for k, v in left.at(now).items()]
+            return {key: mix(value, row) for key, value, row in found if row or how == "left"}
+
+        name = self.name("foreign_key", left, right, how)
+        handle = self.app.join(left.handle, right.handle, fk=key_of, how=how, name=name)(mix)
+        return Table(name, handle, at, left.topics | right.topics, False)

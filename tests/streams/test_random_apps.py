@@ -1,0 +1,95 @@
+"""Random compositions of steps give the results of a batch computation, however they are run."""
+
+import random
+from collections.abc import Callable
+from contextlib import closing
+
+import pytest
+
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.runtime.sandbox import Sandbox
+from tests.streams.random_apps import Input, RandomApp
+from tests.wire.samples import examples
+
+SEEDS = sorted({*range(examples(20)), 301, 606, 2158})  # The last ones found rare bugs.
+
+Drive = Callable[[Sandbox, RandomApp], None]
+
+
+def write(sandbox: Sandbox, records: list[Input]) -> None:
+    for time, topic, key, value in records:
+        encoded = None if value is None else b"%d" % value
+        sandbox.write(topic, (key.encode(), encoded, time, None, None))
+
+
+def crash(sandbox: Sandbox, pick: random.Random) -> None:
+    sandbox.crash(pick.choice(("now", "flushed", "committed")))
+    sandbox.start(wipe_state=pick.random() < 0.5)
+
+
+def live(sandbox: Sandbox, app: RandomApp) -> None:
+    """Every record is finished before the next is written."""
+    for record in app.inputs:
+        write(sandbox, [record])
+        if app.random.random() < 0.05:
+            sandbox.run(commit=False)
+            crash(sandbox, app.random)
+        sandbox.run()
+
+
+def backlog(sandbox: Sandbox, app: RandomApp) -> None:
+    """Tasks catch up at different speeds, in batches, with commits and crashes at any point."""
+    pick = app.random
+    sandbox.crash()
+    write(sandbox, app.inputs)
+    if pick.random() < 0.5:
+        write(sandbox, app.heartbeats.pop(0))
+    sandbox.start()
+    commit_rate = pick.choice((0.1, 0.5))
+    for _ in range(15 * len(sandbox.running())):
+        task = pick.choice(list(sandbox.running().values()))
+        if not sandbox.process(task, limit=pick.choice((1, 3, 100))):
+            task.note_idle()
+        task.settle_time()
+        if pick.random() < commit_rate:
+            sandbox.commit()
+        elif pick.random() < 0.02:
+            crash(sandbox, pick)
+    sandbox.run()
+
+
+def differences(app: RandomApp, drive: Drive) -> list[str]:
+    with closing(Sandbox(app.app.topology(), partitions=app.partitions, now_ms=0)) as sandbox:
+
+        def read(topic: str) -> list[tuple[int, str, int | None]]:
+            return [
+                (m.timestamp()[1], (m.key() or b"").decode(), int(m.value() or 0) or None)
+                for log in sandbox.topic(topic)
+                for m in log
+            ]
+
+        sandbox.start()
+        write(sandbox, app.first)
+        sandbox.run()
+        drive(sandbox, app)
+        for records in app.heartbeats:
+            write(sandbox, records)
+            sandbox.run()
+        return list(app.differences(read))
+
+
+@pytest.mark.parametrize("drive", [live, backlog])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_random_app_gives_the_batch_results(seed: int, drive: Drive) -> None:
+    app = RandomApp(seed)
+    try:
+        assert not differences(app, drive), f"in this app:\n{app}"
+    except TopologyError as error:
+        if error.code not in ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED"):
+            raise
+
+
+def test_a_lost_record_is_noticed() -> None:
+    app = RandomApp(1)
+    app.inputs.remove(next(record for record in app.inputs if record[1] in app.stream_topics))
+    assert differences(app, backlog)
