@@ -9,8 +9,10 @@ stops follow, until the `.log` file is put back, or the segment is deleted or sa
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import NamedTuple
 
 from flowlog.broker.storage.files.file_system import DirEntry, FileSystem, read_file, replace_file
@@ -87,6 +89,25 @@ def put_back(names: dict[str, DirEntry], closed: str) -> int | None:
     return next((base for base in new if base < max(there, default=0)), None)
 
 
+def find_foreign(
+    files: FileSystem, directory: str, names: dict[str, DirEntry], closed: str
+) -> Iterator[tuple[list[ClosedSegment], int]]:
+    """Files in the range of a sealed segment that cannot be that segment, and where the range ends.
+
+    They are larger than it was, or begin inside it: copies from before a compaction are.
+    """
+    found = _found(names)
+    bases = [segment.base_offset for segment in found]
+    for (base_offset, size_bytes, _), (end_offset, _, _) in pairwise(decode_closed(closed)):
+        note = file_name(base_offset, LOST)
+        had_bytes = _read_note(files, f"{directory}/{note}")[0] if note in names else size_bytes
+        inside = found[bisect_left(bases, base_offset) : bisect_left(bases, end_offset)]
+        if foreign := [
+            s for s in inside if s.base_offset > base_offset or s.size_bytes > had_bytes
+        ]:
+            yield foreign, end_offset
+
+
 def find_lost(
     files: FileSystem, directory: str, names: dict[str, DirEntry], closed: str, *, now_ms: int
 ) -> LostSegments:
@@ -144,6 +165,15 @@ def _size(names: dict[str, DirEntry], name: str) -> int:
     return names[name].size_bytes if name in names else 0
 
 
+def _read_note(files: FileSystem, path: str) -> tuple[int, int]:
+    """The size that a segment had, and when its loss was noticed."""
+    try:
+        [[size_bytes, noted_ms]] = decode_checkpoint(read_file(files, path), fields=2)
+        return int(size_bytes), int(noted_ms)
+    except (CorruptCheckpointError, ValueError) as error:
+        raise CorruptCheckpointError(f"{path} is damaged: {error}") from None
+
+
 def _read_notes(files: FileSystem, directory: str, names: dict[str, DirEntry]) -> LostSegments:
     """Earlier losses. Where the file was put back its indexes go: they are of what was left."""
     lost = LostSegments()
@@ -152,11 +182,7 @@ def _read_notes(files: FileSystem, directory: str, names: dict[str, DirEntry]) -
         if parsed is None:
             continue
         base_offset = parsed[0]
-        try:
-            [row] = decode_checkpoint(read_file(files, f"{directory}/{name}"), fields=2)
-            size_bytes, noted_ms = map(int, row)
-        except (CorruptCheckpointError, ValueError) as error:
-            raise CorruptCheckpointError(f"{directory}/{name} is damaged: {error}") from None
+        size_bytes, noted_ms = _read_note(files, f"{directory}/{name}")
         entry = names.get(file_name(base_offset, LOG))
         if entry is None or entry.size_bytes < size_bytes:
             lost.size_bytes[base_offset] = size_bytes

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import pairwise
 
@@ -42,7 +42,13 @@ from flowlog.broker.storage.files.text_formats import (
     PartitionMetadata,
     decode_epochs,
 )
-from flowlog.broker.storage.lost_segments import LostSegments, find_lost, has_grown, put_back
+from flowlog.broker.storage.lost_segments import (
+    LostSegments,
+    find_foreign,
+    find_lost,
+    has_grown,
+    put_back,
+)
 from flowlog.broker.storage.segment.aborted_transactions import AbortedTransaction
 from flowlog.broker.storage.segment.batch_scan import walk_headers
 from flowlog.broker.storage.segment.damage import DamagedLogError, DamagedOffsetsError
@@ -114,6 +120,7 @@ class LogRecovery:
             OSError: the disk refused.
         """
         names = {entry.name: entry for entry in self._list_files() if not entry.is_directory}
+        self._check_foreign(names)
         self._check_closed(names)
         self._lost = self._find_lost(names)
         self._remove_leftovers(names)
@@ -177,6 +184,29 @@ class LogRecovery:
         except CorruptBatchError as error:
             raise self._damaged(error) from error
         return self._environment.files.list_dir(self._directory)
+
+    def _check_foreign(self, names: dict[str, DirEntry]) -> None:
+        """Raises DamagedLogError if older copies of segments leave a gap that looks like compaction."""
+        try:
+            found = list(
+                find_foreign(self._environment.files, self._directory, names, self._closed)
+            )
+        except (CorruptCheckpointError, ValueError) as error:
+            raise self._damaged(error) from error
+        for foreign, end_offset in found:
+            copies = [file_name(segment.base_offset, LOG) for segment in foreign]
+            next_offset, size_bytes, _ = foreign[-1]
+            file = self._environment.pool.file(f"{self._directory}/{copies[-1]}")
+            with closing(file), suppress(CorruptBatchError):
+                for located in walk_headers(file, 0, size_bytes):
+                    next_offset = located.header.next_offset
+            if next_offset < end_offset:
+                raise self._damaged(
+                    f"older copies of segments lack offsets {next_offset} to {end_offset - 1}. Move "
+                    "them away, put back the files that they replaced, and start again; or, to give "
+                    f"those offsets up, start once with -X {START_ANEW}=true. "
+                    f"The copies: {', '.join(copies)}"
+                )
 
     def _check_closed(self, names: dict[str, DirEntry]) -> None:
         """Do not believe in a clean stop after which the log went on."""

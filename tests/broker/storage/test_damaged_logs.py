@@ -335,3 +335,35 @@ def test_a_start_that_fails_half_way_forgets_no_removed_segment(closed: Closed) 
     assert log is not None
     assert {offset for offset in range(7) if is_refused(log, offset)} == {3, 4, 5}
     directory.close()
+
+
+@pytest.mark.parametrize("is_clean", [True, False], ids=["clean stop", "crash"])
+@pytest.mark.parametrize(
+    ("backup", "has_gap"),
+    [
+        pytest.param({0: [0], 1: [1]}, True, id="before a merge"),
+        pytest.param({1: [1]}, True, id="only added"),
+        pytest.param({0: [0, 1]}, True, id="larger"),
+        pytest.param({0: [0, 1, 2]}, False, id="complete"),
+    ],
+)
+def test_segments_from_before_a_compaction_leave_no_silent_gap(
+    closed: Closed, backup: dict[int, list[int]], has_gap: bool, is_clean: bool
+) -> None:
+    files = closed.files
+    LogDirectory.open("/data", files=files).close(clean=is_clean)
+    whole = read_file(files, closed.path(0))
+    large = build_batch([Record(b"k", bytes(200), (), NOW_MS)])
+    for base, offsets in backup.items():
+        write_file(files, closed.path(base), b"".join(o.to_bytes(8) + large[8:] for o in offsets))
+    for _ in range(2):
+        directory = LogDirectory.open("/data", files=files)
+        assert bool(directory.damaged) == has_gap
+        directory.close(clean=is_clean)
+    if has_gap:
+        for base in backup:
+            files.remove(closed.path(base))
+        write_file(files, closed.path(0), whole)
+        directory = LogDirectory.open("/data", files=files)
+        assert not directory.damaged
+        directory.close()
