@@ -131,6 +131,8 @@ class BrokerServer:
             self._tasks.start_soon(self._coordinators.run)
             if self.config.boolean(START_ANEW):
                 await self._coordinators.load_after_loss()
+            else:
+                await self._coordinators.abort_hanging_transactions()
             self._listener = await self._listen()
             stack.push_async_callback(self._stop_serving)
             await node.register(*self.address)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +45,10 @@ async def data(tmp_path: Path) -> Path:
 def partition_folder(data: Path) -> Path:
     [folder] = [path for path in data.glob("*-0") if path.name != METADATA]
     return folder
+
+
+def segment_files(data: Path) -> set[Path]:
+    return set(data.glob("*/*.log"))
 
 
 def remove_partition(data: Path) -> None:
@@ -176,6 +181,14 @@ async def end_transaction(client: RawClient, producer: dict[str, int], *, commit
     return (await when_loaded(client, 26, 5, request)).error_code
 
 
+async def aborted_offsets(client: RawClient) -> list[int]:
+    m = messages.fetch
+    rows = [m.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)]
+    request = m.FetchRequest(isolation_level=1, topics=[m.FetchTopic(topic="a", partitions=rows)])
+    row = (await client.call(1, 11, request)).responses[0].partitions[0]
+    return [aborted.first_offset for aborted in row.aborted_transactions]
+
+
 async def test_records_whose_abort_marker_was_lost_are_not_committed_later(data: Path) -> None:
     folder = partition_folder(data)
     async with Running(data) as client:
@@ -183,15 +196,11 @@ async def test_records_whose_abort_marker_was_lost_are_not_committed_later(data:
         backup = copy_of(data)
         assert await end_transaction(client, producer, commit=False) is NONE
     restore(folder, backup)
-    m = messages.fetch
-    rows = [m.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20)]
-    request = m.FetchRequest(isolation_level=1, topics=[m.FetchTopic(topic="a", partitions=rows)])
     for settings in (START_ANEW, None):
         async with Running(data, settings=settings) as client:
             producer = await begin_transaction(client)
             assert await end_transaction(client, producer, commit=True) is NONE
-            row = (await client.call(1, 11, request)).responses[0].partitions[0]
-            assert [aborted.first_offset for aborted in row.aborted_transactions] == [3]
+            assert await aborted_offsets(client) == [3]
 
 
 @pytest.mark.parametrize("is_lost", [True, False])
@@ -250,3 +259,25 @@ async def test_a_missing_disk_is_noticed_without_the_list_of_its_partitions(data
             pass
     async with Running(data, second) as client:
         assert await read(client, "b") == [b"v"]
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+async def test_a_transaction_that_its_coordinator_lost_is_aborted(
+    data: Path, is_lost: bool
+) -> None:
+    before = segment_files(data)
+    async with Running(data) as client:
+        producer = await begin_transaction(client)
+    if is_lost:
+        [state] = segment_files(data) - before
+        content = bytearray(state.read_bytes())
+        content[-2] ^= 1
+        state.write_bytes(content)
+        await anyio.run_process(
+            [sys.executable, "-m", "flowlog", "log", "salvage", data, "--execute"]
+        )
+    async with Running(data) as client:
+        error = await end_transaction(client, producer, commit=True)
+        assert await end_transaction(client, await begin_transaction(client), commit=True) is NONE
+        assert await aborted_offsets(client) == ([3] if is_lost else [])
+        assert error is (ErrorCode.producer_fenced if is_lost else NONE)

@@ -110,9 +110,19 @@ class Coordinators:
         """As `load_all`, and fit the state to logs that lost records. No client may be served yet."""
         ends = [(one, one.log.log_end_offset) for one in self._partitions]
         await self.load_all()
-        await abort_open_transactions(self.transactions, self._partitions, self.markers)
+        await abort_open_transactions(
+            self.transactions, self._partitions, self.markers, only_hanging=False
+        )
         await self.groups.set_back({(one.topic, one.index): end for one, end in ends})
         await self.share_states.set_back({(one.log.topic_id, one.index): end for one, end in ends})
+
+    async def abort_hanging_transactions(self) -> None:
+        """Abort what is open in a partition but not at its coordinator. No client may be served yet."""
+        if any(one.log.producers.transactions.open for one in self._partitions):
+            await self.load_all()
+            await abort_open_transactions(
+                self.transactions, self._partitions, self.markers, only_hanging=True
+            )
 
     async def follow(self, topic: str | None, index: int) -> None:
         """A partition has changed: of a coordinator's topic, take over what is led here now."""

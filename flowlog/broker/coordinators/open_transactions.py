@@ -1,8 +1,8 @@
-"""After records were given up (`log.dirs.start.anew`), no transaction may stay open.
+"""Which open transactions a single broker aborts when it starts.
 
-One that its coordinator has open may have lost records, so a commit would be partial. One that only
-a partition has open lost its marker or its coordinator's state. The producer's next marker would
-decide it, and could commit records that were aborted.
+A hanging one, always: only a partition has it open, so its marker or its coordinator's state was lost.
+The producer's next marker would decide it, and could commit records that were never committed.
+After `log.dirs.start.anew` all others, too: they may have lost records, so a commit would be partial.
 """
 
 from __future__ import annotations
@@ -17,24 +17,33 @@ from flowlog.broker.shard_runtime.runtime import result_of
 from flowlog.broker.transactions.coordinator import TransactionCoordinator
 from flowlog.broker.transactions.markers import Marker, MarkerPort
 from flowlog.broker.transactions.requests import Filters, Initialize
-from flowlog.broker.transactions.transaction import TransactionState
+from flowlog.broker.transactions.transaction import TopicPartition, TransactionState
 
 logger = logging.getLogger(__name__)
 
 
 async def abort_open_transactions(
-    coordinator: TransactionCoordinator, partitions: Partitions, markers: MarkerPort
+    coordinator: TransactionCoordinator,
+    partitions: Partitions,
+    markers: MarkerPort,
+    *,
+    only_hanging: bool,
 ) -> None:
-    """Abort all undecided transactions. The coordinators are loaded; no client is served yet."""
-    may_abort: dict[int, bool] = {}  # by producer id
+    """Abort them and fence their producers. The coordinators are loaded; no client is served yet."""
+    open_in: dict[int, set[TopicPartition]] = {}  # by producer id
+    for partition in partitions:
+        for producer_id in partition.log.producers.transactions.open:
+            open_in.setdefault(producer_id, set()).add((partition.topic, partition.index))
+    may_abort: dict[int, bool] = {}
     for transactional_id, transaction in coordinator.list_transactions(Filters()):
-        if transaction.state is TransactionState.ONGOING:
-            logger.warning("transactions.anew: aborting the transaction of %s", transactional_id)
+        producer_id, state = transaction.producer_id, transaction.state
+        is_hanging = not transaction.partitions.issuperset(open_in.get(producer_id, ()))
+        is_doubtful = is_hanging or not (only_hanging or state.is_idle)
+        may_abort[producer_id] = is_doubtful and state is not TransactionState.PREPARE_COMMIT
+        if is_doubtful and not state.is_ending:
+            logger.warning("transactions.lost: aborting the transaction of %s", transactional_id)
             fence = Initialize(transactional_id, coordinator.config.max_timeout_ms)
             await result_of(coordinator.initialize(fence))
-        may_abort[transaction.producer_id] = (
-            transaction.state is not TransactionState.PREPARE_COMMIT
-        )
     # A damaged partition of the coordinator may hold the decision for an unknown producer.
     knows_all = coordinator.has_all_partitions
     for partition in tuple(partitions):
@@ -53,7 +62,7 @@ async def abort_open_transactions(
             written = markers.write(marker, [key])
             error = (await written if isinstance(written, Awaitable) else written)[key]
             logger.warning(
-                "transactions.anew: the transaction at offset %d of %s has no marker, and %s",
+                "transactions.lost: the transaction at offset %d of %s has no marker, and %s",
                 first_offset,
                 partition.log.name,
                 "is aborted" if error is ErrorCode.none else f"cannot be aborted: {error.name}",
