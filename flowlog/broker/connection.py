@@ -295,6 +295,12 @@ class Connection(asyncio.Protocol):
             return
         if self._services.cluster is not None and self._is_for_others(api, frame):
             return
+        turns = self._services.api_turns[api.key] if api.key > FETCH else None
+        if turns is not None and turns.is_used_up:
+            self._busy = True
+            self._waiting.appendleft(frame)
+            turns.enqueue(self._begin_turn)
+            return
         body = memoryview(frame)[body_start:]
         context = self._context
         if context.version != version or context.client_id != header.client_id:
@@ -325,6 +331,8 @@ class Connection(asyncio.Protocol):
             self._turn_s += perf_counter() - started_s
             if self._turn_s > TURN_S and not self._busy:
                 self._end_turn()
+        if turns is not None:
+            turns.charge(perf_counter() - started_s)
 
     def _is_for_others(self, api: Api, frame: Buffer) -> bool:
         """Whether the request needs no answer of this broker's own: it joins, or does not lead."""

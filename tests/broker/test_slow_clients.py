@@ -261,6 +261,26 @@ async def test_a_few_requests_that_take_long_do_not_hold_up_others(
             await eager.receive_frame()
 
 
+async def test_costly_requests_on_many_connections_do_not_hold_up_other_apis(
+    broker: LocalBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flowlog.broker.api_turns.API_TURN_S", 0)
+    async with AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(await RawClient.connect(broker.bootstrap))
+            for _ in range(5)
+        ]
+        *eager, other = (connection_of(broker, client) for client in clients)
+        for connection in eager:  # All arrive in one pass of the event loop.
+            connection.data_received(struct.pack(">ihhihi", 14, METADATA, 1, 1, -1, -1))
+        other.data_received(struct.pack(">ihhih", 10, API_VERSIONS, 0, 1, -1))
+        assert [len(one._waiting) for one in (*eager, other)] == [0, 1, 1, 1, 0]
+        eager[1].abort()
+        del clients[1]
+        for client in clients:
+            await client.receive_frame()
+
+
 def half_a_frame(size_bytes: int) -> bytes:
     return struct.pack(">i", size_bytes) + b"\0" * (size_bytes // 2)
 

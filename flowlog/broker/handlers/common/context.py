@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.api_turns import ApiTurns
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
@@ -102,6 +104,8 @@ class Services:
         default_factory=lambda: anyio.CapacityLimiter(1)
     )
     """One thread for all: more would keep the event loop from its turns."""
+    api_turns: Mapping[int, ApiTurns] = field(default_factory=lambda: defaultdict(ApiTurns))
+    """By API key. Produce and Fetch have none."""
     slow_readers: int = 0
     """Connections that wait for their client to read."""
 
