@@ -29,7 +29,13 @@ from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
-from flowlog.wire.framing import FrameReader, RequestHeader, read_request_header, response_start
+from flowlog.wire.framing import (
+    FrameReader,
+    HeaderReader,
+    RequestHeader,
+    read_request_header,
+    response_start,
+)
 from flowlog.wire.framing import frame as size_before
 from flowlog.wire.primitives import ProtocolError
 
@@ -79,8 +85,9 @@ class Connection(asyncio.Protocol):
         self._spawn = spawn
         self._on_open = on_open
         self._on_close = on_close
+        self._headers = HeaderReader()
         self._frames = FrameReader(services.config.integer("socket.request.max.bytes"))
-        self._waiting: deque[Buffer] = deque()
+        self._waiting: deque[memoryview] = deque()
         self._responses: list[Buffer] = []
         self._response_bytes = 0
         self._unsent: deque[Buffer | StoredRecords] = deque()
@@ -304,13 +311,13 @@ class Connection(asyncio.Protocol):
         self._needs_room = False
         self._regulate_reading()
 
-    def _serve(self, frame: bytes | bytearray | memoryview) -> None:
+    def _serve(self, frame: memoryview) -> None:
         """Carry out one request, or begin to.
 
         Raises:
             ProtocolError: the frame is no request that this broker can answer.
         """
-        header, body_start = read_request_header(frame)
+        header, body_start = self._headers.read(frame)
         api = self._apis.get(header.api_key)
         if api is None:
             raise ProtocolError(f"API key {header.api_key} is not served")
@@ -326,7 +333,7 @@ class Connection(asyncio.Protocol):
             self._waiting.appendleft(frame)
             turns.enqueue(self._begin_turn)
             return
-        body = memoryview(frame)[body_start:]
+        body = frame[body_start:]
         context = self._context
         if context.version != version or context.client_id != header.client_id:
             context = RequestContext(self._services, self.client, version, header.client_id)

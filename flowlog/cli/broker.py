@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import ipaddress
 import os
 import re
-import tomllib
 from collections.abc import Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from pathlib import Path
@@ -61,6 +61,8 @@ def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
     Raises:
         ConfigError: not TOML, an unknown section, a value that is no setting, an unset variable.
     """
+    import tomllib
+
     try:
         document = tomllib.loads(path.read_text(encoding="utf-8"))
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
@@ -200,6 +202,7 @@ def command(
 
     if processes > 1:
         return run_several(processes, settings, _repeated(file, properties, insecure=insecure))
+    gc.set_threshold(100_000)  # Imports make many objects and little garbage.
     from flowlog.broker.main import run_broker
 
     warn_of_others(settings)

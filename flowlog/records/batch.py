@@ -129,6 +129,7 @@ class RecordBatchView:
         "producer_epoch",
         "producer_id",
         "record_count",
+        "size_bytes",
     )
 
     base_offset: int
@@ -166,11 +167,8 @@ class RecordBatchView:
             self.base_sequence,
             self.record_count,
         ) = HEADER.unpack_from(buffer, position)
-
-    @property
-    def size_bytes(self) -> int:
+        self.size_bytes: int = self.batch_length + LENGTH_PREFIX_BYTES
         """The whole batch, header included."""
-        return self.batch_length + LENGTH_PREFIX_BYTES
 
     @property
     def last_offset(self) -> int:

@@ -24,7 +24,6 @@ from .batch import (
     CODEC_MASK,
     CONTROL_BIT,
     HEADER_BYTES,
-    LENGTH_PREFIX_BYTES,
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_BIT,
@@ -113,7 +112,7 @@ def _validate_extent(view: RecordBatchView, limits: BatchLimits) -> None:
         raise KafkaError(
             ErrorCode.corrupt_message, f"batch length {view.batch_length} is less than a header"
         )
-    size_bytes = view.batch_length + LENGTH_PREFIX_BYTES
+    size_bytes = view.size_bytes
     there = len(view.buffer) - view.position
     if size_bytes > there:
         raise _invalid("no whole batch: it is cut short")

@@ -25,15 +25,13 @@ def append_varint(out: bytearray, value: int) -> None:
 
 
 def read_varint(
-    buffer: bytes | bytearray | memoryview, position: int, *, max_bytes: int = VARINT_MAX_BYTES
+    buffer: bytes | bytearray | memoryview, position: int, max_bytes: int = VARINT_MAX_BYTES
 ) -> tuple[int, int]:
     """Read one number; return it and the position behind it.
 
     Raises:
         CorruptBatchError: the number is longer than `max_bytes` or runs past the buffer's end.
     """
-    folded = 0
-    shift = 0
     try:
         byte = buffer[position]
         if byte < 0x80:  # Most numbers in records take one byte.
@@ -42,7 +40,7 @@ def read_varint(
         if high < 0x80:  # Nearly all others take two.
             folded = byte & 0x7F | high << 7
             return (folded >> 1) ^ -(folded & 1), position + 2
-        end = position + max_bytes
+        folded, shift, end = 0, 0, position + max_bytes
         while True:
             folded |= (byte & 0x7F) << shift
             position += 1

@@ -96,6 +96,10 @@ _LEGACY_HEADER_BYTES: Final = 4
 _FLEXIBLE_HEADER_BYTES: Final = 5
 
 
+_REST_POSITION: Final = _request_start.size
+_KEPT_HEADER_BYTES: Final = 256
+
+
 class RequestHeader(NamedTuple):
     """Who asks what, and the number to put on the answer."""
 
@@ -122,6 +126,31 @@ def read_request_header(frame: Buffer) -> tuple[RequestHeader, int]:
     except MALFORMED as error:
         raise ProtocolError(f"malformed request header: {error}") from None
     return RequestHeader(api_key, api_version, correlation_id, client_id), position
+
+
+class HeaderReader:
+    """Reads the request headers of one connection, which mostly differ in the correlation id alone."""
+
+    __slots__ = ("_api", "_body_start", "_client_id", "_rest")
+
+    def __init__(self) -> None:
+        self._api: tuple[int, int] | None = None
+        self._client_id: str | None = None
+        self._rest = b"?"  # the bytes of client id and tags
+        self._body_start = 0
+
+    def read(self, frame: Buffer) -> tuple[RequestHeader, int]:
+        """As `read_request_header`."""
+        if frame[_REST_POSITION : self._body_start] == self._rest:
+            api_key, api_version, correlation_id = _request_start.unpack_from(frame)
+            if (api_key, api_version) == self._api:
+                fields = api_key, api_version, correlation_id, self._client_id
+                return tuple.__new__(RequestHeader, fields), self._body_start
+        header, body_start = read_request_header(frame)
+        if body_start <= _KEPT_HEADER_BYTES:
+            self._api, self._client_id = header[:2], header.client_id
+            self._rest, self._body_start = bytes(frame[_REST_POSITION:body_start]), body_start
+        return header, body_start
 
 
 def response_start(api_key: int, api_version: int, correlation_id: int, body_bytes: int) -> bytes:

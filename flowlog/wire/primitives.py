@@ -156,6 +156,9 @@ def read_count(buffer: Buffer, position: int) -> tuple[int, int]:
 
 def read_compact_count(buffer: Buffer, position: int) -> tuple[int, int]:
     """Read an array's count from a varint of one more; -1 means null."""
+    count = buffer[position]
+    if count < 0x80:
+        return count - 1, position + 1
     count, position = read_uvarint(buffer, position)
     return count - 1, position
 
@@ -320,7 +323,10 @@ def put_count(out: bytearray, count: int) -> None:
 
 def put_compact_count(out: bytearray, count: int) -> None:
     """Write an array's count as a varint of one more; -1 for null."""
-    put_uvarint(out, count + 1)
+    if count < 0x7F:
+        out.append(count + 1)
+    else:
+        put_uvarint(out, count + 1)
 
 
 def put_tag(out: bytearray, tag: int, value: Buffer) -> None:

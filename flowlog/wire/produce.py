@@ -8,8 +8,9 @@ partition's records are a view of the body. Property tests hold this against the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 from uuid import UUID
@@ -84,28 +85,16 @@ def read_produce_request(
     `elements_max`: a broker knows how many topics and partitions there are to write to.
     """
     assert version in VERSIONS, f"Produce version {version}"
-    is_flexible = version >= _FIRST_FLEXIBLE_VERSION
-    read = _read_flexible if is_flexible else _read_legacy
-    read_key = _read_topic_id if version >= _FIRST_TOPIC_ID_VERSION else _read_topic_name
+    view = body if type(body) is memoryview else memoryview(body)
     try:
-        return read(memoryview(body), read_key, elements_max)
+        if version < _FIRST_FLEXIBLE_VERSION:
+            return _read_legacy(view, elements_max)
+        return _read_flexible(view, version, elements_max)
     except MALFORMED as error:
         raise ProtocolError(f"malformed produce request v{version}: {error}") from None
 
 
-_ReadKey = Callable[[memoryview, int, int], tuple[str | None, UUID | None, int]]
-
-
-def _read_topic_name(body: memoryview, position: int, end: int) -> tuple[str, None, int]:
-    name, position = read_compact_string(body, position, end)
-    return name, None, position
-
-
-def _read_topic_id(body: memoryview, position: int, end: int) -> tuple[None, UUID | None, int]:
-    return None, uuid_of(bytes(body[position : position + 16])), position + 16
-
-
-def _read_legacy(body: memoryview, _: _ReadKey, elements_max: int) -> ProduceRequest:
+def _read_legacy(body: memoryview, elements_max: int) -> ProduceRequest:
     end = len(body)
     budget = [elements_max]
     transactional_id, position = read_nullable_string(body, 0, end)
@@ -141,7 +130,7 @@ def _read_legacy_partitions(
     return partitions, position
 
 
-def _read_flexible(body: memoryview, read_key: _ReadKey, elements_max: int) -> ProduceRequest:
+def _read_flexible(body: memoryview, version: int, elements_max: int) -> ProduceRequest:
     end = len(body)
     budget = [elements_max]
     transactional_id, position = read_nullable_compact_string(body, 0, end)
@@ -150,13 +139,17 @@ def _read_flexible(body: memoryview, read_key: _ReadKey, elements_max: int) -> P
     claim(topic_count, _LEAST_COMPACT_TOPIC_BYTES, end - position, budget)
     topics = []
     for _index in range(topic_count):
-        name, topic_id, position = read_key(body, position, end)
+        name = topic_id = None
+        if version < _FIRST_TOPIC_ID_VERSION:
+            name, position = read_compact_string(body, position, end)
+        else:
+            topic_id, position = uuid_of(bytes(body[position : position + 16])), position + 16
         partition_count, position = read_compact_count(body, position)
         claim(partition_count, _LEAST_COMPACT_PARTITION_BYTES, end - position, budget)
         partitions, position = _read_compact_partitions(body, position, end, partition_count)
-        position = skip_tags(body, position, end)
+        position = skip_tags(body, position, end) if body[position] else position + 1
         topics.append(ProduceTopic(name, topic_id, partitions))
-    position = skip_tags(body, position, end)
+    position = skip_tags(body, position, end) if body[position] else position + 1
     return ProduceRequest(transactional_id, acks, timeout_ms, topics)
 
 
@@ -175,7 +168,7 @@ def _read_compact_partitions(
                 raise ProtocolError(f"records beyond the end, by {stop - end} bytes")
             partitions.append((index, body[position:stop]))
             position = stop
-        position = skip_tags(body, position, end)
+        position = skip_tags(body, position, end) if body[position] else position + 1
     return partitions, position
 
 
@@ -186,11 +179,9 @@ _FIRST_LEADER_VERSION: Final = 10
 _packed_int32: Final = Struct(">i").pack
 _row_v3: Final = Struct(">ihqq").pack
 _row_v5: Final = Struct(">ihqqq").pack
-_plain_row_v8: Final = Struct(">ihqqqih").pack
-_plain_row_v9: Final = Struct(">ihqqqBBB").pack
+_NO_ERRORS: Final = b"\0\0\0\0\xff\xff"  # no record errors, a null message
+_NO_COMPACT_ERRORS: Final = b"\1\0\0"  # the same, and no tags
 _leader: Final = Struct(">iix").pack
-_NO_ERRORS_NULL_MESSAGE: Final = (0, -1)
-_NO_COMPACT_ERRORS_NULL_MESSAGE_NO_TAGS: Final = (1, 0, 0)
 
 
 @dataclass(slots=True)
@@ -230,31 +221,45 @@ def write_produce_response(
     """Write a response's body; `node_endpoints` have the addresses of all `current_leader`s."""
     out = bytearray()
     if version < _FIRST_FLEXIBLE_VERSION:
-        _put_legacy_topics(out, version, topics)
+        out += _packed_int32(len(topics))
+        for topic in topics:
+            out += _topic_start(version, topic.name, None, len(topic.partitions))
+            for row in topic.partitions:
+                _put_legacy_row(out, version, row)
         out += _packed_int32(throttle_time_ms)
         return out
     put_compact_count(out, len(topics))
     for topic in topics:
-        _put_topic(out, version, topic)
+        out += _topic_start(version, topic.name, topic.topic_id, len(topic.partitions))
+        for row in topic.partitions:
+            _put_row(out, version, row)
+        out.append(0)
     out += _packed_int32(throttle_time_ms)
     put_last_tags(out, node_endpoints if version >= _FIRST_LEADER_VERSION else ())
     return out
 
 
-def _put_legacy_topics(out: bytearray, version: int, topics: Sequence[ProduceTopicResult]) -> None:
-    put_count(out, len(topics))
-    for topic in topics:
-        put_string(out, topic.name or "")
-        put_count(out, len(topic.partitions))
-        for row in topic.partitions:
-            _put_legacy_row(out, version, row)
+@lru_cache(maxsize=128)
+def _topic_start(version: int, name: str | None, topic_id: UUID | None, row_count: int) -> bytes:
+    """What stands before a topic's rows."""
+    out = bytearray()
+    if version < _FIRST_FLEXIBLE_VERSION:
+        put_string(out, name or "")
+        put_count(out, row_count)
+        return bytes(out)
+    if version < _FIRST_TOPIC_ID_VERSION:
+        put_compact_string(out, name or "")
+    else:
+        out += uuid_bytes(topic_id)
+    put_compact_count(out, row_count)
+    return bytes(out)
 
 
 def _put_legacy_row(out: bytearray, version: int, row: ProducePartitionResult) -> None:
     if version < _FIRST_LOG_START_VERSION:
         out += _row_v3(row.index, row.error_code, row.base_offset, row.log_append_time_ms)
         return
-    fields = (
+    out += _row_v5(
         row.index,
         row.error_code,
         row.base_offset,
@@ -262,11 +267,10 @@ def _put_legacy_row(out: bytearray, version: int, row: ProducePartitionResult) -
         row.log_start_offset,
     )
     if version < _FIRST_RECORD_ERRORS_VERSION:
-        out += _row_v5(*fields)
-    elif not row.record_errors and row.error_message is None:
-        out += _plain_row_v8(*fields, *_NO_ERRORS_NULL_MESSAGE)
+        return
+    if not row.record_errors and row.error_message is None:
+        out += _NO_ERRORS
     else:
-        out += _row_v5(*fields)
         put_count(out, len(row.record_errors))
         for batch_index, message in row.record_errors:
             out += _packed_int32(batch_index)
@@ -274,19 +278,8 @@ def _put_legacy_row(out: bytearray, version: int, row: ProducePartitionResult) -
         put_nullable_string(out, row.error_message)
 
 
-def _put_topic(out: bytearray, version: int, topic: ProduceTopicResult) -> None:
-    if version >= _FIRST_TOPIC_ID_VERSION:
-        out += uuid_bytes(topic.topic_id)
-    else:
-        put_compact_string(out, topic.name or "")
-    put_compact_count(out, len(topic.partitions))
-    for row in topic.partitions:
-        _put_row(out, version, row)
-    out.append(0)
-
-
 def _put_row(out: bytearray, version: int, row: ProducePartitionResult) -> None:
-    fields = (
+    out += _row_v5(
         row.index,
         row.error_code,
         row.base_offset,
@@ -295,9 +288,8 @@ def _put_row(out: bytearray, version: int, row: ProducePartitionResult) -> None:
     )
     leader = row.current_leader if version >= _FIRST_LEADER_VERSION else None
     if not row.record_errors and row.error_message is None and leader is None:
-        out += _plain_row_v9(*fields, *_NO_COMPACT_ERRORS_NULL_MESSAGE_NO_TAGS)
+        out += _NO_COMPACT_ERRORS
         return
-    out += _row_v5(*fields)
     put_compact_count(out, len(row.record_errors))
     for batch_index, message in row.record_errors:
         out += _packed_int32(batch_index)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flowlog.wire.framing import FrameReader, frame
+from flowlog.wire.framing import FrameReader, HeaderReader, frame, read_request_header
 from flowlog.wire.primitives import ProtocolError
 from tests.wire.samples import examples
 
@@ -113,3 +113,24 @@ def test_a_large_frame_in_small_pieces_is_gathered_in_one_buffer() -> None:
     assert whole is not None
     assert whole == piece * count
     assert peak_bytes < 1.5 * len(whole)
+
+
+HEADERS = st.builds(
+    lambda api, number, rest: struct.pack(">hhi", *api, number) + rest,
+    st.sampled_from([(0, 8), (0, 9), (1, 9)]),
+    st.integers(0, 3),
+    st.sampled_from([b"\0\1a\0x", b"\0\1b\0", b"\0\1a", b"\0\1a\1\5\1y", b"\xff\xff\0", b""]),
+)
+
+
+@given(st.lists(HEADERS, min_size=8))
+def test_a_header_is_read_the_same_whatever_came_before_it(frames: list[bytes]) -> None:
+    reader = HeaderReader()
+    for one in frames:
+        try:
+            wanted = read_request_header(one)
+        except ProtocolError:
+            with pytest.raises(ProtocolError):
+                reader.read(one)
+        else:
+            assert reader.read(one) == wanted

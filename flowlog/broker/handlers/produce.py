@@ -100,9 +100,9 @@ def handle(
         return _handle_transactional(request, request.transactional_id, context)
     uncommitted: list[Appended] = []
     deferred: list[Deferred] = []
-    results = [
-        _append_topic(topic, request, context, uncommitted, deferred) for topic in request.topics
-    ]
+    results = []
+    for topic in request.topics:  # A comprehension is one more call in Python 3.11.
+        results.append(_append_topic(topic, request, context, uncommitted, deferred))  # noqa: PERF401
     if not uncommitted and not deferred:
         return _answer(request, context, results)
     if deferred or any(one.waits_for_disk for one, _, _ in uncommitted):
@@ -319,7 +319,6 @@ def _append(
     context: RequestContext,
     uncommitted: list[Appended],
     verification: Verification | None,
-    *,
     is_read: bool = False,
 ) -> None:
     result = partition.append(
@@ -329,9 +328,6 @@ def _append(
         verification=verification,
         is_conformed=is_read,
     )
-    row.base_offset = result.base_offset
-    row.log_append_time_ms = result.log_append_time_ms
-    row.log_start_offset = result.log_start_offset
-    end_offset = result.last_offset + 1
-    if not partition.is_committed(end_offset):
-        uncommitted.append((partition, end_offset, row))
+    row.base_offset, last_offset, row.log_append_time_ms, row.log_start_offset, _ = result
+    if not partition.is_committed(last_offset + 1):
+        uncommitted.append((partition, last_offset + 1, row))

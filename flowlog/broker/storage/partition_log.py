@@ -266,7 +266,8 @@ class PartitionLog:
         if batch.producer_id >= 0:
             self._note_producer(batch, marker, base_offset, now_ms)
         append_time_ms = now_ms if config.takes_append_time else -1
-        return AppendResult(base_offset, last_offset, append_time_ms, self.log_start_offset, False)
+        fields = base_offset, last_offset, append_time_ms, self.log_start_offset, False
+        return tuple.__new__(AppendResult, fields)  # half the time of `AppendResult(...)`
 
     async def conform(self, batches: Buffer, *, now_ms: int) -> Buffer:
         """Read a client's batch in a thread; what to append, checked and as the topic wants it.

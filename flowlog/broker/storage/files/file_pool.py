@@ -122,7 +122,8 @@ class PooledFile:
         return self._use().pread(size, position)
 
     def pwrite(self, data: Buffer, position: int) -> None:
-        self._use().pwrite(data, position)
+        self.was_used = True
+        (self.descriptor or self._use()).pwrite(data, position)
 
     def pwritev(self, buffers: Sequence[Buffer], position: int) -> None:
         self._use().pwritev(buffers, position)
