@@ -19,10 +19,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from time import perf_counter
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from flowlog.broker import long_requests
-from flowlog.broker.cluster.cluster import Cluster
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
 from flowlog.broker.handlers.common.context import Client, RequestContext, Services
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
@@ -40,6 +39,9 @@ from flowlog.wire.framing import frame as size_before
 from flowlog.wire.primitives import ProtocolError
 
 from .handlers.common.context import Api, Body, Buffer
+
+if TYPE_CHECKING:
+    from flowlog.broker.cluster.cluster import Cluster
 
 logger = logging.getLogger(__name__)
 

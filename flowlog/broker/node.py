@@ -11,7 +11,7 @@ import os
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from uuid import uuid4
 
 import anyio.to_thread
@@ -20,7 +20,6 @@ from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide_restored_topics
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
-from flowlog.broker.cluster.controller import ClusterController
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
@@ -54,9 +53,6 @@ from flowlog.broker.controller.records import (
 from flowlog.broker.controller.snapshot import SnapshotFolder, partition_record
 from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
-from flowlog.broker.raft.machine import Key
-from flowlog.broker.raft.quorum import Quorum
-from flowlog.broker.raft.quorum_state import StateFile
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, sort_out_logs
 from flowlog.broker.storage.directory_files import START_ANEW
@@ -77,6 +73,9 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.reserve import Reserve
 from flowlog.clock import Clock, ExpiryTime
 from flowlog.errors import ConfigError, FlowlogError, StorageError
+
+if TYPE_CHECKING:
+    from flowlog.broker.raft.quorum import Quorum
 
 SILENT_PRODUCERS: Final = 1_000_000
 """Ids to skip above those found in logs: who has written nothing yet is in none."""
@@ -162,6 +161,11 @@ class Node:
         Raises:
             DirectoriesError: the data folder is of another cluster.
         """
+        from flowlog.broker.cluster.controller import ClusterController
+        from flowlog.broker.raft.machine import Key
+        from flowlog.broker.raft.quorum import Quorum
+        from flowlog.broker.raft.quorum_state import StateFile
+
         directory = self.directory
         directory.settle_identity(directory.cluster_id)
         directory.remember_voters(self.config.text("controller.quorum.voters") or "")

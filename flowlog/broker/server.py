@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from types import SimpleNamespace, TracebackType
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
 from anyio.abc import TaskGroup
@@ -24,10 +24,6 @@ from flowlog.broker import descriptors
 from flowlog.broker.admin.features import FeatureAdmin
 from flowlog.broker.admin.quotas import QuotaAdmin
 from flowlog.broker.admin.topics import TopicAdmin, TopicDefaults
-from flowlog.broker.cluster.cluster import Cluster
-from flowlog.broker.cluster.controller import ClusterController
-from flowlog.broker.cluster.controller_requests import ClusterProducerIds, ClusterTopics
-from flowlog.broker.cluster.image_follower import ImageFollower
 from flowlog.broker.cluster.joining import find_cluster
 from flowlog.broker.cluster.transactions import ClusterGate
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -47,7 +43,6 @@ from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.node import Node
 from flowlog.broker.peers import Address
-from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetch_sessions import FetchSessions
 from flowlog.broker.request_memory import RequestMemory
 from flowlog.broker.storage.directory_files import START_ANEW
@@ -56,6 +51,10 @@ from flowlog.clock import Clock, SystemClock
 from flowlog.errors import FlowlogError
 
 from .apis import load_apis
+
+if TYPE_CHECKING:
+    from flowlog.broker.cluster.cluster import Cluster
+    from flowlog.broker.raft.quorum import Quorum
 
 logger = logging.getLogger(__name__)
 
@@ -156,6 +155,12 @@ class BrokerServer:
 
     async def _join(self, node: Node, quorum: Quorum, stack: AsyncExitStack) -> None:
         """Find the others, learn the cluster's metadata, and take this broker's place in it."""
+        # Imported here: a single broker starts sooner without the cluster's code.
+        from flowlog.broker.cluster.cluster import Cluster
+        from flowlog.broker.cluster.controller import ClusterController
+        from flowlog.broker.cluster.controller_requests import ClusterProducerIds, ClusterTopics
+        from flowlog.broker.cluster.image_follower import ImageFollower
+
         config = self.config
         assert isinstance(node.controller, ClusterController)
         cluster = self._cluster = Cluster(

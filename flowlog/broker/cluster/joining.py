@@ -16,8 +16,8 @@ from uuid import NAMESPACE_URL, uuid5
 import anyio.to_thread
 
 from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
+from flowlog.broker.controller.metadata_log import TOPIC
 from flowlog.broker.peers import Address, PeerError, Peers
-from flowlog.broker.raft.quorum import TOPIC
 from flowlog.broker.storage.directory_files import VOTERS, read_identity
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.os_file_system import OsFiles

@@ -5,7 +5,7 @@ asks the coordinator, wherever that is, whether a batch belongs to a transaction
 from __future__ import annotations
 
 from collections.abc import Awaitable, Collection, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 from kio.schema.errors import ErrorCode
@@ -18,7 +18,9 @@ from flowlog.broker.transactions.markers import Marker, MarkerPort
 from flowlog.broker.transactions.transaction import TopicPartition
 from flowlog.wire import messages
 
-from .cluster import Cluster
+if TYPE_CHECKING:
+    from flowlog.broker.cluster.cluster import Cluster
+
 
 WRITE_MARKERS, WRITE_MARKERS_VERSION = 27, 2
 ADD_PARTITIONS, ADD_PARTITIONS_VERSION = 24, 5

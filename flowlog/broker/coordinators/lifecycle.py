@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import anyio
@@ -19,8 +19,6 @@ from flowlog.broker.admin.topics import (
     TRANSACTIONS_TOPIC,
     TopicAdmin,
 )
-from flowlog.broker.cluster.cluster import Cluster
-from flowlog.broker.cluster.share_states import ClusterShareStates, Keepers
 from flowlog.broker.cluster.transactions import ClusterMarkers
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.groups.coordinator import GroupCoordinator
@@ -42,6 +40,9 @@ from .transactions import (
     transaction_version,
 )
 
+if TYPE_CHECKING:
+    from flowlog.broker.cluster.cluster import Cluster
+
 
 class Coordinators:
     """Every coordinator of this broker; `run` is their background task."""
@@ -59,6 +60,8 @@ class Coordinators:
         self.share_states = share_state_coordinator(config, image, partitions, topics, clock)
         states: SharePersister = self.share_states
         if cluster is not None:
+            from flowlog.broker.cluster.share_states import ClusterShareStates, Keepers
+
             keepers = Keepers(cluster, self.share_states)
             states = ClusterShareStates(keepers, partition_exists(image))
         self.shares = share_partitions(config, image, partitions, node.configs, states, clock)

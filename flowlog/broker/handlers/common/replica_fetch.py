@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.cluster.cluster import Cluster
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.parked import Parked
 from flowlog.broker.replication.partition import Partition
@@ -27,6 +26,9 @@ from flowlog.wire.fetch import (
     FetchTopicResult,
     NodeEndpoint,
 )
+
+if TYPE_CHECKING:
+    from flowlog.broker.cluster.cluster import Cluster
 
 METADATA_TOPIC_ID: Final = UUID(int=1)
 
