@@ -43,6 +43,7 @@ RETIRED_FIELD_VERSIONS: Final[Mapping[tuple[str, str], tuple[int, ...]]] = {
 
 
 _Fields = dict[str, FieldSchema]
+_CLASSES: dict[tuple[str, Direction], Mapping[str, type[Any]]] = {}
 
 
 @cache
@@ -55,7 +56,8 @@ def message_classes(name: str, direction: Direction) -> Mapping[str, type[Any]]:
     made: dict[str, type[Any]] = {}
     for struct_name, fields in merged.items():
         made[struct_name] = _make_class(struct_name, fields, made, f"{__name__}.{name}")
-    return MappingProxyType(made)
+    # Two threads may get here at once: both must return the same classes.
+    return _CLASSES.setdefault((name, direction), MappingProxyType(made))
 
 
 def message_class(name: str, direction: Direction) -> type[Any]:

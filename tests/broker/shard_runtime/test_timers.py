@@ -8,6 +8,7 @@ import anyio
 import pytest
 import trio.testing
 
+from flowlog.broker.shard_runtime.runtime import ShardState
 from flowlog.broker.shard_runtime.shards import FAILED_TIMER_PAUSE_S, READ_FIRST_S, Shards
 
 
@@ -28,7 +29,7 @@ def test_timers_pause_only_after_a_failure(fails: bool, second_s: float) -> None
         clock = Mock(monotonic_ms=lambda: round(anyio.current_time() * 1000))
         shards = Shards("topic", clock=clock, new_machine=Mock(), open_log=Mock())
         machine = Mock(next_deadline_ms=lambda: deadlines[0])
-        shards._shards[0] = Mock(machine=machine, on_timer=on_timer)
+        shards._shards[0] = Mock(machine=machine, on_timer=on_timer, state=ShardState.ACTIVE)
         with anyio.move_on_after(60):
             await shards.run()
 

@@ -195,7 +195,7 @@ def read_log(bootstrap: str, topic: str, partition: int) -> list[tuple[int, int]
 def _read_up_to(consumer: Any, end: int) -> list[tuple[int, int]]:
     found: list[tuple[int, int]] = []
     deadline = time.monotonic() + _DEADLINE_S
-    while not found or found[-1][0] < end - 1:
+    while (found[-1][0] + 1 if found else 0) < end:
         if time.monotonic() > deadline:
             raise NoProgressError(f"read {len(found)} records, up to {found[-1:]}, of {end}")
         for message in consumer.consume(10_000, 1.0):
