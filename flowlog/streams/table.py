@@ -203,13 +203,30 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
             TopologyError: the table hands windows on before they are final, and each would count
                 several times.
         """
+        self._check_final()
+        return super().group_by(key_of, name=name, key=key, partitions=partitions)
+
+    def filter(
+        self, predicate: Callable[[V], object], *, name: str | None = None
+    ) -> Stream[Windowed[K], V]:
+        """The closed windows for which the function is true. Raises as `group_by`."""
+        self._check_final()
+        return super().filter(predicate, name=name)
+
+    def map(
+        self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
+    ) -> Stream[Windowed[K], R]:
+        """What the function makes of each closed window. Raises as `group_by`."""
+        self._check_final()
+        return super().map(function, name=name, value=value)
+
+    def _check_final(self) -> None:
         node = self._as_node()
         if isinstance(node, FoldNode) and not node.emits_on_close:
             raise TopologyError(
                 f"the windows of {node.name} change until they close: each would count several times",
                 hint='emit="close" hands each on once; for the changes, @app.stream(table)',
             )
-        return super().group_by(key_of, name=name, key=key, partitions=partitions)
 
     @property
     def local(self) -> LocalWindows[K, V]:

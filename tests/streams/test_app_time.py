@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
+from flowlog.streams.errors import TopologyError
 
 
 @pytest.mark.parametrize("is_rekeyed", [False, True])
@@ -134,3 +135,30 @@ def test_a_table_behind_held_updates_takes_back_only_rows_that_it_got() -> None:
         for at in range(6):
             t.send(clicks, "", key="k", timestamp=at)
         assert dict(t.table(sizes).items()) == {3: 0, 6: 1}
+
+
+@pytest.mark.parametrize("other", [{"ttl": "1h"}, {"window": fl.tumbling("1m")}])
+def test_idle_close_does_not_move_the_time_of_steps_beside_it(other: Any) -> None:
+    def make(*, is_apart: bool) -> fl.App:
+        app = fl.App("shop")
+        clicks = app.topic("clicks", value=int)
+        own = clicks.repartition(name="own") if is_apart else clicks
+        own.count(name="daily", window=fl.tumbling("1d"), idle_close="30s")
+        app.table(clicks, name="other", agg=fl.agg(n=fl.count()), **other).to("out")
+        return app
+
+    with pytest.raises(TopologyError, match="would move time ahead for other"):
+        make(is_apart=False).topology()
+    app = make(is_apart=True)
+    with app.test() as t:
+        for at in range(3):
+            t.send(app.topics["clicks"], 1, key="k", timestamp=at)
+            t.advance("40s")
+        assert [record.value["n"] for record in t.read(app.topics["out"])] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("method", ["filter", "map"])
+def test_sessions_that_may_still_merge_are_not_filtered_or_mapped(method: str) -> None:
+    visits = fl.App("shop").topic("clicks", value=int).count(name="n", window=fl.session("1m"))
+    with pytest.raises(TopologyError, match="change until they close"):
+        getattr(visits, method)(bool)

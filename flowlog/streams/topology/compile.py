@@ -14,7 +14,15 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.windows.kinds import SessionWindow
 
-from .delays import gathers, goes_by_time, holders, input_delay_ms, is_awaited, output_delay_ms
+from .delays import (
+    check_idle_close,
+    gathers,
+    goes_by_time,
+    holders,
+    input_delay_ms,
+    is_awaited,
+    output_delay_ms,
+)
 from .fuse import Fuser
 from .loops import check_loops, late_joins
 from .names import changelog_topic, repartition_topic
@@ -81,6 +89,8 @@ def compile_topology(
 
     draft = Topology(app, on_error, cut(), (), ())  # loops show only now
     check_loops(draft)
+    for sub_topology in draft.sub_topologies:
+        check_idle_close(sub_topology.stores)
     histories = _add_histories(late_joins(draft))
     _check_names([*nodes, *histories])
     sub_topologies = cut() if histories else draft.sub_topologies

@@ -6,8 +6,9 @@ must stay behind by as much: in the same task see `Stage.delay_ms`, in others `R
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 
+from flowlog.streams.errors import TopologyError
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import SlidingWindow
 
@@ -56,6 +57,35 @@ def goes_by_time(node: Node) -> bool:
 def is_awaited(node: Node) -> bool:
     """Whether a step's results get to one that goes by time, in any task."""
     return any(goes_by_time(child) or is_awaited(child) for child in node.children)
+
+
+def check_idle_close(stores: Sequence[StoreNode]) -> None:
+    """`idle_close` moves the time of the whole task: no step beside it may depend on that time.
+
+    Raises:
+        TopologyError: such a step would expire keys, fire timers or close windows too early.
+    """
+    for node in stores:
+        if not isinstance(node, FoldNode | StreamJoinNode) or node.idle_close_ms is None:
+            continue
+        for other in filter(goes_by_time, stores):
+            is_its_input = _leads_to(other, node) and not measures_gaps(other)
+            if not (is_its_input or _leads_to(node, other) or _close_together(node, other)):
+                raise TopologyError(
+                    f"idle_close of {node.name} would move time ahead for {other.name} too",
+                    code="IDLE_CLOSE_SHARED",
+                    hint=f'give {node.name} its own time: read its input through .repartition(name="...")',
+                )
+
+
+def _leads_to(node: Node, other: Node) -> bool:
+    return node is other or any(_leads_to(child, other) for child in node.children)
+
+
+def _close_together(node: Node, other: Node) -> bool:
+    return (
+        isinstance(node, FoldNode) and isinstance(other, FoldNode) and node.window == other.window
+    )
 
 
 def holders(node: Node, repartitions: Container[Node]) -> set[Node]:
