@@ -34,6 +34,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 from starlette.applications import Starlette
+from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
@@ -66,6 +67,13 @@ KEY_PARAMETERS: Final = ("since", "until", "limit", "after", "wait", "stale_ok")
 TABLE_PARAMETERS: Final = (*KEY_PARAMETERS, "prefix", "from_key", "to_key", "local")
 
 
+class _KeyConvertor(PathConvertor):
+    regex = "(?s:.*)"  # A key may have newlines too.
+
+
+register_url_convertor("flowlog_key", _KeyConvertor())
+
+
 def build_asgi(worker: Worker, tables: RoutedTables) -> Starlette:
     """The worker's ASGI application."""
     routes = _Routes(worker, tables)
@@ -73,7 +81,7 @@ def build_asgi(worker: Worker, tables: RoutedTables) -> Starlette:
         routes=[
             Route("/v1/tables", routes.list_tables),
             Route("/v1/tables/{table}", routes.scan),
-            Route("/v1/tables/{table}/{key:path}", routes.get),
+            Route("/v1/tables/{table}/{key:flowlog_key}", routes.get),
             Route("/v1/topology", routes.topology),
             Route("/v1/tasks", routes.tasks),
             Route("/healthz", routes.health),
