@@ -59,6 +59,8 @@ TURN_S: Final = 0.005
 API_VERSIONS: Final = 18
 WHILE_JOINING: Final = frozenset({1, 2, API_VERSIONS})
 """Fetch and ListOffsets: other nodes copy the metadata and partitions."""
+SHORT_FETCH_BYTES: Final = 512
+"""Such a Fetch names few partitions, and does not queue behind long ones."""
 PRODUCE: Final = 0
 FETCH: Final = 1
 """Only Produce is before it. Both are carried out at once, however long they are, and may name what
@@ -329,7 +331,8 @@ class Connection(asyncio.Protocol):
             return
         if self._services.cluster is not None and self._is_for_others(api, frame):
             return
-        turns = self._services.api_turns[api.key] if api.key > FETCH else None
+        takes_turns = api.key != PRODUCE and (api.key != FETCH or len(frame) > SHORT_FETCH_BYTES)
+        turns = self._services.api_turns[api.key] if takes_turns else None
         if turns is not None and turns.is_used_up:
             self._busy = True
             self._waiting.appendleft(frame)

@@ -261,8 +261,15 @@ async def test_a_few_requests_that_take_long_do_not_hold_up_others(
             await eager.receive_frame()
 
 
+ALL_METADATA = struct.pack(">hhihi", METADATA, 1, 1, -1, -1)
+LONG_FETCH = struct.pack(
+    ">hhih iiiib ih1si", 1, 4, 1, -1, -1, 0, 0, MIB, 0, 1, 1, b"t", 40
+) + b"".join(struct.pack(">iqi", partition, 0, MIB) for partition in range(40))
+
+
+@pytest.mark.parametrize("costly", [ALL_METADATA, LONG_FETCH], ids=["metadata", "fetch"])
 async def test_costly_requests_on_many_connections_do_not_hold_up_other_apis(
-    broker: LocalBroker, monkeypatch: pytest.MonkeyPatch
+    broker: LocalBroker, monkeypatch: pytest.MonkeyPatch, costly: bytes
 ) -> None:
     monkeypatch.setattr("flowlog.broker.api_turns.API_TURN_S", 0)
     async with AsyncExitStack() as stack:
@@ -272,7 +279,7 @@ async def test_costly_requests_on_many_connections_do_not_hold_up_other_apis(
         ]
         *eager, other = (connection_of(broker, client) for client in clients)
         for connection in eager:  # All arrive in one pass of the event loop.
-            connection.data_received(struct.pack(">ihhihi", 14, METADATA, 1, 1, -1, -1))
+            connection.data_received(struct.pack(">i", len(costly)) + costly)
         other.data_received(struct.pack(">ihhih", 10, API_VERSIONS, 0, 1, -1))
         assert [len(one._waiting) for one in (*eager, other)] == [0, 1, 1, 1, 0]
         eager[1].abort()
