@@ -147,7 +147,7 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
     "faust": PythonFramework(
         "Faust",
         "faust_program.py",
-        ("faust-streaming==0.15.3", "faust-streaming-rocksdb==0.9.3"),
+        ("faust-streaming==0.15.3", "faust-streaming-rocksdb==0.9.3", "aiokafka==0.14.0"),
         share=0.02,
         jobs=("map", "count", "tumbling", "rekey"),
     ),
