@@ -1,7 +1,7 @@
-"""What an app has on its cluster: offsets, workers, and the topics that it made for itself.
+"""An app's resources on its cluster: offsets, workers and internal topics.
 
-With the app's code that is known exactly. Without it, the metadata of its commits name tables and
-topics, and other topics are told by their names.
+With the app's code, the inventory is exact. Without it, tables and topics come from the commit
+metadata, and other topics are recognized by name.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _KINDS: Final = ("changelog", "repartition")
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """An app's things.
+    """An app's commits and topics.
 
     positions: what it committed with its offsets, by topic and partition.
     partition_counts: of all topics of the cluster.
@@ -55,7 +55,7 @@ class Inventory:
 
 
 def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None) -> Inventory:
-    """Ask the cluster.
+    """Fetch the app's inventory from the cluster.
 
     Raises:
         ClientError: it does not answer.
@@ -99,13 +99,13 @@ def members_of(cluster: Cluster, app: str) -> tuple[GroupMember, ...]:
 
 
 def _named(app: str, positions: Collection[TaskPosition]) -> set[str]:
-    """The internal topics that commits name; of a table that is a topic, one that never was."""
+    """The internal topics named in commits, including nonexistent changelogs of source tables."""
     changelogs = {changelog_topic(app, name) for one in positions for name in one.stores}
     return changelogs | {topic for one in positions for topic in one.sent}
 
 
 def _of_others(cluster: Cluster, app: str, topics: Collection[str]) -> set[str]:
-    """Of these, the topics of apps whose names begin with this one's: shop-eu beside shop."""
+    """The given topics that belong to apps whose names extend this one's: shop-eu for shop."""
     if not topics:
         return set()
     found: set[str] = set()

@@ -1,7 +1,7 @@
-"""Resets an app: its next worker computes every table anew, from the start or from a time.
+"""Resets an app: its next worker recomputes every table, from the start or from a given time.
 
-The order makes an interrupted reset safe: first the group's offsets go, and a worker refuses state
-without offsets; then the topics that hold the state.
+An interrupted reset is safe: the group's offsets are deleted before the state topics, and a worker
+refuses state that has no offsets.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ log: Final = logging.getLogger("flowlog.streams.reset")
 class ResetPlan:
     """What a reset does.
 
-    topics: internal ones, to be deleted.
-    sources: whose offsets are forgotten.
+    topics: internal topics to delete.
+    sources: topics whose committed offsets are deleted.
     offsets: where the next worker begins instead of at the start.
-    state: folders of this machine's stores, to be deleted; those elsewhere are given up by the
-        workers that find them, for their changelogs are gone.
+    state: local store folders to delete. Workers on other machines discard their stores when they
+        find the changelogs gone.
     """
 
     app: str
@@ -62,7 +62,7 @@ def plan_reset(
     topology: Topology | None,
     state_dir: Path,
 ) -> ResetPlan:
-    """Find out what there is to do.
+    """Plan a reset without changing anything.
 
     Raises:
         StateError: APP_RUNS, workers of the app are running.
@@ -89,7 +89,7 @@ def plan_reset(
 
 
 def shortened(cluster: Cluster, topics: Collection[str]) -> list[str]:
-    """Those of which the first records are gone: tables that are computed anew lack them."""
+    """The topics whose earliest records were deleted, so recomputed tables will miss them."""
     parts = [part for topic in topics for part in partitions_of(cluster, topic)]
     return sorted({part.topic for part, start in start_offsets(cluster, parts).items() if start})
 
@@ -117,14 +117,14 @@ def refuse_running(cluster: Cluster, inventory: Inventory) -> None:
 
 
 def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
-    """Do it.
+    """Execute the plan.
 
     Raises:
-        ClientError: the cluster refuses; a reset that is begun again goes on.
+        ClientError: the cluster refuses; running the reset again resumes it.
     """
     for folder in plan.state:
         delete_stores(folder)
-    for producer in plan.producers:  # of killed workers, which may be alive after all
+    for producer in plan.producers:  # fence killed workers, which may still be alive
         end_transaction_of(cluster.settings, producer)
     try:
         delete_group(cluster, plan.app)
@@ -139,7 +139,7 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
 
 
 def _wait_until_gone(cluster: Cluster, topics: Sequence[str]) -> None:
-    """A worker that starts at once must not take a topic for there that is being deleted."""
+    """Wait for the deletions, so that a worker started right away does not see the old topics."""
     deadline_s = time.monotonic() + cluster.timeout_s
     while left := set(topics).intersection(cluster.topic_names()):
         if time.monotonic() > deadline_s:

@@ -1,7 +1,7 @@
-"""What keeps an app from starting on a cluster where an earlier version of it has run.
+"""Startup checks against the state that an earlier version of the app left on the cluster.
 
-Which tables and topics that version had is in the metadata of its commits. Whoever starts without
-looking would leave state behind, or go on without it, and say nothing.
+The commit metadata lists that version's tables and topics. Without these checks, a worker would
+silently orphan state or run without it.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from .inventory import Inventory, take_inventory
 
 _PARTS: Final = ("keys", "values", "windows")
 _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
-"""Kinds of keys that are text; each is one of the next kind too."""
+"""Key types stored as text; each is a subset of the next."""
 _KINDS: Final = frozenset(
     ("str", "bytes", "int", "float", "int32", "int64", "float64", "json", "agg", "windowed")
 )
 
 
 def state_form(node: StoreNode) -> str:
-    """The form of a table that folds, or of a step with state; "" for others."""
+    """The key, value and window types of a fold or stateful step; "" for other nodes."""
     if not isinstance(node, FoldNode | StatefulNode):
         return ""
     value = _kind(node.state_serde)
-    if value in ("int", "float"):  # a number may become another: reading it tells
+    if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
     window = node.window if isinstance(node, FoldNode) else None
     return f"{_kind(node.state_key_serde)} {value} {_window(window)}"
@@ -54,7 +54,7 @@ def form_change(before: str, now: str) -> str:
 
 
 def has_narrower_keys(before: str, now: str) -> bool:
-    """Whether not every key of the earlier form need be one of the new form."""
+    """Whether some keys of the earlier form may be invalid in the new form."""
     old, new = (_TEXTS.get(form.partition(" ")[0], 0) for form in (before, now))
     return old > new > 0
 
@@ -103,7 +103,7 @@ def check_start(cluster: Cluster, topology: Topology) -> None:
 
 
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
-    """What a worker would refuse to start with, each with the way out."""
+    """The errors that would keep a worker from starting, each with a remedy."""
     own = {node.name for _, node in topology.stores() if isinstance(node, FoldNode | StatefulNode)}
     renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
     if renamed is not None:
@@ -122,7 +122,7 @@ def check_partition_counts(topology: Topology, counts: Mapping[str, int]) -> dic
     """How many partitions the internal topics have, or have to have.
 
     Args:
-        counts: of the topics that there are.
+        counts: partition counts of the existing topics.
 
     Raises:
         TopologyError: a source's partition count changed after the app ran, or see
@@ -145,7 +145,7 @@ def check_partition_counts(topology: Topology, counts: Mapping[str, int]) -> dic
 def _renamed(
     topology: Topology, own: Collection[str], known: Collection[str], topics: Collection[str]
 ) -> StateError | None:
-    """A table is new while the changelog of one that is gone is still there."""
+    """Detect a rename: a table is new while a removed table's changelog still exists."""
     new = [name for name in sorted(own) if changelog_topic(topology.app, name) not in topics]
     left = [
         name
@@ -183,7 +183,7 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 
 def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
-    """Tables whose state would be read as something else than it was written as."""
+    """Errors for tables whose state would be read in a different form than it was written in."""
     forms: dict[str, str] = {}
     for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
         forms.update(zip(position.stores, position.forms, strict=False))
@@ -201,7 +201,7 @@ def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateEr
 def moved_offsets(
     cluster: Cluster, topology: Topology, inventory: Inventory
 ) -> Iterator[StateError]:
-    """Tables with state whose input's offsets the app did not commit itself, or that are gone.
+    """Errors for tables with state whose input offsets are missing or were set externally.
 
     A worker finds out more when it has restored the table; see `TaskSet`.
     """
@@ -227,7 +227,7 @@ def moved_offsets(
 def _foreign_offsets(
     cluster: Cluster, topology: Topology, inventory: Inventory
 ) -> Iterator[StateError]:
-    """Ask the cluster for what `counted_again` has to know; nothing if all offsets are the app's."""
+    """Fetch the inputs of `counted_again` and run it, unless the app committed all offsets."""
     offsets = inventory.foreign_offsets
     if not offsets:
         return
@@ -244,13 +244,13 @@ def counted_again(
     ends: Mapping[Partition, int],
     filled: Collection[str],
 ) -> Iterator[StateError]:
-    """Topics whose records tasks without state would send again to tables that may hold them.
+    """Errors for topics that stateless tasks would replay into tables, counting records twice.
 
-    Tasks with state know how far they have read, and are checked once it is restored; see `TaskSet`.
+    Stateful tasks record how far they have read, and are checked after restore; see `TaskSet`.
 
     Args:
-        offsets: those of the group that another program has set.
-        ends: of the same partitions.
+        offsets: the group's offsets that another program has set.
+        ends: the end offsets of those partitions.
         filled: the changelogs that are not empty.
     """
     for sub_topology in topology.sub_topologies:
@@ -273,12 +273,12 @@ def counted_again(
 
 
 def _has_state(node: StoreNode) -> bool:
-    """Whether it cannot be read again from its topic."""
+    """Whether the store has state that cannot be reread from a source topic."""
     return not isinstance(node, TableSourceNode)
 
 
 def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]:
-    """The tables that get what the tasks of a sub-topology send on."""
+    """The stateful tables downstream of a sub-topology."""
     left, seen = [start], set[int]()
     while left:
         sub_topology = left.pop()
@@ -291,7 +291,7 @@ def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]
 
 
 def offsets_moved(app: str, message: str) -> StateError:
-    """Records that a table has counted would be read again."""
+    """The error for offsets that would replay records a table has already counted."""
     return StateError(
         message,
         code="OFFSETS_MOVED",

@@ -1,4 +1,4 @@
-"""Makes the topics that an app needs, checks the ones that exist, and notices when one goes."""
+"""Creates the topics that an app needs, checks existing ones, and detects deletions."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ APPEAR_WAIT_S: Final = 30.0
 WATCH_S: Final = 5.0
 SURE_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is asked again
 _NEWER: Final = "message.timestamp.after.max.ms"
-"""Brokers before Kafka 3.6 do not know it, nor do they need it."""
+"""Brokers before Kafka 3.6 neither support nor need this setting."""
 
 
 def prepare_topics(
     cluster: Cluster, topology: Topology, *, partitions: int | None = None
 ) -> dict[str, int]:
-    """Make what is missing; return the partition counts of all topics of the app.
+    """Create missing topics; return the partition counts of all of the app's topics.
 
     Args:
-        partitions: of topics that do not say; the broker's default if None.
+        partitions: the count for topics that specify none; the broker's default if None.
 
     Raises:
         TopologyError: topics that exist with counts that do not fit.
@@ -65,7 +65,7 @@ def prepare_topics(
 
 
 def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:
-    """Those of which the newest record of each key is needed for ever, and those of streams."""
+    """The table source topics, which must keep each key's latest record, and the stream ones."""
     tables = {table.topic.name for table in topology.global_tables}
     streams: set[str] = set()
     for sub_topology in topology.sub_topologies:
@@ -142,16 +142,16 @@ def _wait_for(cluster: Cluster, names: list[str]) -> dict[str, int]:
 
 
 class TopicWatch:
-    """Notices that a topic that the app reads was deleted, made anew or widened while a worker runs.
+    """Detects that a topic the app reads was deleted, recreated or given more partitions.
 
-    Clients go by names and offsets: in a new topic of the same name they would skip what lies before
-    the old topic's offset, and say nothing.
+    Clients track only names and offsets, so in a recreated topic they would silently skip the
+    records below the old offset.
     """
 
     def __init__(self, cluster: Cluster, topology: Topology, counts: dict[str, int]) -> None:
         """Ask for the topics' ids. Raises TOPIC_NOT_FOUND.
 
-        `counts`: their partitions; kept up to date from now on.
+        `counts`: the topics' partition counts; updated in place from now on.
         """
         names = {*topology.source_topics(), *(topic.name for topic in topology.internal_topics)}
         self.ids: Mapping[str, str] = topic_ids(cluster, names)
@@ -165,7 +165,7 @@ class TopicWatch:
         self._has_grown = False
 
     def check(self) -> None:
-        """Ask now, and wait for the answer.
+        """Check the topics now, blocking until the cluster responds.
 
         Raises:
             StateError: TOPIC_DELETED, TOPIC_REPLACED.
@@ -180,7 +180,7 @@ class TopicWatch:
             time.sleep(SURE_AFTER_S)
 
     def maybe_check(self) -> bool:
-        """Ask every so often, and look at the answer when it is there. Raises as `check`.
+        """Check periodically, without blocking. Raises the same errors as `check`.
 
         Returns whether there are new partitions since the last call.
         """
@@ -231,7 +231,7 @@ class TopicWatch:
 
 
 def replaced(app: str, topic: str, option: str) -> StateError:
-    """A topic was deleted and made anew, and the app's offsets are of the old one, or of both.
+    """The error for a recreated topic: the app's offsets refer to the old topic, or to both.
 
     `option`: see `ClientSettings`.
     """

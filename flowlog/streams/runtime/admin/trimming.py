@@ -1,4 +1,4 @@
-"""Deletes what has been read from repartition topics: they keep records for ever otherwise."""
+"""Deletes consumed records from repartition topics, which would otherwise keep them forever."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ INTERVAL_S: Final = 30.0
 
 
 class Trimmer:
-    """Asks for DeleteRecords every so often; whether it succeeds does not matter to the app."""
+    """Sends DeleteRecords periodically; failures do not affect the app."""
 
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         self._cluster = cluster
@@ -27,7 +27,7 @@ class Trimmer:
         self._next_s = time.monotonic() + INTERVAL_S
 
     def maybe_trim(self, tasks: Sequence[Task]) -> None:
-        """Ask, if it is time; the answer is not waited for."""
+        """Send the request if it is due, without waiting for the response."""
         if not self._topics or time.monotonic() < self._next_s:
             return
         from confluent_kafka import TopicPartition
