@@ -1,11 +1,12 @@
-"""By which protocol the workers of an app share its tasks.
+"""Chooses the group protocol that distributes an app's tasks among its workers.
 
-Where the broker has the `flowlog` assignor it is the new one (KIP-848): a change moves only what has
-to move, and the other tasks work on. Elsewhere it is the classic one with the `range` assignor: all
-tasks stop for a moment. Why, and why not another: docs/decisions/0013-sharing-tasks.md.
+If the broker has the `flowlog` assignor, workers use the consumer protocol (KIP-848): a rebalance
+moves only the tasks it has to, and the rest keep running. Otherwise they use the classic protocol
+with the `range` assignor, and all tasks pause briefly. Rationale and alternatives:
+docs/decisions/0013-sharing-tasks.md.
 
-A group is never split: a broker with that assignor takes members of both kinds into one group, and
-all others get the classic kind only.
+A group is never split: a broker with that assignor accepts both protocols in one group, and with
+other brokers all workers use the classic protocol.
 """
 
 from __future__ import annotations
@@ -27,33 +28,33 @@ log: Final = logging.getLogger("flowlog.streams.group")
 ASSIGNOR: Final = "flowlog"
 _UPGRADING: Final = ("upgrade", "bidirectional")
 
-# How long a killed worker is waited for. Of classic groups brokers ask for 6 seconds at least.
+# The time to detect a killed worker. Brokers require at least 6 seconds for classic groups.
 _CLASSIC: Final = {
     "partition.assignment.strategy": "range",
     "session.timeout.ms": 6_000,
-    "heartbeat.interval.ms": 250,  # so much later than the first the last worker hears of a change
+    "heartbeat.interval.ms": 250,  # how far apart workers may learn of a rebalance
 }
 _TIMES: Final = {"session.timeout.ms": 4_000, "heartbeat.interval.ms": 500}
 
 
 class GroupProtocol(Enum):
-    """The value is librdkafka's word for it."""
+    """A group protocol; the value is librdkafka's name for it."""
 
     CLASSIC = "classic"
     CONSUMER = "consumer"
 
     @property
     def is_incremental(self) -> bool:
-        """Whether partitions come and go a few at a time, and not all of them at each change."""
+        """Whether a rebalance moves only some partitions instead of revoking all of them."""
         return self is GroupProtocol.CONSUMER
 
     @property
     def assignor(self) -> str:
-        """Who gets what is decided by this one."""
+        """The name of the partition assignor."""
         return ASSIGNOR if self.is_incremental else "range"
 
     def librdkafka(self, settings: ClientSettings, own: Mapping[str, Any]) -> dict[str, Any]:
-        """The configuration of a member: of the new protocol, the times are the group's."""
+        """A member's config. With the consumer protocol, timeouts are set on the group."""
         if self is GroupProtocol.CLASSIC:
             return settings.librdkafka({**_CLASSIC, **own, "group.protocol": self.value})
         config = settings.librdkafka(own)
@@ -63,7 +64,7 @@ class GroupProtocol(Enum):
 
 
 def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
-    """Choose the protocol, and tell the broker what it has to know of the group.
+    """Choose the protocol and configure the group on the broker.
 
     Raises:
         ClientError: the cluster does not answer, or refuses.
@@ -87,9 +88,9 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
 
 
 def _broker_settings(cluster: Cluster) -> dict[str, str]:
-    """Of the first broker that answers; nothing if the user may not see them.
+    """The settings of the first broker that responds; empty if the user may not read them.
 
-    Then it is none of flowlog's.
+    A broker that denies access is not a flowlog broker.
     """
     numbers = sorted(cluster.metadata().brokers)
     for number in numbers:
@@ -105,7 +106,7 @@ def _broker_settings(cluster: Cluster) -> dict[str, str]:
 
 
 def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str]) -> None:
-    """Which topics belong together, and how soon a worker is missed."""
+    """Set the group's co-partitioned topics, session timeout and heartbeat interval."""
     wanted = {
         f"consumer.{name}": str(_within_bounds(name, cluster.settings.properties, broker))
         for name in _TIMES
@@ -121,7 +122,7 @@ def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str]) -> 
 
 
 def _within_bounds(name: str, properties: Mapping[str, str], broker: Mapping[str, str]) -> int:
-    """The user's time or flowlog's, or the nearest that the broker allows."""
+    """The configured time, or flowlog's default, clamped to the broker's bounds."""
     wanted = int(properties.get(name, _TIMES[name]))
     low, high = (int(broker[f"group.consumer.{end}.{name}"]) for end in ("min", "max"))
     allowed = min(max(wanted, low), high)

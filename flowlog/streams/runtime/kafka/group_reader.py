@@ -1,4 +1,4 @@
-"""The consumer of a worker: batches by partition, and the group's decisions.
+"""A worker's consumer: delivers batches by partition and handles rebalances.
 
 With either protocol of groups partition p of every topic of a sub-topology goes to the same member,
 so that a task gets all of its inputs. Offsets and metadata are committed by the worker.
@@ -32,7 +32,7 @@ GIVE_BACK_S: Final = 10.0
 OFFSET_BEGINNING: Final = -2
 OFFSET_UNKNOWN: Final = -1001
 _NOT_BEGUN: Final = ("_STATE", "_PREV_IN_PROGRESS")
-"""What librdkafka says of a partition that it has not begun to read: it will, at its first offset."""
+"""librdkafka's seek errors for a partition not yet fetched; it will start at its first offset."""
 _SETTINGS: Final = {
     "enable.auto.commit": False,
     "enable.auto.offset.store": False,
@@ -45,7 +45,7 @@ _SETTINGS: Final = {
     "fetch.message.max.bytes": 1 << 20,
     "fetch.wait.max.ms": 100,
     "fetch.error.backoff.ms": 100,
-    "fetch.queue.backoff.ms": 5,  # else a full queue is followed by a second of nothing
+    "fetch.queue.backoff.ms": 5,  # otherwise a full queue stalls fetching for a second
     "topic.metadata.refresh.fast.interval.ms": 100,
     "metadata.max.age.ms": 60_000,
 }
@@ -53,7 +53,7 @@ _SETTINGS: Final = {
 
 @dataclass(slots=True)
 class Polled:
-    """Messages by topic and partition; and where partitions end that were read to their end."""
+    """Messages by topic and partition, and the end offsets of partitions that reached EOF."""
 
     batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
     ends: dict[TopicPart, int] = field(default_factory=dict)
@@ -89,12 +89,11 @@ class GroupReader:
 
         self.is_assigned = False
         self.membership: Any = None
-        """Who the worker was to the group when it got its partitions. Commits must say this: a
-        worker that the group has thrown out has no member id, and offsets without one are taken
-        from anybody."""
+        """The group metadata as of the last assignment. Commits must use it: an evicted worker has
+        no member id, and the broker accepts commits without one from anybody."""
         self._member_id = ""
         self.last_error_s = -inf
-        """When a broker could last not be reached: what it has for the worker is not known then."""
+        """When a broker was last unreachable; the worker's backlog is unknown at such times."""
         self._stop = stop
         self._protocol = protocol
         self.consumer: Any = Consumer(
@@ -112,14 +111,14 @@ class GroupReader:
         self._subscribe()
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
-        """What has come, about `limit` messages at most; waits only for the first.
+        """Return up to about `limit` messages, waiting only for the first.
 
         Raises:
             ClientError: the client cannot go on.
         """
         first = self.consumer.poll(timeout_s)
         self._raise_callback_error()
-        if not self._member_id:  # one that gets no partitions has a name too
+        if not self._member_id:  # a member without partitions has an id too
             self._note_member_id()
         if first is None:
             return Polled()
@@ -130,19 +129,19 @@ class GroupReader:
         return self._split(messages)
 
     def pause(self, parts: Collection[TopicPart]) -> None:
-        """Have no more messages of these partitions come."""
+        """Pause fetching these partitions."""
         if parts:
             self.consumer.pause(_topic_partitions(parts))
 
     def resume(self, parts: Collection[TopicPart]) -> None:
-        """Read partitions that had to wait."""
+        """Resume paused partitions."""
         if parts:
             self.consumer.resume(_topic_partitions(parts))
 
     def read_again(self, offsets: Mapping[TopicPart, int]) -> None:
-        """Go on at these offsets; one that is not known is where a partition is begun.
+        """Seek to these offsets; an unknown offset means the partition's initial position.
 
-        What waits in the client is dropped. Other partitions are read on, whatever the group does.
+        Buffered messages are dropped. Other partitions keep being read, whatever the group does.
         """
         from confluent_kafka import KafkaException, TopicPartition
 
@@ -154,10 +153,10 @@ class GroupReader:
                     raise client_error(error.args[0], f"read {part[0]} again") from None
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-        """Where partitions ended when something was last fetched of them; no request is made."""
+        """The cached end offsets from each partition's last fetch; sends no request."""
         ends = {}
         for part in parts:
-            with suppress(Exception):  # one that is just going away
+            with suppress(Exception):  # the partition is being revoked
                 _, end = self.consumer.get_watermark_offsets(
                     *_topic_partitions([part]), cached=True
                 )
@@ -169,17 +168,17 @@ class GroupReader:
         self.last_error_s = time.monotonic()
 
     def member_id(self) -> str:
-        """This worker's name in the group; "" before it has one. Any thread may ask."""
+        """This worker's member id; "" before it has one. Thread-safe."""
         return self._member_id
 
     def _note_member_id(self) -> None:
-        """Not when somebody asks: beside a `poll` in another thread that can take seconds."""
+        """Cache the member id: reading it while another thread polls can take seconds."""
         self._member_id = str(self.consumer.memberid() or "")
 
     def join_again(self) -> None:
-        """Have the group share out partitions that are new.
+        """Rejoin the group so that new partitions are assigned.
 
-        Of the new protocol the broker sees to it; librdkafka does not ask for it itself.
+        librdkafka does not rejoin by itself. With the consumer protocol, the broker handles it.
         """
         if self._protocol.is_incremental:
             return
@@ -214,8 +213,8 @@ class GroupReader:
     def close(self) -> None:
         """Leave the group.
 
-        The partitions are given back before: while librdkafka closes a consumer that is just getting
-        some, it can wait for itself for ever, and the whole process with it.
+        Unsubscribes first: librdkafka can deadlock, hanging the whole process, if a consumer is
+        closed while it is receiving an assignment.
         """
         from confluent_kafka import KafkaException
 
@@ -244,7 +243,7 @@ class GroupReader:
         return polled
 
     def _heed(self, message: Any, polled: Polled) -> None:
-        """An event in place of a message: most go away by themselves.
+        """Handle an EOF or error event; most errors are transient.
 
         Raises:
             ClientError: the client cannot go on.
@@ -291,7 +290,7 @@ class GroupReader:
             self._callback_error = error
 
     def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Any]:
-        """The partitions to start with, and their committed offsets; waits for a broker that is away.
+        """The partitions to start and their committed offsets; retries while a broker is down.
 
         Raises:
             ClientError: it refuses, or the worker has to stop.
@@ -305,7 +304,7 @@ class GroupReader:
                 log.warning("new partitions wait: %s", error)
 
     def _beginning(self, partition: Any) -> Any:
-        """A table is all of its topic, whatever the app does with other topics at its first start."""
+        """Read a table's topic from the start if it has no offset, whatever the reset policy."""
         if partition.offset < 0 and partition.topic in self._tables:
             partition.offset = OFFSET_BEGINNING
         return partition

@@ -1,7 +1,8 @@
-"""Where a task is, as the metadata of its offset commit: the one thing all workers can read.
+"""A task's position, stored in its offset commit metadata: the one place all workers can read.
 
-Stream time, the app's tables, and who committed: for questions, for copies of its tables, and to end
-what that worker left open if it died. JSON, because tools show it.
+It holds stream time, the app's tables, and the committing worker. The worker's identity is used to
+route queries, place standbys, and end its open transaction if it dies. The format is JSON, because
+tools display it.
 """
 
 from __future__ import annotations
@@ -22,32 +23,32 @@ from flowlog.client.topics import topic_ids
 log: Final = logging.getLogger(__name__)
 
 METADATA_BYTES_MAX: Final = 4096
-"""What brokers take unless they are told otherwise: `offset.metadata.max.bytes`."""
+"""The brokers' default for `offset.metadata.max.bytes`."""
 
 
 NOTHING_READ: Final = "flowlog: nothing read yet"
-"""The metadata of an offset that a command of ours has set, where no table holds records of the topic."""
+"""Metadata for an offset set by a flowlog command when no table holds records of the topic."""
 
 
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """A task's position besides its offsets.
 
     stream_time_ms: -1 before any record.
-    writers: how far the tasks have come that write its repartition topics; see `stream_time`.
+    writers: the times of the tasks that write its repartition topics; see `stream_time`.
     progress: which of these tasks have sent everything; see `Progress`.
-    done: what it has worked through of its repartition topics beyond the offset; see `merged_input`.
-    sent: the greatest timestamps that it has sent to repartition topics.
+    done: repartition records processed beyond the committed offset; see `merged_input`.
+    sent: the highest timestamps that it has sent to repartition topics.
     stores: the names of its tables.
-    forms: of the state of each of these tables; see `state_form`.
+    forms: the state form of each table; see `state_form`.
     loading: the tables that have not been read to their end since the app's first start.
-    commit_number: of the task's commits, each has a greater one.
+    commit_number: increases with each of the task's commits.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
-    producer: the transactional id of the worker; "" once it has given the task back.
-    member: the worker's id in the group; "" once it has given the task back.
-    topic_id: of the topic whose offset is committed: one that is made anew has another.
-    finished: the entry of the versions' log that asked the task to finish what it has begun, once that
-        is done; see `versions`.
-    is_idle: it has had nothing to read for a while, and those behind it do not wait for it.
+    producer: the worker's transactional id; "" once it has released the task.
+    member: the worker's member id; "" once it has released the task.
+    topic_id: the id of the topic whose offset is committed; changes if the topic is recreated.
+    finished: the version log entry that asked the task to finish its in-flight work, once it has;
+        see `versions`.
+    is_idle: it has had no input for a while, so downstream tasks do not wait for it.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
@@ -101,7 +102,7 @@ class Commits:
 
 
 def read_commits(cluster: Cluster, group: str) -> Commits:
-    """Ask the cluster.
+    """Fetch a group's commits from the cluster.
 
     Raises:
         ClientError: it does not answer.
@@ -131,10 +132,10 @@ def committed_positions(cluster: Cluster, group: str) -> dict[tuple[str, int], T
 def unread_partitions(
     cluster: Cluster, group: str, partitions: Collection[Partition]
 ) -> set[Partition]:
-    """Those of which the app's tables hold nothing: their topic was made anew, or the app was reset.
+    """The partitions with no records in the app's tables: topic recreated, or app reset.
 
-    Brokers forget the offsets of a topic that is deleted, so there may be none. A group that is no
-    app's has no such partitions.
+    Brokers drop a deleted topic's offsets, so these may have none. The result is empty for a group
+    that does not belong to an app.
     """
     commits = read_commits(cluster, group)
     if not commits.positions:

@@ -1,4 +1,4 @@
-"""Writes rows with librdkafka, and commits them together with the offsets of what they came from.
+"""Writes rows with librdkafka, and commits them together with the input offsets.
 
 Exactly once, the default: everything since the last commit is one transaction. Readers see all of
 it or nothing, and a worker whose group has moved on without it cannot commit (KIP-447). At least
@@ -28,13 +28,13 @@ from flowlog.streams.state.entry import ChangelogRow
 from .group_reader import GroupReader
 
 _BATCH_BYTES: Final = 61
-_RECORD_BYTES: Final = 24  # lengths, and differences of offset and time
+_RECORD_BYTES: Final = 24  # lengths, offset delta and timestamp delta
 _HEADER_BYTES: Final = 6
 NO_LIMIT: Final = 2**63 - 1
 
 
 class TopicLimits:
-    """The largest record, without compression, and how far its time may be from now."""
+    """A topic's limits on uncompressed record size and on timestamp distance from now."""
 
     def __init__(self, topic: str, *, bytes_max: int, before_ms: int, after_ms: int) -> None:
         self._bytes_max = bytes_max
@@ -45,11 +45,11 @@ class TopicLimits:
 
     @property
     def batch_bytes(self) -> int:
-        """The most that a batch may have."""
+        """The maximum batch size."""
         return max(1, self._bytes_max - self._slack)
 
     def problem(self, row: OutRow) -> Exception | None:
-        """Why the topic does not take the row; None if it does."""
+        """Why the topic would reject the row; None if it would accept it."""
         key, value, timestamp_ms, headers, _ = row
         size_bytes = _BATCH_BYTES + _RECORD_BYTES + len(key or b"") + len(value or b"")
         for name, content in headers or ():
@@ -62,7 +62,7 @@ class TopicLimits:
         return None
 
     def tighten(self) -> None:
-        """It has refused something again: sizes and clocks are known only roughly."""
+        """Widen the safety margin after another rejection: sizes and clocks are approximate."""
         self._slack = 2 * self._slack + 100
 
 
@@ -94,7 +94,7 @@ log: Final = logging.getLogger("flowlog.streams.commit")
 BATCH_BYTES: Final = 1 << 20
 _SETTINGS: Final = {
     "enable.idempotence": True,
-    "partitioner": "murmur2_random",  # as Java's, so that joins find their partners
+    "partitioner": "murmur2_random",  # same as Java, so that joined topics are co-partitioned
     "delivery.report.only.error": True,
     "linger.ms": 5,
     "batch.num.messages": 4_000,  # they are still in the processor's cache when they are sent
@@ -105,15 +105,15 @@ _SETTINGS: Final = {
     "metadata.recovery.strategy": "none",
 }
 TRANSACTION_TIMEOUT_MS: Final = 60_000
-"""For how long a function may work on one batch; a dead worker's transaction is ended earlier, by
-the worker that takes its tasks over."""
+"""Limits how long a function may spend on one batch. A dead worker's transaction is ended sooner,
+by the worker that takes over its tasks."""
 TRANSACTION_LINGER_MS: Final = 500
 """Nobody reads a record before the commit, which sends what is left. With a short linger,
 librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
 _ANY_PARTITION: Final = -1
 _CALL_S: Final = 5.0
 START_WAIT_S: Final = 30.0
-"""How long at a time a producer waits for a cluster that can do transactions."""
+"""How long a producer waits, per attempt, for the cluster to be ready for transactions."""
 _RETRY_PAUSE_S: Final = 0.1
 
 GiveUp = Callable[[], bool]
@@ -146,18 +146,18 @@ _PASSING: Final = {
     "KAFKA_STORAGE_ERROR",
     "REQUEST_TIMED_OUT",
 }
-"""What ends a transaction or a producer, but not for good: the work is done again."""
+"""Transient errors that end a transaction or a producer; the work is retried."""
 
 
 class SendError(FlowlogError):
-    """A record was refused for good: not authorized, no such topic."""
+    """A record was permanently rejected: not authorized, or no such topic."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="SEND_FAILED")
 
 
 class CommitRefusedError(FlowlogError):
-    """Nothing since the last commit counts; the work has to be done again."""
+    """The commit failed; all work since the last commit must be redone."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"commit refused: {reason}", code="COMMIT_REFUSED")
@@ -167,7 +167,7 @@ class KafkaSender:
     """One producer of a worker, used by the task thread only."""
 
     transactional_id = ""
-    """"" where there are no transactions."""
+    """Empty without transactions."""
 
     def __init__(self, settings: ClientSettings) -> None:
         """Nothing is sent yet.
@@ -179,11 +179,11 @@ class KafkaSender:
         self._cluster = Cluster(settings)
         self._first_error: Any = None
         self._limits: dict[str, TopicLimits] = {}
-        """Of topics that have refused records."""
+        """The limits of topics that have rejected records."""
         self._refusing: set[str] = set()
         self._batch_bytes = BATCH_BYTES
         self._is_broken = False
-        """Whether the producer is of no use any more."""
+        """Whether the producer must be replaced."""
         try:
             self._producer = self._make_producer()
         except CommitRefusedError as error:
@@ -192,7 +192,7 @@ class KafkaSender:
     # Rows
 
     def send(self, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
-        """Queue rows; waits while the queue is full. Gives back what the topic cannot take.
+        """Queue rows, blocking while the queue is full. Return the rows the topic cannot take.
 
         Raises:
             CommitRefusedError: as `commit`.
@@ -245,7 +245,7 @@ class KafkaSender:
     def commit(self, offsets: Sequence[Any], reader: GroupReader, give_up: GiveUp) -> bool:
         """Commit all rows since the last commit, and offsets of the reader's group.
 
-        False: `give_up` said so while no broker answered.
+        Returns False if no broker responded before `give_up` returned true.
 
         Raises:
             CommitRefusedError: nothing was committed; `roll_back`, and do the work again.
@@ -265,7 +265,7 @@ class KafkaSender:
             time.sleep(_RETRY_PAUSE_S)
 
     def roll_back(self) -> None:
-        """Forget what was sent since the last commit, as far as that can be."""
+        """Discard the rows sent since the last commit, as far as possible."""
         self._drop_queued()
         self._forget_errors()
 
@@ -273,12 +273,12 @@ class KafkaSender:
         """Drop what is not committed."""
         self._drop_queued()
 
-    # Inside
+    # Internals
 
     def _make_producer(self) -> Any:
         from confluent_kafka import Producer
 
-        # A broker that is away is waited for; commits wait with it.
+        # Wait for an unreachable broker; commits block meanwhile.
         own = {**_SETTINGS, "batch.size": self._batch_bytes, "message.timeout.ms": 0}
         return Producer(self._settings.librdkafka(own))
 
@@ -312,7 +312,7 @@ class KafkaSender:
         except (
             KafkaException,
             SystemError,
-        ) as error:  # the latter: an error while it handed one over
+        ) as error:  # SystemError: a second error while reporting the first
             self._is_broken = True
             raise CommitRefusedError(f"the producer has failed: {error}") from None
 
@@ -357,7 +357,7 @@ class KafkaSender:
             else:
                 return
 
-    # What goes wrong
+    # Error handling
 
     def _checked(
         self, topic: str, rows: Sequence[OutRow], refused: list[Refused]
@@ -403,14 +403,14 @@ class KafkaSender:
         error, topic, partition = self._first_error
         text = f"record for {topic}-{partition} refused: {error.str()}"
         if error.name() in _TOPIC_LIMITS:
-            raise CommitRefusedError(text)  # the next time it is known before it is sent
+            raise CommitRefusedError(text)  # on retry, the row is checked before it is sent
         if error.name() in _PASSING or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
         raise SendError(text)
 
     def _forget_errors(self) -> None:
-        """Start anew; what topics have refused is known from now on."""
+        """Clear the errors, and record the limits of topics that rejected records."""
         self._first_error = None
         for topic in list(self._refusing):
             known = self._limits.get(topic)
@@ -429,12 +429,12 @@ class KafkaSender:
 
 
 class TransactionalSender(KafkaSender):
-    """The same with a transaction from commit to commit."""
+    """A sender that wraps everything between two commits in one transaction."""
 
     def __init__(
         self, settings: ClientSettings, app: str, *, is_stopping: Callable[[], bool]
     ) -> None:
-        """Waits until the cluster knows the producer.
+        """Blocks until transactions are initialized.
 
         Args:
             is_stopping: whether the worker has to end, and cannot wait for a broker any longer.
@@ -526,7 +526,7 @@ class TransactionalSender(KafkaSender):
 
 
 def end_transaction_of(settings: ClientSettings, transactional_id: str) -> None:
-    """End what a worker left open that died: nobody has to wait for its timeout.
+    """End a dead worker's open transaction, so that nobody waits for its timeout.
 
     If the worker is alive after all, it starts again from its last commit.
 
@@ -545,7 +545,7 @@ def _transactional_producer(
     *,
     gives_up: Callable[[], bool] = lambda: False,
 ) -> Any:
-    """A producer that may begin; waits for `START_WAIT_S`, or until `gives_up` says so.
+    """An initialized producer; waits up to `START_WAIT_S`, or until `gives_up` is true.
 
     Raises:
         CommitRefusedError: the cluster does not answer.
