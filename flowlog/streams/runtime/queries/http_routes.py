@@ -1,4 +1,4 @@
-"""What a worker answers over HTTP: its tables, its topology, its tasks, its health.
+"""A worker's HTTP API: tables, topology, tasks and health.
 
     GET /v1/tables                  the tables, and which partitions are here
     GET /v1/tables/{table}          the rows of a table, from all workers
@@ -6,22 +6,22 @@
     GET /v1/topology                see `topology.describe`
     GET /v1/tasks                   running and restoring tasks
     GET /healthz, /readyz           200, or 503 with the reason
-    POST /v1/partitions             how workers ask each other; see `remote`
+    POST /v1/partitions             queries between workers; see `remote`
 
-Questions about rows take
+Row queries accept:
 
     since=, until=      windows that touch this time: -1h, 2026-01-05T12:00Z, or ms since 1970
-    limit=, after=      so many rows; `next` of an answer says where to go on
+    limit=, after=      page size, and the `next` cursor of the previous response
     wait=               how long to wait for a partition that is moving: 5s
-    stale_ok=true       a copy may answer; then `lag` says how many changes it may not have yet
+    stale_ok=true       allow a standby; `lag` is how many changes it may be missing
 
-and those about a table also
+Table scans also accept:
 
-    prefix=             keys that begin so
+    prefix=             keys with this prefix
     from_key=, to_key=  keys in between; `to_key` itself is left out
     local=true          only what this worker has
 
-400: the question is wrong. 404: no such table or key. 503 with Retry-After: nobody answered in time.
+400: invalid query. 404: no such table or key. 503 with Retry-After: no worker responded in time.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ LIMIT_MAX: Final = 10_000
 ANSWER_BYTES: Final = 16 << 20
 PEOPLE: Final = 40
 WORKERS: Final = 8
-"""So many questions of either are answered at a time. Those of people may wait for other workers."""
+"""Limits on concurrent queries from users and workers. User queries may wait for other workers."""
 KEY_PARAMETERS: Final = ("since", "until", "limit", "after", "wait", "stale_ok")
 TABLE_PARAMETERS: Final = (*KEY_PARAMETERS, "prefix", "from_key", "to_key", "local")
 
@@ -92,14 +92,14 @@ def build_asgi(worker: Worker, tables: RoutedTables) -> Starlette:
 
 
 class _Threads:
-    """Threads for one kind of question, so that no kind waits for another."""
+    """A thread pool for one kind of query, so that one kind cannot starve another."""
 
     def __init__(self, count: int) -> None:
         self._count = count
         self._limiter: anyio.CapacityLimiter | None = None
 
     async def run(self, handle: Callable[[], Response]) -> Response:
-        """The answer, once there is a thread for it."""
+        """Run the handler once a thread is free."""
         if self._limiter is None:
             self._limiter = anyio.CapacityLimiter(self._count)
         return await anyio.to_thread.run_sync(handle, limiter=self._limiter)
@@ -193,16 +193,16 @@ class _Routes:
         return _json({**name, "windows": windows, "next": after, **where})
 
     def _table(self, request: Request) -> StoreNode:
-        """The table asked for.
+        """The requested table.
 
-        Workers ask each other elsewhere: steps of a version that is being built may read its tables.
+        Workers use a separate route, so the steps of a version being built can query its tables.
         """
         if reason := self._worker.silence_reason():
             raise NotHereError(reason)
         return self._tables.node(request.path_params["table"])[1]
 
     async def answer_worker(self, request: Request) -> Response:
-        """Others may all be waiting for workers that wait for this one."""
+        """Serve a forwarded query in its own pool: user queries may all be waiting on it."""
         body = await request.body()
 
         def answer() -> Response:
@@ -250,10 +250,10 @@ class _Routes:
 
 
 class _Parameters:
-    """A question's query, read strictly: a wrong name would change the answer without a word."""
+    """Query parameters, parsed strictly: a misspelled name would silently change the result."""
 
     def __init__(self, request: Request, known: Collection[str]) -> None:
-        """Raises `ConfigError`, as all of it."""
+        """Raises `ConfigError` on invalid input, as do the other methods."""
         raw = request.scope["query_string"].decode("latin-1")
         pairs = parse_qsl(raw, keep_blank_values=True, errors="surrogateescape")
         self._texts = dict(pairs)
@@ -267,31 +267,31 @@ class _Parameters:
             raise ConfigError("a parameter is given twice")
 
     def times(self, node: StoreNode, now_ms: int) -> tuple[int, int]:
-        """From when on and until when windows are wanted."""
+        """The requested time range for windows."""
         since, until = self._texts.get("since"), self._texts.get("until")
         if (since is not None or until is not None) and not window_of(node):
             raise ConfigError(f"table {node.name} has no windows: leave since and until out")
         return time_span(since, until, now_ms)
 
     def key_bytes(self, name: str) -> bytes | None:
-        """Where keys begin or end."""
+        """A key prefix or range bound, as bytes."""
         text = self._texts.get(name)
         return None if text is None else text.encode(errors="surrogateescape")
 
     def limit(self, default: int = LIMIT_DEFAULT) -> int:
-        """At most so many rows."""
+        """The maximum number of rows."""
         text = self._texts.get("limit", str(default))
         if not text.isdecimal() or not 0 < int(text) <= LIMIT_MAX:
             raise ConfigError(f"limit={text} is not a number from 1 to {LIMIT_MAX}")
         return int(text)
 
     def after(self) -> Cursor | None:
-        """The place to go on from."""
+        """The cursor to resume from."""
         text = self._texts.get("after")
         return None if text is None else Cursor.parse(text)
 
     def options(self) -> ReadOptions:
-        """How to ask other workers."""
+        """The options for querying other workers."""
         wait = self._texts.get("wait")
         stale_ok = self.flag("stale_ok")
         if wait is None:
@@ -299,7 +299,7 @@ class _Parameters:
         return ReadOptions(to_ms(wait) / 1000, stale_ok)
 
     def flag(self, name: str) -> bool:
-        """Whether it is true."""
+        """The value of a boolean parameter."""
         text = self._texts.get(name, "false")
         if text not in ("true", "false"):
             raise ConfigError(f"{name}={text} is neither true nor false")
@@ -307,7 +307,7 @@ class _Parameters:
 
 
 def _take(found: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None]:
-    """The next rows with their partitions, and where to go on if there are more."""
+    """The next rows with their partitions, and a cursor if there are more."""
     rows: list[tuple[int, Row]] = []
     size_bytes = 0
     for row in found:
@@ -343,7 +343,7 @@ def _describe_task(task: Task) -> dict[str, Any]:
 
 
 def _refusing(handle: Callable[[Request], Response], request: Request) -> Response:
-    """With errors as answers."""
+    """Run a handler, turning errors into HTTP responses."""
     try:
         return handle(request)
     except NotHereError as error:

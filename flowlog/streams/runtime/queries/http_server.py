@@ -34,8 +34,8 @@ class HttpServer:
         """Listen.
 
         Args:
-            address: HOST:PORT; PORT+ for that one or the next that is free.
-            brokers: whoever reaches them from this machine has an address that other workers reach.
+            address: HOST:PORT; PORT+ for that port or the next free one.
+            brokers: used to find a local address that other workers can reach.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
@@ -58,7 +58,7 @@ class HttpServer:
 
         config = uvicorn.Config(
             build_asgi(self._worker, self._tables),
-            log_config=None,  # as everything else in this process
+            log_config=None,  # use the process's logging configuration
             log_level="warning",
             access_log=False,
             lifespan="off",
@@ -72,7 +72,7 @@ class HttpServer:
         return self.address
 
     def stop(self) -> None:
-        """Finish what is being answered, then close."""
+        """Finish in-flight requests, then close."""
         if self._thread is not None:
             self._server.should_exit = True
             self._thread.join(STOP_WAIT_S)
@@ -86,7 +86,7 @@ def parse_http(text: str) -> tuple[str, int, bool]:
     """Host, port (0: any), and whether the next free port will do, which is written PORT+.
 
     Raises:
-        ConfigError: it is something else.
+        ConfigError: the text is not HOST:PORT.
     """
     host, separator, port = text.rpartition(":")
     number = port.removesuffix("+")
@@ -96,7 +96,7 @@ def parse_http(text: str) -> tuple[str, int, bool]:
 
 
 def listen(address: str) -> socket.socket:
-    """A socket that listens there.
+    """Open a listening socket at the address.
 
     Raises:
         ConfigError: the address cannot be read, or is taken.

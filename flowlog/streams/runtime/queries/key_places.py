@@ -1,7 +1,7 @@
-"""Where producers put the keys of a table that reads their topic as it is.
+"""Infers which partitioner placed the keys of a table whose topic is not repartitioned.
 
-Java's clients and flowlog place a key by murmur2, librdkafka's default by CRC-32, and a program may do
-it in its own way. The keys that are stored tell which it was.
+Java clients and flowlog partition by murmur2, librdkafka defaults to CRC-32, and a program may use
+a custom partitioner. The stored keys show which one was used.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from zlib import crc32
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 
 SAMPLE: Final = 20
-"""So many keys are where a partitioner puts them by no accident."""
+"""The number of keys that must match a partitioner to rule out chance."""
 
 
 def _by_crc32(key: bytes, partition_count: int) -> int:
@@ -24,7 +24,7 @@ class KeyPlaces:
     """The partitions of one table in which a key may be."""
 
     def __init__(self, partition_count: int, *, is_own: bool = False) -> None:
-        """`is_own`: the app itself has placed the keys, in a topic of its own."""
+        """`is_own`: the app partitioned the keys itself, in an internal topic."""
         self.partition_count = partition_count
         self._partitioners: list[Callable[[bytes, int], int]] = [partition_of, _by_crc32]
         if is_own:
@@ -32,7 +32,7 @@ class KeyPlaces:
         self._is_known = is_own or partition_count == 1
 
     def learn(self, stored: Callable[[], Iterable[tuple[int, bytes]]]) -> None:
-        """Look at stored keys, each with its partition, unless all is known."""
+        """Infer the partitioner from stored (partition, key) pairs, unless already known."""
         if self._is_known:
             return
         seen = set()

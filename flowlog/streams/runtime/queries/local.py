@@ -1,4 +1,4 @@
-"""Questions about tables: what this process holds, as of the last commit.
+"""Queries on the table partitions held by this process, as of the last commit.
 
 Read from the stores only, which any thread may do; the caches belong to the task thread.
 """
@@ -27,11 +27,11 @@ from .paging import Cursor, Rows
 from .question import Page, Question, keys_of, read_page
 
 WAIT_S: Final = 5.0
-"""A step that waits holds its worker up, and so the whole group when it shares the tasks anew."""
+"""A waiting step blocks its worker and, during a rebalance, the whole group."""
 
 
 class TaskHost(Protocol):
-    """Who runs tasks in this process."""
+    """The component that runs tasks in this process."""
 
     @property
     def topology(self) -> Topology:
@@ -47,7 +47,7 @@ class TaskHost(Protocol):
         ...
 
     def known_owner_of(self, task_id: TaskId) -> str | None:
-        """HOST:PORT of the worker that owned a task when somebody last asked; does not wait."""
+        """HOST:PORT of the task's last known owner; does not block."""
         ...
 
     def now_ms(self) -> int:
@@ -56,16 +56,16 @@ class TaskHost(Protocol):
 
     @property
     def global_rows(self) -> GlobalRows:
-        """The tables that every worker has."""
+        """The global tables."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class ReadOptions:
-    """How a question is answered that this process cannot answer itself.
+    """Options for a query that this process cannot serve itself.
 
-    wait_s: how long to wait for a partition that nobody has just now.
-    stale_ok: whether a copy of the table may answer, which can be behind.
+    wait_s: how long to wait for a partition that currently has no owner.
+    stale_ok: whether a standby, which may lag, can serve the query.
     """
 
     wait_s: float = WAIT_S
@@ -73,9 +73,9 @@ class ReadOptions:
 
 
 class Questions(Protocol):
-    """What a table asks of the process it lives in.
+    """The query interface that a table needs from its process.
 
-    What may ask other workers waits for them, so it is not for an event loop's thread.
+    Methods that may query other workers block, so do not call them on an event loop's thread.
     """
 
     def now_ms(self) -> int:
@@ -83,7 +83,7 @@ class Questions(Protocol):
         ...
 
     def rows_of(self, global_table: str) -> Mapping[bytes, bytes]:
-        """A table that every worker has."""
+        """The rows of a global table."""
         ...
 
     def find_here(self, question: Question) -> Rows:
@@ -108,7 +108,7 @@ class Questions(Protocol):
 
 
 class LocalTables:
-    """Answers from the stores of the tasks that run here."""
+    """Serves queries from the stores of local tasks."""
 
     def __init__(self, host: TaskHost) -> None:
         self._host = host
@@ -131,13 +131,13 @@ class LocalTables:
     def find(
         self, question: Question, options: ReadOptions, *, after: Cursor | None = None
     ) -> Rows:
-        """The same from whoever has the key.
+        """All rows of one key, from the worker that owns it.
 
         Raises:
             TableMovingError: nobody answered in time.
         """
         read = partial(self._read, options)
-        if after is not None:  # which tells the partition
+        if after is not None:  # the cursor names the partition
             if after.partition not in self._partitions(question.table):
                 raise ConfigError(f"table {question.table} has no partition {after.partition}")
             return Rows(read, question, [after.partition], after=after)
@@ -156,7 +156,7 @@ class LocalTables:
     def scan(
         self, question: Question, options: ReadOptions, *, after: Cursor | None = None
     ) -> Rows:
-        """The rows of all partitions. Taking them raises as `find`."""
+        """The rows of all partitions. Iterating raises the same errors as `find`."""
         partitions = self._partitions(question.table)
         return Rows(partial(self._read, options), question, partitions, after=after)
 
@@ -184,17 +184,17 @@ class LocalTables:
         return self._read_here(question, partition)
 
     def _read_here(self, question: Question, partition: int) -> Page:
-        """The same if it is here.
+        """The next rows of a local partition.
 
         Raises:
-            NotHereError: it is not.
+            NotHereError: the partition is not local.
         """
         sub_topology, node = self.node(question.table)
         task_id = TaskId(sub_topology.number, partition)
         task = self._host.running().get(task_id)
         if task is not None and task.is_loaded:
             position = position_of(task)  # what is read may be newer, but not older
-            with suppress(StoreClosedError):  # given away this very moment
+            with suppress(StoreClosedError):  # the task was just revoked
                 page = read_page(task.stores[question.table], node, question)
                 return replace(page, partition=partition, position=position)
         raise NotHereError(
@@ -224,7 +224,7 @@ class LocalTables:
         return places.find(key)
 
     def _some_keys(self, sub_topology: SubTopology, node: StoreNode) -> Iterator[tuple[int, bytes]]:
-        """A few keys of each partition that is here; one with several windows may come again."""
+        """Sample keys from each local partition; a key with several windows may repeat."""
         for task in list(self._host.running().values()):
             if task.sub_topology is sub_topology:
                 with suppress(StoreClosedError):
@@ -233,10 +233,10 @@ class LocalTables:
 
 
 class Read(Protocol):
-    """Asks one partition."""
+    """Queries one partition."""
 
     def __call__(self, question: Question, partition: int, /) -> Page:
-        """Its next rows."""
+        """The partition's next rows."""
         ...
 
 
@@ -246,5 +246,5 @@ def position_of(task: Task) -> dict[str, int]:
 
 
 def position_of_store(store: Store, partition: int) -> dict[str, int]:
-    """The same as far as a copy of its store knows it."""
+    """The input offsets recorded in a standby store, in the format of `position_of`."""
     return {f"{topic}-{partition}": at for topic, (_, at) in store.position().inputs.items()}

@@ -1,4 +1,4 @@
-"""Questions from a program that runs no tasks itself, such as a notebook that started workers."""
+"""Queries from a program that runs no tasks itself, such as a notebook that started workers."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from .owners import Owners
 
 
 class Outside:
-    """Stands where a worker does for `RoutedTables`, and has nothing."""
+    """A stand-in for the worker in `RoutedTables`; has no tasks or stores."""
 
     own_address = ""
 
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
-        """The app's topics exist."""
+        """The app's topics must already exist."""
         self.topology = topology
         self.owners = Owners(cluster, topology.app, topology)
         self._cluster = cluster

@@ -1,4 +1,4 @@
-"""Which worker has which task: what the workers themselves say in the offsets that they commit."""
+"""Which worker owns each task, according to the offset commit metadata."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ ASK_EVERY_S: Final = 0.2
 
 
 class Owners:
-    """Asks the group's committed offsets when somebody was not found; any thread may use it."""
+    """A thread-safe cache of task owners, refreshed from committed offsets on a miss."""
 
     def __init__(self, cluster: Cluster, group: str, topology: Topology) -> None:
         self.problem = ""
-        """Why the cluster did not say who has which task, the last time that it was asked."""
+        """The error from the last refresh, if it failed."""
         self._cluster = cluster
         self._group = group
         self._topology = topology
@@ -29,7 +29,7 @@ class Owners:
         self._asked_s = -ASK_EVERY_S
 
     def get(self, task_id: TaskId) -> str | None:
-        """HOST:PORT as it is known; "" if the worker answers no questions, None if nobody has said."""
+        """The owner's cached HOST:PORT; "" if it serves no queries, None if unknown."""
         return self._owners.get(task_id)
 
     def addresses(self) -> set[str]:
@@ -37,7 +37,7 @@ class Owners:
         return set(self._owners.values()) - {""}
 
     def ask(self) -> None:
-        """Ask the cluster, though not more than a few times a second."""
+        """Refresh from the cluster, at most a few times a second."""
         with self._lock:
             if time.monotonic() - self._asked_s < ASK_EVERY_S:
                 return

@@ -1,8 +1,8 @@
-"""Rows of many partitions in one order, page by page: no table has to fit in memory.
+"""Merges the rows of many partitions page by page, so that no table has to fit in memory.
 
-The order is that of the stores: by key; of tables with windows by start and key, or by end, start
-and key where the records make the windows. It is the same whoever has which partition, so a cursor
-is good on every worker, also after tasks have moved.
+Rows come in store order: by key; for windowed tables by start and key, or by end, start and key if
+the records define the windows. The order does not depend on partition ownership, so a cursor is
+valid on every worker, even after tasks move.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .question import Page, Question, Row
 
 @dataclass(frozen=True, slots=True, order=True)
 class Cursor:
-    """The place of a row among those of all partitions."""
+    """A row's position in the merged order of all partitions."""
 
     at: bytes
     partition: int
@@ -32,10 +32,10 @@ class Cursor:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read what `str` gives.
+        """Parse the output of `str(cursor)`.
 
         Raises:
-            ConfigError: it is something else.
+            ConfigError: the text is not a valid cursor.
         """
         partition, _, at = text.partition(".")
         try:
@@ -48,9 +48,9 @@ class Cursor:
 
 
 class Rows(Iterator[Row]):
-    """The rows that a question finds.
+    """The rows that match a query.
 
-    `pages` tells who has answered: the last page of each partition, without its rows.
+    `pages` shows where they came from: the last page of each partition, without its rows.
     """
 
     def __init__(
@@ -65,13 +65,13 @@ class Rows(Iterator[Row]):
         """Nothing is read yet.
 
         Args:
-            read: asks a partition.
-            after: leave out what comes up to there.
-            first: a page that is there already, of the only partition.
+            read: queries one partition.
+            after: skip rows up to and including this cursor.
+            first: an already fetched page, if there is only one partition.
         """
         self.pages: dict[int, Page] = {}
         self.last: Cursor | None = after
-        """The place of the last row that was taken."""
+        """The cursor of the last row returned."""
         self._read = read
         self._question = question
         if first is not None:

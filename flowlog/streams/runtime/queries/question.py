@@ -1,7 +1,7 @@
-"""What can be asked of one partition of a table, and the answer: some rows, and where to go on.
+"""A query on one table partition, and its result: a page of rows and where to resume.
 
-Both are plain data in bytes, as they also go from worker to worker. Nothing here knows where a
-partition is.
+Both are plain data in bytes, because workers send them to each other. This module does not know
+where partitions are.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from flowlog.streams.windows.stored import TIME_MAX_MS, find_windows
 PAGE_ROWS: Final = 1000
 PAGE_BYTES: Final = 256 << 10
 LOOKED_AT_MAX: Final = 50_000
-"""A page ends there too, so that no question keeps a worker for long."""
+"""The most entries scanned per page, so that no query occupies a worker for long."""
 
 
 class Question(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Which rows are wanted.
+    """A query for rows.
 
-    from_key, to_key: keys from the one on and below the other; None: to the last.
-    since_ms, until_ms: windows that touch [since, until).
-    begin: the place in the store to go on from.
-    limit: at most so many rows a page.
+    from_key, to_key: the key range [from_key, to_key); None means no upper bound.
+    since_ms, until_ms: windows that overlap [since, until).
+    begin: the store key to resume from.
+    limit: the maximum rows per page.
     """
 
     table: str
@@ -45,8 +45,8 @@ class Question(msgspec.Struct, frozen=True, omit_defaults=True):
 class Row(msgspec.Struct, frozen=True, array_like=True):
     """A key, or a window of one, with its value as readers see it.
 
-    at: its place in the store, by which rows are in order.
-    end_ms: as in `fl.Windowed`; -1, as `start_ms`, where the table has no windows.
+    at: the store key, which orders the rows.
+    end_ms: as in `fl.Windowed`; -1, like `start_ms`, if the table has no windows.
     """
 
     at: bytes
@@ -61,9 +61,9 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     """Rows of one partition, as of the last commit.
 
-    next: where to go on; None: there are no more.
-    position: the input that is in them, as `{"clicks-3": 9120}`.
-    lag: how many records of the changelog the copy was behind that answered; None: it was no copy.
+    next: where to resume; None if there are no more rows.
+    position: the input offsets that the rows reflect, as `{"clicks-3": 9120}`.
+    lag: the serving standby's lag in changelog records; None if not served by a standby.
     """
 
     rows: list[Row]
@@ -76,14 +76,14 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
 def key_question(
     table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS
 ) -> Question:
-    """All of one key."""
+    """A query for all rows of one key."""
     return Question(table, key, key + b"\0", since_ms, until_ms)
 
 
 def key_range_question(
     node: StoreNode, prefix: bytes | None, from_key: bytes | None, to_key: bytes | None
 ) -> Question:
-    """The keys that begin with a prefix, or those from one key on and below another; or all.
+    """A query for a key prefix, the range [from_key, to_key), or all keys.
 
     Raises:
         ConfigError: both are asked for, or the keys' bytes are not in the order of the keys.
@@ -127,7 +127,7 @@ def keys_of(store: Store, node: StoreNode) -> Iterator[bytes]:
 def _find_rows(
     store: Store, node: StoreNode, question: Question
 ) -> Iterator[tuple[bytes, Row | None]]:
-    """Places in the store, with the row if it is one that is wanted."""
+    """Yield each scanned store key with its row, or with None if it does not match."""
     window = window_of(node)
     if window is not None:
         for at, found in find_windows(

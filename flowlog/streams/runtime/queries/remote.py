@@ -1,6 +1,6 @@
-"""Questions that other workers answer: each asks the one that has the partition, over HTTP.
+"""Forwards queries over HTTP to the worker that owns the partition.
 
-While tasks move, nobody may have it: then all is tried again, up to a time.
+While tasks move, a partition may have no owner; the query is then retried until a deadline.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ PAUSE_S: Final = 0.1
 ATTEMPT_MIN_S: Final = 1.0
 COPY_WAIT_S: Final = 1.0
 PATH: Final = "/v1/partitions"
-"""Where workers ask each other."""
+"""The endpoint for queries between workers."""
 
 
 class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A question to another worker.
+    """A query forwarded to another worker.
 
-    app, topic_id: whom it is for; a worker of another app or cluster may have taken the address.
-    stale_ok: whether a copy may answer.
+    app, topic_id: the intended recipient; a worker of another app or cluster may have taken over
+        the address.
+    stale_ok: whether a standby may serve the query.
     """
 
     app: str
@@ -46,16 +47,16 @@ class Asker(TaskHost, Protocol):
 
     @property
     def own_address(self) -> str:
-        """Where it answers questions itself; "" if nowhere."""
+        """The address where this process serves queries; "" if it does not."""
         ...
 
     @property
     def owners(self) -> Owners:
-        """Who has which task."""
+        """The owner of each task."""
         ...
 
     def copy_of(self, table: str, partition: int) -> tuple[Store, int] | None:
-        """A copy of a partition that is kept here, and how many changes it is behind."""
+        """A partition's local standby store, and its lag in changelog records."""
         ...
 
     def topic_id(self, topic: str) -> str:
@@ -64,17 +65,17 @@ class Asker(TaskHost, Protocol):
 
 
 class RoutedTables(LocalTables):
-    """Answers from here, else from the worker that has the partition."""
+    """Serves queries locally, or forwards them to the partition's owner."""
 
     def __init__(self, worker: Asker) -> None:
         super().__init__(worker)
         self._worker = worker
 
     def answer(self, asked: Forwarded) -> Page:
-        """Another worker's question.
+        """Serve a query forwarded by another worker.
 
         Raises:
-            NotHereError: the partition is not here, or the question is for somebody else.
+            NotHereError: the partition is not local, or the query is for another app or cluster.
             StateError: there is no such table.
         """
         if asked.app != self._worker.topology.app:
@@ -110,7 +111,7 @@ class RoutedTables(LocalTables):
             self._worker.owners.ask()
 
     def _read_copy(self, question: Question, partition: int) -> Page | None:
-        """What a copy says that this worker keeps, if it does."""
+        """Read from the local standby, if there is one."""
         copy = self._worker.copy_of(question.table, partition)
         if copy is None:
             return None
@@ -119,14 +120,14 @@ class RoutedTables(LocalTables):
         try:
             position = position_of_store(store, partition)
             page = read_page(store, node, question)
-        except StoreClosedError:  # the task has just come here, or gone elsewhere
+        except StoreClosedError:  # the task has just moved here or elsewhere
             return None
         return msgspec.structs.replace(page, partition=partition, position=position, lag=lag)
 
     def _ask_others(
         self, options: ReadOptions, question: Question, partition: int, left_s: float
     ) -> Page | str:
-        """The owner's answer, or that of a worker with a copy; else why there is none."""
+        """A page from the owner or from a remote standby, or the reason for failure."""
         sub_topology, _ = self.node(question.table)
         task_id = TaskId(sub_topology.number, partition)
         owners = self._worker.owners
@@ -147,7 +148,7 @@ class RoutedTables(LocalTables):
         elif owner == self._worker.own_address:
             found = "it is being read or restored here"
         else:
-            # One that does not answer may have lost it: there must be time to look again.
+            # An unresponsive owner may have lost the task: leave time for another lookup.
             found = ask_worker(owner, asked, max(ATTEMPT_MIN_S, left_s / 2))
         if isinstance(found, str) and options.stale_ok:
             for other in owners.addresses() - {owner, self._worker.own_address}:
@@ -179,7 +180,7 @@ decode_forwarded = msgspec.msgpack.Decoder(Forwarded).decode
 
 
 def ask_worker(address: str, asked: Forwarded, timeout_s: float) -> Page | str:
-    """Ask another worker, once: its answer, or why there is none."""
+    """Query another worker once; return its page or the reason for failure."""
     host, _, port = address.rpartition(":")
     connection = HTTPConnection(host.strip("[]"), int(port), timeout=timeout_s)
     try:

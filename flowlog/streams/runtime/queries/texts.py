@@ -1,4 +1,4 @@
-"""How people write times, keys and values in questions, and how answers show them."""
+"""Text formats of times, keys and values in queries and responses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def time_span(since: Time | None, until: Time | None, now_ms: int) -> tuple[int, int]:
-    """From when on, and until when, in ms since 1970; None is all.
+    """The start and end of a time range, in ms since 1970; None means unbounded.
 
     Raises:
         ConfigError: a time cannot be read, or the end does not come after the beginning.
@@ -57,7 +57,7 @@ def _time_ms(time: Time, now_ms: int) -> int:
 def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
     """A value as a field of a JSON object.
 
-    `name_base64` has bytes that are no text, and what a producer wrote that is not of the type.
+    Non-text bytes, and values that do not decode as the type, go in `name_base64`.
     """
     if serde in (STR, BYTES):
         return _text_field(name, data)
@@ -66,7 +66,7 @@ def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
             data.decode()
             return {name: _check_json(data)}
         return {name: serde.decode(data)}
-    except Exception:  # whatever a serde raises on what is not its own
+    except Exception:  # a serde may raise anything on invalid input
         return _base64_field(name, data)
 
 
@@ -84,14 +84,14 @@ def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:
         return _text_field("key", key)
     try:
         return {"key": str(serde.decode(key))}
-    except Exception:  # the same
+    except Exception:  # a serde may raise anything on invalid input
         return _base64_field("key", key)
 
 
 def key_from_text(serde: Serde[Any], text: str) -> bytes:
     """The key that a text names; JSON for types that are JSON, where quotes may be left out.
 
-    `text` has bytes that are not UTF-8 as Python's `surrogateescape` does.
+    Non-UTF-8 bytes in `text` are represented with Python's `surrogateescape`.
 
     Raises:
         ConfigError: it is not of the key's type.
@@ -102,11 +102,11 @@ def key_from_text(serde: Serde[Any], text: str) -> bytes:
         if serde.name.startswith("json:"):
             try:
                 return serde.encode(serde.decode(text.encode()))
-            except Exception:  # whatever a type raises on what is not its own
+            except Exception:  # a type may raise anything on invalid input
                 return serde.encode(serde.decode(json.dumps(text).encode()))
         if serde.type in (int, float, str):
             return serde.encode(serde.type(text))
-    except Exception:  # the same
+    except Exception:  # a type may raise anything on invalid input
         pass
     raise ConfigError(
         f"{text!r} is not a valid key for this table", hint=f"its keys are {serde.name}"
