@@ -1,7 +1,7 @@
 """Rebuilds a store from the records of its changelog.
 
-Among these, under a key of its own, is how far the input had been read when they were written. So
-it shows when somebody sets the group's offsets back: reading again would count everything twice.
+The changelog also holds the input offsets at the time of writing, under a reserved key. This
+detects a rewind of the group's offsets, which would count records twice.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Restoring:
     """One store's restore. The records are committed ones, from the store's position on."""
 
     def __init__(self, node: StoreNode, store: Store, stream_time_ms: int) -> None:
-        """`stream_time_ms`: the task's, as of its last commit."""
+        """`stream_time_ms`: the task's stream time at its last commit."""
         self.applied_count = 0
         self._store = store
         self._stream_time_ms = stream_time_ms
@@ -43,7 +43,7 @@ class Restoring:
             return
         changes: list[Change] = []
         append, key_of = changes.append, self._key_of
-        for message in messages:  # a million of them is usual: every call here counts
+        for message in messages:  # hot loop: a million messages is typical
             key = message.key()
             if key is None:
                 continue

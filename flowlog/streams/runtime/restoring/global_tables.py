@@ -1,4 +1,4 @@
-"""Tables that every worker has whole, in memory: read from their topics by a thread of its own."""
+"""Global tables: held in full in every worker's memory, and updated by a dedicated thread."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class GlobalRows:
         return self._rows[table]
 
     def reader_of(self, table: GlobalTableNode) -> Callable[[bytes | None], Any]:
-        """The function from a key to its value; None: it has none."""
+        """A function that returns a key's value, or None if the key is absent."""
         assert table.value_serde is not None, table.name
         rows, name, decode = self._rows, table.name, table.value_serde.decode
 
@@ -53,7 +53,7 @@ class GlobalRows:
         return value_of
 
     def apply(self, table: str, messages: Iterable[Any]) -> None:
-        """Take messages of a table's topic."""
+        """Apply messages from a table's topic."""
         rows = self._rows[table]
         for message in messages:
             key, value = message.key(), message.value()
@@ -65,7 +65,7 @@ class GlobalRows:
                 rows[key] = value
 
     def become(self, other: GlobalRows) -> None:
-        """Have the other's rows from now on."""
+        """Replace the rows with those of `other`."""
         self._rows.update(other._rows)
 
 
@@ -82,7 +82,7 @@ class GlobalReader:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Read the tables to their ends; then go on beside the caller.
+        """Read the tables to their ends, then keep reading in the background.
 
         Raises:
             StateError: they cannot be read.
@@ -115,9 +115,9 @@ class GlobalReader:
                 self._stop.wait(LOOK_S)
 
     def _read(self) -> None:
-        """Read the topics from their start, and on until one of them is another than before.
+        """Read the topics from the start until one is deleted, recreated or expanded.
 
-        The tables keep the rows that they have until the new ones are all there.
+        The tables keep their old rows until the new ones are fully loaded.
         """
         from confluent_kafka import Consumer, TopicPartition
 
@@ -154,7 +154,7 @@ class GlobalReader:
             consumer.close()
 
     def _have_changed(self, topics: Mapping[str, TopicIdentity]) -> bool:
-        """Whether a topic was deleted, made anew or widened; says so."""
+        """Whether a topic was deleted, recreated or given more partitions; logs the change."""
         try:
             now = describe_topics(self._cluster, [table.topic.name for table in self._rows.tables])
             if now == topics:

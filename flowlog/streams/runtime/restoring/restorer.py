@@ -24,13 +24,13 @@ from .changelog import Restoring
 log: Final = logging.getLogger("flowlog.streams.restore")
 
 BATCH_RECORDS: Final = 5_000
-POLL_S: Final = 0.02  # a batch that is not full is waited for as long
+POLL_S: Final = 0.02  # the longest wait for a batch to fill
 BESIDE_RECORDS: Final = 1_000  # no other thread runs while the client makes a batch
-BESIDE_REST: Final = 4.0  # beside busy tasks, a restore rests so many times as long as it works
+BESIDE_REST: Final = 4.0  # a restore's ratio of sleep to work while tasks are busy
 IN_ORDER: Final = 0.9
-MANY_RECORDS: Final = 50_000  # a store is opened twice more for them
+MANY_RECORDS: Final = 50_000  # bulk load threshold; a bulk load reopens the store twice
 _RETRY_PAUSE_S: Final = 0.2
-_NO_LEADER: Final = "NOENT"  # as librdkafka says it where it looks for offsets
+_NO_LEADER: Final = "NOENT"  # librdkafka's code for it in offset lookups
 RESTORE_SETTINGS: Final = {
     "enable.auto.commit": False,
     "auto.offset.reset": "earliest",
@@ -44,7 +44,7 @@ RESTORE_SETTINGS: Final = {
 
 
 def is_passing(error: ClientError) -> bool:
-    """Whether a broker that is away or starting may be all there is to it."""
+    """Whether the error may be transient, caused by a broker that is down or starting."""
     return error.retriable or error.code in (CANNOT_CONNECT, TIMED_OUT, _NO_LEADER)
 
 
@@ -86,17 +86,17 @@ class Restorer:
         self._done: SimpleQueue[RestoreJob] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self.has_busy_tasks = False
-        """Set by the worker: tasks have records to work on, and share the interpreter with this."""
+        """Set by the worker while tasks have input and compete for the interpreter."""
 
     def submit(self, jobs: Sequence[RestoreJob]) -> None:
-        """Restore soon, together."""
+        """Queue jobs to be restored together."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name="flowlog-restore", daemon=True)
             self._thread.start()
         self._waiting.put(jobs)
 
     def finished_jobs(self) -> Iterable[RestoreJob]:
-        """What has finished since the last call; `error` says if it failed."""
+        """The jobs finished since the last call; failed ones have `error` set."""
         while True:
             try:
                 yield self._done.get_nowait()
@@ -104,7 +104,7 @@ class Restorer:
                 return
 
     def cancel(self, job: RestoreJob) -> None:
-        """Let go of the job's stores and wait until that is so."""
+        """Cancel a job and wait until it has released its stores."""
         job.cancelled.set()
         job.finished.wait()
 
@@ -196,7 +196,7 @@ class Restorer:
 
 
 class _Running:
-    """One store's restore while it is read."""
+    """One store's restore in progress."""
 
     def __init__(self, job: RestoreJob, item: StoreToRestore, log_range: OffsetRange) -> None:
         self.job = job
@@ -226,7 +226,7 @@ class _Running:
         return self._at >= self._end
 
     def apply(self, messages: list[Any]) -> None:
-        """Take messages of the changelog, the last of which may say that there are no more."""
+        """Apply changelog messages; the last may be an EOF event."""
         records = [message for message in messages if message.error() is None]
         if len(records) < len(messages):
             self._note_events([message for message in messages if message.error() is not None])
@@ -262,13 +262,13 @@ class _Running:
 
 
 def are_in_order(keys: Sequence[bytes | None]) -> bool:
-    """Whether most keys are greater than the one before: a store takes those fast as it is."""
+    """Whether the keys mostly ascend; a store writes such keys fast without a bulk load."""
     known = [key for key in keys if key is not None]
     return sum(a < b for a, b in pairwise(known)) >= IN_ORDER * (len(known) - 1)
 
 
 def _split(messages: list[Any]) -> Mapping[Partition, list[Any]]:
-    """By partition; those of one come in long runs."""
+    """Group messages by partition; they arrive in long runs per partition."""
     from confluent_kafka import Message
 
     found: dict[Partition, list[Any]] = {}

@@ -1,9 +1,9 @@
-"""Copies of tables that other workers own, kept up to date: a task that comes here need not wait.
+"""Standby replicas of other workers' tables, so that a task that moves here need not wait.
 
-Who gets a dead worker's tasks can be told beforehand: the group's assignor goes by the members' names
-and by who has what, and both are in the metadata of their commits. So a worker keeps copies of just the
-tables that it would get if any one of the others died. (librdkafka can describe a group too, but ends the
-process if the coordinator is away meanwhile: confluentinc/librdkafka#4605.)
+Failover is predictable: the assignor depends on the member ids and the current assignment, and both
+are in the commit metadata. So a worker keeps standbys only for the tables that it would inherit if
+any one other worker died. (librdkafka can also describe a group, but kills the process if the
+coordinator is unavailable meanwhile: confluentinc/librdkafka#4605.)
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ def inherited(
     topics: Mapping[str, int],
     topology: Topology,
 ) -> set[TopicPart]:
-    """What a member would get in addition if any one of the others were lost.
+    """The partitions that a member would inherit if any one other member were lost.
 
     Args:
-        owners: who has which partition.
-        topics: what all members read, and how many partitions each has.
+        owners: the member that owns each partition.
+        topics: the partition counts of the topics that all members read.
     """
     ids = {name: UUID(int=number) for number, name in enumerate(topics)}
     names = {topic_id: name for name, topic_id in ids.items()}
@@ -76,7 +76,7 @@ def inherited(
 
 @dataclass(slots=True)
 class _Copy:
-    """`is_complete`: it has been up to date once; before that it is no state that ever was."""
+    """A standby. `is_complete`: it has caught up once; until then its state is inconsistent."""
 
     store: Store
     restoring: Restoring
@@ -86,7 +86,7 @@ class _Copy:
 
 
 class Standbys:
-    """A thread that reads changelogs. `take` hands a copy over, from then on it is the caller's."""
+    """A thread that applies changelogs to standbys. `take` transfers a store to the caller."""
 
     def __init__(
         self,
@@ -115,11 +115,11 @@ class Standbys:
         self._thread = threading.Thread(target=self._work, name="flowlog-standby", daemon=True)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the thread."""
         self._thread.start()
 
     def close(self) -> None:
-        """End, and close all copies."""
+        """Stop the thread and close all standby stores."""
         self._stop.set()
         if self._thread.is_alive():
             self._thread.join()
@@ -128,7 +128,7 @@ class Standbys:
         self._copies.clear()
 
     def take(self, node: StoreNode, partition: int) -> Store | None:
-        """The copy of a table's partition, if there is one."""
+        """Remove and return the standby store of a table partition, if there is one."""
         with self._lock:
             copy = self._copies.pop((node.name, partition), None)
             if copy is None:
@@ -137,10 +137,10 @@ class Standbys:
             return copy.store
 
     def look_at(self, table: str, partition: int) -> tuple[Store, int] | None:
-        """A copy to read from, and how many changelog records it is behind.
+        """A standby store to read from, and its lag in changelog records.
 
-        Without the lock, under which stores are opened: reading one that was taken or closed meanwhile
-        is an error of the store's.
+        Avoids the lock, which is held while stores open. If the store is taken or closed meanwhile,
+        reading it raises a store error.
         """
         copy = self._copies.get((table, partition))
         if copy is None or not copy.is_complete:
@@ -148,7 +148,7 @@ class Standbys:
         return copy.store, max(0, copy.end_offset - copy.next_offset)
 
     def offsets(self) -> dict[Partition, int]:
-        """By changelog partition, up to where each copy has come."""
+        """Each standby's next offset, by changelog partition."""
         with self._lock:
             return {
                 Partition(*part): self._copies[key].next_offset
@@ -177,7 +177,7 @@ class Standbys:
             consumer.close()
 
     def _look(self, consumer: Any) -> None:
-        """Have the copies that are wanted now."""
+        """Open and close standbys to match the current assignment."""
         me = self._member_id()
         try:
             positions = committed_positions(self._cluster, self._topology.app)
@@ -191,7 +191,7 @@ class Standbys:
             if position.member and number < topics.get(topic, 0)
         }
         if not me or not owners:
-            return  # it is soon
+            return  # not known yet
         parts = inherited(self._assign_tasks, owners, me, topics, self._topology)
         tasks = {
             TaskId(self._topology.sub_topology_of(topic).number, partition)
@@ -223,7 +223,7 @@ class Standbys:
         try:
             store = self._open_copy(node, partition)
         except StateError as error:
-            # As where two workers share a folder: then there is the original.
+            # For example, two workers share a folder: the active store is already there.
             log.debug("no copy of %s, partition %d: %s", node.name, partition, error)
             return
         restoring = Restoring(node, store, store.position().stream_time_ms)
@@ -242,7 +242,7 @@ class Standbys:
         log.info("%s: copies of %d partitions of others", self._topology.app, len(self._copies))
 
     def _note_ends(self, consumer: Any) -> None:
-        """Where the changelogs end, as the last fetches have said."""
+        """Record the changelog end offsets from the latest fetches."""
         from confluent_kafka import TopicPartition
 
         for part, key in list(self._by_changelog.items()):
