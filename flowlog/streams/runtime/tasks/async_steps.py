@@ -1,7 +1,7 @@
-"""Runs `async def` steps: those that never suspend on the spot, the others on an event loop.
+"""Runs `async def` steps: inline if they never suspend, otherwise on an event loop.
 
-The loop lives in a thread of its own, for as long as the worker. Results come back in input order,
-so outputs keep it and a commit never passes an unfinished record.
+The loop runs in its own thread for the worker's lifetime. Results come back in input order, so
+outputs stay ordered and a commit never passes an unfinished record.
 """
 
 from __future__ import annotations
@@ -50,16 +50,16 @@ def run_at_once(function: AsyncFunction, calls: Sequence[Call]) -> list[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Concurrency:
-    """How many calls run at a time, and whether those for one key wait for each other.
+    """How many calls run concurrently, and whether calls for the same key are serialized.
 
-    Those for records without a key never do.
+    Calls for records without a key are never serialized.
     """
 
     calls: int
     by_key: bool
 
     def widen(self, limit: int, messages: Sequence[Any]) -> int:
-        """How many of the next messages take no longer than `limit` calls one after the other.
+        """How many of the next messages can run in the time of `limit` sequential calls.
 
         Args:
             messages: the next ones, at most one for each call.

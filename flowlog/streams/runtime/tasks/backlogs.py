@@ -1,9 +1,9 @@
-"""Which tasks have more to read than they have said.
+"""Finds tasks with a backlog that their progress marks do not show.
 
-The marks in a repartition topic tell how far its writers have come; see `progress`. A worker that died,
-or was away for a night, could not take back its last one, which said that there was nothing more. So a
-task that starts looks at where the others are, and does not trust the marks of those that have more to
-read before they have written new ones.
+Marks in a repartition topic report its writers' progress; see `progress`. A worker that died, or
+was down overnight, could not retract its last mark, which said it had no more input. So a starting
+task checks the other tasks' offsets, and distrusts the marks of any task with a backlog until that
+task writes new ones.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ RECENT_S: Final = 1.0
 
 
 class Recency:
-    """Whether a task reads what was written just now, where more comes all the time.
+    """Tracks whether a task keeps up with topics that are written continuously.
 
-    It never gets to the end of its topics then. It has come to where they ended a moment ago, though.
+    Such a task never reaches the end of its topics, but it does reach their recent end offsets.
     """
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class Recency:
         self._asked_s = self._reached_s = -inf
 
     def look(self, read_to: Mapping[str, int], ends: Mapping[str, int], now_s: float) -> bool:
-        """Called every so often; `ends`: of the topics that it has not read to their end."""
+        """Called periodically; `ends`: the end offsets of topics not yet fully read."""
         if all(read_to.get(topic, 0) >= self._ends.get(topic, 0) for topic in ends):
             self._reached_s, self._asked_s, self._ends = self._asked_s, now_s, ends
         return now_s - self._reached_s < RECENT_S
@@ -51,7 +51,7 @@ def look_for_backlogs(
     partition_counts: Mapping[str, int],
     running: Mapping[TaskId, Task],
 ) -> None:
-    """Have tasks that start know who has more to read than the marks in their topics say."""
+    """Tell starting tasks which writers have a backlog that their marks do not show."""
     tasks = [task for task in running.values() if task.told_topics]
     if not tasks:
         return
@@ -63,7 +63,7 @@ def look_for_backlogs(
     ]
     told_ends: Mapping[Partition, int] = {}
     try:
-        told_ends = last_stable_offsets(cluster, told)  # first: what is said from now on counts
+        told_ends = last_stable_offsets(cluster, told)  # first, so that later marks are trusted
         entries = committed_entries(cluster, topology.app)
         ends = last_stable_offsets(cluster, read)
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
@@ -80,7 +80,7 @@ def look_for_backlogs(
 def tasks_behind(
     topology: Topology, partition_counts: Mapping[str, int], has_more: HasMore
 ) -> set[TaskId]:
-    """The tasks with something to read, and those that may get something from them.
+    """The tasks with unread input, and all tasks downstream of them.
 
     `has_more`: whether there are records in a partition of a topic that the app has not committed.
     """

@@ -111,7 +111,7 @@ def make_window_table(
 
 
 def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -> TaskStage:
-    """The stage of a step, on the task's store of its name."""
+    """Build a step's stage, backed by the task's store of the same name."""
     node, now_ms = stage.node, delayed_ms(task.stream_time_ms, stage.delay_ms)
     match node:
         case MapNode():
@@ -171,7 +171,7 @@ def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> Ta
 def _with_injected(
     function: Function, context: Ctx, state: State[Any]
 ) -> Callable[..., Sequence[Any]]:
-    """The function with the context and state that it asks for; it gives a list of results."""
+    """Wrap a function to inject its context and state, and to return a list of results."""
     injected = [
         context if p.type is Ctx else state for p in function.parameters or () if p.is_injected
     ]
@@ -258,7 +258,7 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
 
 
 def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
-    """A table's serde for states that it reads from its store: an older version wrote them."""
+    """A table's serde for stored states, which an older version may have written."""
     decode = node.state_serde.decode
 
     def decode_stored(state: bytes) -> Any:
@@ -287,7 +287,7 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
 
 
 def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:
-    """What a table aggregates now and did not when this state was written, as in "sum ms"."""
+    """The aggregate columns added since this state was written, such as "sum ms"."""
     if isinstance(node, StatefulNode) or node.aggregation is None:
         return []
     known = msgspec.msgpack.decode(state)
@@ -332,7 +332,7 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
 
 
 def hands_on_old(node: StoreNode) -> bool:
-    """Whether a step behind a table needs to know what a row was before."""
+    """Whether a step downstream of a table needs a row's old value."""
     return any(isinstance(child, TableKeyNode | SubscribeNode) for child in node.children)
 
 
@@ -373,7 +373,7 @@ def _needs_guard(task: Task, node: FoldNode | StatefulNode) -> bool:
 
 
 def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable[[Any, Any], Any]:
-    """A fold that returns its input gets a copy as its state: other windows and steps have it too."""
+    """Copy the state when a fold returns its input, which other windows and steps share."""
 
     def call(state: Any, value: Any) -> Any:
         state = function(state, value)
@@ -394,7 +394,7 @@ def _with_context(function: Callable[..., Any], context: Ctx) -> Callable[[Any, 
 
 
 def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], Any]:
-    """Takes the row that went out of the state, and the one that came into it."""
+    """A fold that subtracts the old row from the state and adds the new one."""
     function, undo, init = node.function, node.undo, node.init
     if node.aggregation is not None:
         undo = node.aggregation.undo(node.name)

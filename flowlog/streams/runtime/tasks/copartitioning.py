@@ -1,8 +1,8 @@
-"""Whether the topics of a task have their keys in the same partitions.
+"""Checks that a task's topics are co-partitioned.
 
-Java's clients and flowlog place a key by murmur2, librdkafka's default by CRC-32. Where both kinds meet
-in a join, most records would find no partner, without an error. Where both write one topic, a key is in
-two partitions, and a table has it twice.
+Java clients and flowlog partition by murmur2; librdkafka defaults to CRC-32. If a join mixes the
+two, most records silently find no match. If both write to one topic, a key lands in two partitions
+and appears twice in a table.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from flowlog.streams.topology.topology import Topology
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 SAMPLE: Final = 20
-"""So many keys in the partition where murmur2 has them are no accident."""
+"""The number of keys that must match murmur2 to rule out chance."""
 
 
 SAMPLE_OF_BATCH: Final = 2
 FEW: Final = 10
-"""So many keys that only one of two ways can have placed, of both: nobody places them by hand."""
+"""The number of keys unique to each of the two partitioners that rules out manual placement."""
 
 KEYS_MAX: Final = 5_000
 KEYS_OF_BATCH: Final = 16
@@ -41,7 +41,7 @@ class SplitKeyCheck:
             for source in sub_topology.sources
             if not source.is_repartition and leads_to_state(source.node)
         }
-        """By topic, where some keys were seen."""
+        """The partitions of sampled keys, by topic."""
 
     def look(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
         """Look at a few messages of a batch; one warning for each topic."""
@@ -67,7 +67,7 @@ class SplitKeyCheck:
 
 
 class PlacementCheck:
-    """Looks at some keys of each topic that others write, for as long as the task runs."""
+    """Samples the keys of each external topic for mixed partitioners while the task runs."""
 
     def __init__(self, partition: int, partition_count: int, topics: Collection[str]) -> None:
         self._partition = partition
@@ -78,7 +78,7 @@ class PlacementCheck:
         """By topic, keys that are here by murmur2 only, and by CRC-32 only."""
 
     def is_mixed(self, topic: str, messages: Sequence[Any]) -> bool:
-        """Whether it turns out now that two kinds of producers write the topic; said once."""
+        """Whether this batch reveals two partitioners on the topic; true at most once."""
         found = self._only_by.get(topic)
         if found is None:
             return False
@@ -90,7 +90,7 @@ class PlacementCheck:
             if not by_crc32 and len(found[False]) >= FEW:
                 continue  # nothing new, and murmur2 takes time
             by_murmur2 = partition_of(key, self._count) == self._partition
-            if not by_murmur2 and not by_crc32:  # somebody has ways of their own
+            if not by_murmur2 and not by_crc32:  # a custom partitioner
                 del self._only_by[topic]
                 return False
             if by_murmur2 != by_crc32:
@@ -102,10 +102,10 @@ class PlacementCheck:
 
 
 class CopartitionCheck:
-    """Looks at the first keys of each topic of one task."""
+    """Checks the partitioner of the first keys in each of a task's topics."""
 
     def __init__(self, partition: int, partition_count: int, topics: Sequence[str]) -> None:
-        """`topics`: those that others write; the app's own go by murmur2."""
+        """`topics`: the external topics; internal ones always use murmur2."""
         self._partition = partition
         self._count = partition_count
         self._left = dict.fromkeys(topics, SAMPLE)
@@ -113,7 +113,7 @@ class CopartitionCheck:
         self._otherwise: list[str] = []
 
     def look(self, topic: str, messages: Sequence[Any], *, own_topics: Sequence[str]) -> None:
-        """Look at messages of a topic, unless it is known already.
+        """Sample a topic's messages, unless its partitioner is already known.
 
         Raises:
             StateError: the topics place their keys differently.

@@ -27,7 +27,7 @@ OWN_CODE: Final = str(Path(__file__).parents[2])
 
 
 class Failures:
-    """Decides per step, and counts."""
+    """Applies each step's error policy and counts the failures."""
 
     def __init__(self, app: str, default: OnError, outputs: Outputs) -> None:
         self.skipped_count = 0
@@ -37,7 +37,7 @@ class Failures:
         self._outputs = outputs
 
     def handle(self, error: Exception, step: Node | None, message: Any) -> None:
-        """Skip or put aside the record.
+        """Skip the record or send it to the dead-letter topic.
 
         Raises:
             ProcessingError: the step's policy is to stop.
@@ -122,7 +122,7 @@ def _line_of_user(error: Exception) -> str:
 
 
 def dlq_topic(app: str) -> str:
-    """The dead-letter topic of an app; all of its versions write the same."""
+    """An app's dead-letter topic, shared by all of its versions."""
     return f"{name_and_version(app)[0]}-dlq"
 
 

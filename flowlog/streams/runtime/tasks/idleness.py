@@ -1,4 +1,4 @@
-"""When a task has had no input for so long that its windows are to be closed."""
+"""Detects tasks that have been idle long enough for their windows to be closed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .task import Task, TaskId
 
 
 class Idleness:
-    """Since when each task has been idle. Times are of one steady clock, in ms."""
+    """Tracks when each task became idle. Times are in ms, on one monotonic clock."""
 
     def __init__(self, topology: Topology) -> None:
         self._waits = _waits(topology)

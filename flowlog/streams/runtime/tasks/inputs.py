@@ -1,10 +1,10 @@
-"""The messages that wait for a task, and whose turn it is: the smallest event time goes first.
+"""A task's input buffers: the topic with the smallest event time is processed first.
 
-Within a partition the order of arrival stays, whatever the times say; of repartition topics see
-`merged_input`. Event times may lie in the values, so they are read only while several topics have
-messages waiting. A topic from which nothing waits holds the others up as long as it has more to give,
-and a repartition topic as long as something earlier is on its way to it. A table that steps look values
-up in is read to its end before anything else when the task starts for the first time.
+Each partition keeps its arrival order regardless of timestamps; for repartition topics see
+`merged_input`. Event times may be inside the values, so they are extracted only while several
+topics have buffered messages. A topic with an empty buffer blocks the others while it has more to
+fetch; a repartition topic blocks them while an earlier record is in flight. On a task's first
+start, lookup tables are read to their end before anything else.
 
 Source: PartitionGroup in Kafka Streams.
 """
@@ -22,11 +22,11 @@ TimeOf = Callable[[Any], int]
 
 FEW_MESSAGES: Final = 8
 MANY_MESSAGES: Final = 50_000
-"""From so many waiting messages of a topic on, no more of them are to be fetched."""
+"""Fetching a topic pauses when this many of its messages are buffered."""
 
 
 class InputTopic:
-    """One partition of one topic."""
+    """The input buffer of one topic partition."""
 
     __slots__ = (
         "_at",
@@ -44,11 +44,11 @@ class InputTopic:
     def __init__(
         self, name: str, time_of: TimeOf, *, is_table: bool = False, is_loading: bool = False
     ) -> None:
-        """Nothing is there yet.
+        """Start with an empty buffer.
 
         Args:
-            is_table: of equal times, its messages go before those of topics that are none.
-            is_loading: nothing of other topics is worked on before the end of this one is reached.
+            is_table: on equal timestamps, its messages go before those of non-table topics.
+            is_loading: other topics are not processed until this one is read to its end.
         """
         self.name = name
         self.is_table = is_table
@@ -57,12 +57,12 @@ class InputTopic:
         self._time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []
-        """Of the first messages, as far as somebody has asked."""
+        """The event times of the first messages, computed on demand."""
         self._at = 0
         self._settled_count = self._seen_count = 0
 
     def __len__(self) -> int:
-        """How many messages wait."""
+        """The number of buffered messages."""
         return len(self._messages) - self._at
 
     def add(self, messages: Sequence[Any]) -> None:
@@ -97,12 +97,12 @@ class InputTopic:
 
     @property
     def until_ms(self) -> int:
-        """Nothing earlier than this is on its way, besides what waits here."""
+        """A lower bound on the time of messages still in flight."""
         return EVERYTHING
 
     @property
     def ready_count(self) -> int:
-        """How many messages wait for nothing but their turn."""
+        """How many buffered messages are ready to process."""
         return len(self)
 
     def widen(self, limit: int, concurrency: Concurrency | None) -> int:
@@ -140,19 +140,19 @@ class Inputs:
     """All inputs of one task."""
 
     def __init__(self, topics: Sequence[InputTopic]) -> None:
-        # Of equal times the table's row goes first: the record that looks it up then finds it.
+        # On equal timestamps the table's row goes first, so that the lookup finds it.
         self.topics = sorted(topics, key=lambda topic: not topic.is_table)
         self._by_name = {topic.name: topic for topic in topics}
         self._only = topics[0] if len(topics) == 1 else None
         self.is_held = False
-        """Whether nothing could be taken last time because something earlier is on its way."""
+        """Whether the last `take` was blocked by an earlier message still in flight."""
         self.lets_settle = False
         """Whether messages wait a moment where another topic has none; see `settle`."""
         self.is_settling = False
-        """Whether nothing could be taken last time for that alone."""
+        """Whether the last `take` was blocked only by that wait."""
 
     def add(self, topic: str, messages: Sequence[Any]) -> None:
-        """Messages have come."""
+        """Buffer fetched messages."""
         self._by_name[topic].add(messages)
 
     def note_end(self, topic: str) -> None:
@@ -163,21 +163,21 @@ class Inputs:
             found.is_loading = False
 
     def settle(self) -> None:
-        """Called every so often: what waited at the last call, too, waits no longer for other topics.
+        """Called periodically: release messages that were already buffered at the last call.
 
-        What was written to several topics at once is not fetched at once. A message that is taken as
-        soon as it is there meets an older row, or none.
+        Records written to several topics together are not fetched together. A message processed on
+        arrival, without waiting for the other topics, would join with an older row or none.
         """
         for topic in self.topics:
             topic.settle()
 
     def clear(self) -> None:
-        """Forget what waits."""
+        """Drop all buffered messages."""
         for topic in self.topics:
             topic.clear()
 
     def waiting(self, topic: str) -> int:
-        """How many messages of a topic wait."""
+        """The number of buffered messages of a topic."""
         return len(self._by_name[topic])
 
     def last_ms(self, topic: str) -> int:
@@ -185,34 +185,34 @@ class Inputs:
         return self._by_name[topic].last_ms
 
     def ready_count(self, topic: str) -> int:
-        """How many of them wait for nothing but their turn."""
+        """How many of a topic's buffered messages are ready to process."""
         return self._by_name[topic].ready_count
 
     @property
     def is_loading(self) -> bool:
-        """Whether a table is not there yet."""
+        """Whether any table is still loading."""
         return any(topic.is_loading for topic in self.topics)
 
     @property
     def loading(self) -> tuple[str, ...]:
-        """The tables that are not there yet."""
+        """The tables that are still loading."""
         return tuple(topic.name for topic in self.topics if topic.is_loading)
 
     @property
     def is_idle(self) -> bool:
-        """Whether everything there is has been worked on."""
+        """Whether all available input has been processed."""
         return all(topic.is_at_end and not topic for topic in self.topics)
 
     def unfinished(self) -> list[str]:
-        """The topics that have more than has been worked on, or may have."""
+        """The topics that have, or may have, unprocessed messages."""
         return [topic.name for topic in self.topics if topic or not topic.is_at_end]
 
     def take(
         self, limit: int, concurrency: Concurrency | None = None
     ) -> tuple[str, Sequence[Any]] | None:
-        """The topic whose turn it is, and its next messages; None: nothing, or wait for more.
+        """The next topic to process and its messages; None if no message is ready.
 
-        At most `limit`, or as many as async steps work on in the time of that many.
+        Takes at most `limit`, or as many as async steps can process concurrently in the same time.
         """
         if self.is_loading:
             return self._take_loading(limit)
@@ -243,9 +243,9 @@ class Inputs:
         return first.name, first.take_until(end_ms, limit)
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:
-        """The time from which on messages of a topic come after what others have, or will get.
+        """The time at which `first` must yield to other topics' buffered or in-flight messages.
 
-        Of equal times those of the topic that stands before the other go first.
+        On equal timestamps, the topic listed earlier goes first.
         """
         end_ms, is_before = first.until_ms + 1, 0
         for topic in self.topics:

@@ -1,9 +1,9 @@
-"""The messages of a repartition topic, put in the order of their times.
+"""Orders the messages of a repartition topic by timestamp.
 
-Many tasks write such a topic, and on a backlog one of them is hours ahead of another. So a message waits
-until nothing earlier is on its way, which the marks of the writers say. Those of one writer stay in
-their order. What is worked through is then no longer all that lies before some offset: a commit also
-says of each writer up to where its messages are done.
+Many tasks write such a topic, and on a backlog one can be hours ahead of another. So a message is
+held until the writers' marks show that nothing earlier is in flight. Each writer's messages keep
+their order. The processed messages are then no longer a prefix of the log, so a commit also records
+a processed offset per writer.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from .async_steps import Concurrency
 from .inputs import InputTopic
 
 HELD_MAX: Final = 200_000
-"""So many messages may wait for slow writers; with more, the earliest of them goes as it is."""
+"""The most messages held for slow writers; beyond this, the earliest is released anyway."""
 PATIENCE_S: Final = 30.0
-"""For so long a writer may say nothing while others wait for it."""
+"""How long to wait for a silent writer."""
 
 _MARK: Final = -1
 _DONE: Final = struct.Struct(">HI")
@@ -54,17 +54,17 @@ class MergedInput(InputTopic):
         offset: int,
         done: str,
     ) -> None:
-        """Go on from a commit.
+        """Resume from a commit.
 
         Args:
-            worked: by the marks that the task has worked through.
-            offset: the first that is not done, or one before it.
-            done: what `pack_done` gave.
+            worked: the progress according to the marks that the task has processed.
+            offset: at or before the first unprocessed offset.
+            done: the result of `pack_done`.
         """
         super().__init__(name, lambda message: 0, is_table=is_table)
         self.worked = worked
         self.progress = Progress(writer_count)
-        """By all marks that have come."""
+        """The progress according to all marks received."""
         self.progress.restore(worked.pack())
         self._rows: list[tuple[int, int, int, Any]] = []
         """Time, offset, writer, message, in this order; those before `_at` are taken."""
@@ -72,9 +72,9 @@ class MergedInput(InputTopic):
         """Time and offset of each writer's last message."""
         self._end_offset = offset
         self._next_offset: int | None = offset
-        """None: to be found out."""
+        """None if it must be recomputed."""
         self._done = {w: offset + ahead for w, ahead in _DONE.iter_unpack(b64decode(done))}
-        """By writer, the first offset that may not be worked through."""
+        """By writer, the first offset that may be unprocessed."""
         self._stuck_at = 0
         self._stuck_since_s: float | None = None
 
@@ -94,7 +94,7 @@ class MergedInput(InputTopic):
             if message.key() is None:
                 self.progress.note(message)
                 writer, time_ms, _ = read_mark(message.value())
-                # After its writer's records, which are not signed if it is the only one.
+                # Sort a mark after its writer's records; a sole writer's are unsigned.
                 sent_ms, _ = last.get(writer) or last.get(NOBODY, (-1, 0))
                 rows.append((max(time_ms, sent_ms), offset, _MARK, message))
                 continue
@@ -164,24 +164,24 @@ class MergedInput(InputTopic):
 
     @property
     def next_offset(self) -> int:
-        """All messages before it are done."""
+        """The offset below which all messages are processed."""
         if self._next_offset is None:
             waiting = (offset for _, offset, _, _ in self._rows[self._at :])
             self._next_offset = min(waiting, default=self._end_offset)
         return self._next_offset
 
     def pack_done(self) -> str:
-        """The writers whose messages are done beyond `next_offset`, and up to where."""
+        """Encode the processed offsets of the writers that are ahead of `next_offset`."""
         offset = self.next_offset
         ahead = [(w, end - offset) for w, end in self._done.items() if end > offset and w != _MARK]
         return b64encode(b"".join(_DONE.pack(*one) for one in ahead)).decode()
 
-    # Writers that say nothing
+    # Silent writers
 
     def note_held(self, now_s: float, *, is_held: bool) -> list[int]:
-        """Called every so often: whether the task can do nothing but wait for marks.
+        """Called periodically; `is_held`: the task is blocked waiting for marks.
 
-        Returns the writers that are not waited for any longer.
+        Returns the writers that timed out and are no longer waited for.
         """
         if (
             not is_held

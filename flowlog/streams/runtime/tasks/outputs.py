@@ -1,4 +1,4 @@
-"""What tasks write, gathered per topic until the batch is done."""
+"""Task output, buffered per topic until the batch is done."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
 """Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row)."""
 
 Refused = tuple[Exception, OutRow]
-"""A row that cannot be written, as one that is too large, and why."""
+"""A row that cannot be written (too large, for example), and the reason."""
 
 
 class Sender(Protocol):
@@ -52,11 +52,11 @@ class Outputs:
             self._pinned.setdefault((topic, partition), []).extend(rows)
 
     def sign(self, topic: str, signature: bytes) -> None:
-        """Put this after the values of all rows for a repartition topic."""
+        """Append this signature to every value written to a repartition topic."""
         self._signatures[topic] = signature
 
     def drain(self, sender: Sender) -> None:
-        """Hand everything over."""
+        """Pass all buffered rows to the sender."""
         refused = []
         for topic, rows in self._rows.items():
             if rows:

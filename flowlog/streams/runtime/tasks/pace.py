@@ -1,7 +1,7 @@
-"""How many messages a task takes at a time: as many as it works through in a moment.
+"""Sizes each task's batches so that they finish quickly.
 
-A step may take a microsecond or a minute a record. Between two batches the worker has to ask its
-group what has changed, or the group takes it for dead; so slow steps get small batches.
+A step may take a microsecond or a minute per record. The worker must poll between batches or the
+group considers it dead, so slow steps get small batches.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FILLED_MAX_S: Final = 60.0
 
 
 class Pace:
-    """Learns from how long batches took."""
+    """Adapts batch sizes to measured processing times."""
 
     def __init__(self) -> None:
         self._limits: dict[TaskId, int] = {}
@@ -34,14 +34,14 @@ class Pace:
         return task_id in self._slow
 
     def may_fill_steps(self, task_id: TaskId) -> bool:
-        """Whether it may get more than `limit` where async steps work on them at the same time.
+        """Whether a batch may exceed `limit` when async steps process it concurrently.
 
-        Not where that took too long once: then something else in the task is slow too.
+        False once such a batch has taken too long: something else in the task is slow too.
         """
         return task_id not in self._unfilled
 
     def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
-        """The task worked through `count` messages."""
+        """Record that the task processed `count` messages."""
         if duration_s > FILLED_MAX_S and count > self.limit(task_id):
             self._unfilled.add(task_id)
         if duration_s > SLOW_S:

@@ -1,4 +1,4 @@
-"""The steps of one task that gather rows: tables, joins and async steps, and what follows each."""
+"""Stages: the steps of a task that buffer rows (tables, joins, async steps) and emit results."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""
 
 Late = Callable[[Sequence[Row]], None]
-"""Takes rows that came too late."""
+"""Handles late rows."""
 
 
 class TaskStage(Protocol):
-    """One gathering step of a task. `inputs` are filled by the segments before it, a list a side."""
+    """A step that buffers rows. Upstream segments fill `inputs`, one list per side."""
 
     inputs: Sequence[list[Any]]
 
     def process(self, stream_time_ms: int) -> None:
-        """Work through the gathered rows and hand on what comes of them at once."""
+        """Process the buffered rows and emit any immediate results."""
         ...
 
 
 class StoreStage:
-    """A step with a store, which hands on at the commit what has changed."""
+    """A step with a store; emits its changes at commit."""
 
     def __init__(self, table: Any, then: Continue, *, sides: int = 1) -> None:
         """`table` is the operator; see `flowlog.streams.operators`."""
@@ -63,7 +63,7 @@ class StoreStage:
                 rows.clear()
 
     def flush(self, node: Node) -> Flushed:
-        """What the commit writes; updates are handed on here."""
+        """Emit updates, and return the changes for the commit to write."""
         flushed: Flushed = (
             _flush_states(self.table, node)
             if isinstance(node, FoldNode | StatefulNode)
@@ -79,7 +79,7 @@ class StoreStage:
         self.table.written()
 
     def fit_into(self, memory: StateMemory) -> None:
-        """Keep as many rows as objects, from the next commit on, as there is memory for."""
+        """Resize the row cache to fit the memory budget, from the next commit on."""
         self.table.cache_entries = memory.rows(self._row_bytes)
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
@@ -91,7 +91,7 @@ class StoreStage:
 
 
 def _flush_states(table: Any, node: FoldNode | StatefulNode) -> Flushed:
-    """Flush, and read one state back: once it is committed, it would stop every restart.
+    """Flush and decode one state: an unreadable one, once committed, would fail every restart.
 
     Raises:
         StateError: a function gave a state that does not fit its annotation.
@@ -141,7 +141,7 @@ class TableStage(StoreStage):
 
 
 class HistoryStage(StoreStage):
-    """The earlier rows of a table, for as long as records may be on their way to it."""
+    """Keeps a table's earlier rows while records for it may still be in flight."""
 
     def __init__(self, table: Any, then: Continue, is_needed: Callable[[], bool]) -> None:
         super().__init__(table, then, sides=0)
@@ -152,7 +152,7 @@ class HistoryStage(StoreStage):
 
 
 class ExpiringStage(TableStage):
-    """A table that forgets keys with time."""
+    """A table whose keys expire."""
 
     def process(self, stream_time_ms: int) -> None:
         super().process(stream_time_ms)
@@ -164,7 +164,7 @@ class ExpiringStage(TableStage):
 
 
 class ForeignKeyJoinStage(TableStage):
-    """The table of a foreign-key join, made of the answers."""
+    """The result table of a foreign-key join, built from subscription responses."""
 
     def process(self, stream_time_ms: int) -> None:
         super().process(stream_time_ms)
@@ -172,7 +172,7 @@ class ForeignKeyJoinStage(TableStage):
 
 
 class SubscriptionsStage(StoreStage):
-    """One side of a foreign-key join: answers rows of the other table at the commit."""
+    """One side of a foreign-key join: responds to the other table's subscriptions at commit."""
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         if side == RIGHT:
@@ -185,14 +185,14 @@ class SubscriptionsStage(StoreStage):
 
 
 class StatefulStage(StoreStage):
-    """A step with a state per key, which hands on its results at once."""
+    """A step with per-key state; emits its results immediately."""
 
     def _take(self, side: int, rows: Sequence[Any]) -> None:
         self._hand_on(self.table.process_records(rows))
 
 
 class TimerStage(StoreStage):
-    """The same with timers, which also fire without a record for the step."""
+    """A stateful step with timers, which fire even when the step gets no record."""
 
     def __init__(self, table: Any, then: Continue, timers: Timers) -> None:
         super().__init__(table, then)
@@ -209,7 +209,7 @@ class TimerStage(StoreStage):
 
 
 class TimedStage(StoreStage):
-    """A step whose results also come with time: closed windows, records without a partner.
+    """A step that also emits as time advances: closed windows, unmatched join records.
 
     Rows that are too late go to `late`, by side.
     """
@@ -236,9 +236,10 @@ class TimedStage(StoreStage):
 
 
 class DelayedStage:
-    """Gives a stage its own time, behind steps that hold rows back.
+    """Gives a stage its own stream time, downstream of steps that hold rows back.
 
-    That stays `delay_ms` behind the task's and moves only at a commit, when they have handed theirs on.
+    That time trails the task's by `delay_ms`. It advances only at commit, after the upstream steps
+    have emitted their rows.
     """
 
     def __init__(self, stage: TaskStage, delay_ms: int, stream_time_ms: int) -> None:
@@ -254,7 +255,7 @@ class DelayedStage:
         self._stage.process(self._now_ms)
 
     def catch_up(self, stream_time_ms: int) -> None:
-        """The steps before it are flushed, and their rows processed: move time."""
+        """Advance time, once the upstream steps are flushed and their rows processed."""
         self._now_ms = delayed_ms(stream_time_ms, self._delay_ms)
         self._stage.process(self._now_ms)
 
@@ -272,7 +273,7 @@ class WindowStage(TimedStage):
 
 
 class StreamJoinStage(TimedStage):
-    """A join of two streams, which hands on pairs at once."""
+    """A stream-stream join; emits matches immediately."""
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         self._hand_on(self.table.process(side, rows))

@@ -1,9 +1,9 @@
 """A task: one partition of one sub-topology. It owns its stores, its stream time and its order.
 
-It knows nothing of Kafka: messages go in, rows for topics come out, and a commit has three steps
-that the shell drives: `flush` (rows for outputs and changelogs), then the shell commits those and
-the offsets, then `written` (the stores). Without the last, the stores are as of the commit before:
-a task that is made anew from them can do the work again.
+It knows nothing of Kafka: messages go in and rows for topics come out. The shell drives a commit in
+three steps: `flush` produces output and changelog rows, the shell commits them with the offsets,
+and `written` updates the stores. Until then the stores reflect the previous commit, so a task
+recreated from them can redo the work.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class TaskId:
 
 @dataclass(slots=True)
 class _LoopOutput:
-    """What a task says in a topic that leads back to it: time and idleness without `ignored` inputs."""
+    """The time and idleness that a task reports to a feedback topic, without `ignored` inputs."""
 
     ignored: Collection[str]
     time: StreamTime
@@ -122,11 +122,11 @@ class Task:
         memory: StateMemory | None = None,
         split_keys: SplitKeyCheck,
     ) -> None:
-        """Make it, on its stores.
+        """Build the task on its stores.
 
         Args:
-            offsets: the next to be read, where it is known.
-            topics: those of the sources that it gets.
+            offsets: the next offset to read per topic, where known.
+            topics: the source topics assigned to this task.
         """
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
@@ -156,19 +156,19 @@ class Task:
         self._time = self._make_time(position)
         self._loop_outputs = self._make_loop_outputs(position)
         self._progress = self._make_progress(position)
-        """By repartition topic, how far its writers have come."""
+        """The writers' progress, by repartition topic."""
         self._told = [w for w in sub_topology.writes if topology.tells_progress(w.topic.name)]
         self._worked_ms = -1
         self.is_recent = False
-        """Whether it reads what was written just now, though it is not at the end; see `Recency`."""
+        """Whether the task keeps up with its input without reaching the end; see `Recency`."""
         self._is_idle = False
         self._idle_since_s = inf
         self._next_settle_s = -inf
         self._finished = 0
         self._end_offsets: dict[str, int] = {}
         self._commit_number = max(position.commit_number + 1, now_ms)
-        """Grows with every commit, whoever has the task: the wall clock stands in where the last
-        one is not known."""
+        """Increases with every commit, across owners. The wall clock stands in if the last number
+        is unknown."""
         self._forms = tuple(state_form(node) for node in sub_topology.stores)
         self._written_changelogs: set[str] = set()
         self._keyless_topics: set[str] = set()
@@ -187,7 +187,7 @@ class Task:
         }
         self._stages: dict[Node, TaskStage] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
-        """What runs on the results of a stage; bound once all stages are there."""
+        """The segment downstream of each stage; bound once all stages exist."""
         self._sign_outputs()
         for stage in sub_topology.stages:
             then = partial(self._follow, stage.node)
@@ -195,7 +195,7 @@ class Task:
         for stage in sub_topology.stages:
             self._followers[stage.node] = self._bind(stage.segment)
         self.asks_tables = any(stage.may_suspend for stage in self._async_stages())
-        """Whether a step may ask for keys of any table, and wait for the answer."""
+        """Whether a step may query any table and wait for the result."""
         self._concurrency = self._shared_concurrency()
         self._in_order = [
             self._stages[stage.node]
@@ -213,7 +213,7 @@ class Task:
         )
         self._merged = {t.name: t for t in self.inputs.topics if isinstance(t, MergedInput)}
         self.is_loaded = not self.inputs.is_loading
-        """Whether its tables can be asked: what they began with is read and committed."""
+        """Whether its tables can be queried: their initial contents are read and committed."""
 
     @property
     def partition(self) -> int:
@@ -223,10 +223,10 @@ class Task:
     # Work
 
     def add(self, topic: str, messages: Sequence[Any]) -> None:
-        """Messages have come for it.
+        """Buffer fetched messages.
 
-        Those that it has had already are left out: around a rebalance the client may hand over some
-        that it fetches again afterwards.
+        Duplicates are skipped: around a rebalance the client may deliver messages and then fetch
+        them again.
         """
         expected = self._next_input.get(topic, 0)
         if messages[0].offset() < expected:
@@ -251,26 +251,26 @@ class Task:
         self.inputs.add(topic, messages)
 
     def has_had(self, topic: str, offset: int) -> bool:
-        """Whether the message at an offset, or a later one, has come before."""
+        """Whether the message at this offset, or a later one, was already received."""
         return offset < self._next_input.get(topic, 0)
 
     def forget_input(self) -> None:
-        """Drop what waits: it will come again from the next offset on."""
+        """Drop buffered input; it will be fetched again from the next offset."""
         self._next_input = dict(self.next_offsets)
         self.inputs.clear()
 
     def note_end(self, topic: str, end_offset: int) -> None:
-        """There is nothing more in a topic just now; it ends there, markers included."""
+        """Record that a topic is fetched to its current end offset, markers included."""
         self.inputs.note_end(topic)
         self._is_dirty = self._is_dirty or not self.is_loaded
         self._end_offsets[topic] = end_offset
         self._is_dirty = self._is_dirty or (self._is_at_end and self._is_said_to_be_behind())
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
-        """Work through the messages whose turn it is, at most `limit`; how many there were.
+        """Process the next messages, at most `limit`; return how many.
 
         Args:
-            fills_steps: take more where async steps work on them at the same time.
+            fills_steps: exceed `limit` if async steps process the messages concurrently.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
@@ -280,7 +280,7 @@ class Task:
             return 0
         topic, messages = taken
         self._is_dirty = True
-        if topic not in self._merged:  # of these the next commit finds it out
+        if topic not in self._merged:  # offsets of merged inputs are computed at commit
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
         if self._told:
@@ -296,7 +296,7 @@ class Task:
         return len(messages)
 
     def note_idle(self) -> None:
-        """It has had nothing to do for a while: let the tasks behind it know."""
+        """Tell downstream tasks that this one has been idle for a while."""
         self._skip_markers()
         if not self._is_idle and self.inputs.is_idle:
             are_writers_idle = self._time is None or self._time.are_writers_idle
@@ -307,9 +307,9 @@ class Task:
                     loop.is_idle = self._is_dirty = True
 
     def finish(self, asked: int) -> None:
-        """If it has done all that it has got, say so with the next commit.
+        """If all input is processed, report that in the next commit.
 
-        `asked`: what to say; see `TaskPosition.finished`.
+        `asked`: the value to report; see `TaskPosition.finished`.
         """
         if self.inputs.is_idle:
             self._skip_markers()
@@ -317,9 +317,9 @@ class Task:
             self._finished = asked
 
     def _skip_markers(self) -> None:
-        """What ends a topic are often markers of transactions: they count as read.
+        """Count the transaction markers at the end of a topic as consumed.
 
-        It would look as if the task were behind otherwise.
+        Otherwise the task would appear to lag.
         """
         for topic, end_offset in self._end_offsets.items():
             if end_offset > self.next_offsets.get(topic, 0) and not self.inputs.waiting(topic):
@@ -381,7 +381,7 @@ class Task:
         self._write_marks()
 
     def _warn_of_keyless(self, node: Node, topic: str) -> None:
-        """Say once per topic that a table leaves records out."""
+        """Warn once per topic that a table drops keyless records."""
         if topic not in self._keyless_topics:
             self._keyless_topics.add(topic)
             log.warning(
@@ -411,7 +411,7 @@ class Task:
         return self._topology.changelog_of(node)
 
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
-        """What goes into the commit's metadata."""
+        """The position to store in the commit metadata."""
         return TaskPosition(
             stream_time_ms=self.stream_time_ms,
             writers={} if self._time is None else self._time.pack(),
@@ -459,24 +459,24 @@ class Task:
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
-        """Have the next commit happen even if nothing comes in: it says who owns the task."""
+        """Force a commit even without input, to publish the task's owner."""
         self._is_dirty = True
 
     def close(self) -> None:
-        """Give the stores up."""
+        """Close the stores."""
         for store in self.stores.values():
             store.close()
 
-    # What tasks say to each other in repartition topics
+    # Progress marks in repartition topics
 
     @property
     def told_topics(self) -> tuple[str, ...]:
-        """The repartition topics whose writers tell it how far they have come."""
+        """The repartition topics whose writers report their progress to this task."""
         return tuple({*self._progress, *(self._time.topics if self._time else ())})
 
     def doubt_marks(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
-        """These tasks have more to read, whatever they said before these offsets of such topics."""
-        if self.id in behind:  # Its own readers wait until it says anew that it is idle.
+        """Distrust the marks below `end_offsets` from the `behind` tasks: they have a backlog."""
+        if self.id in behind:  # Its readers wait until it reports idle again.
             self._marked.clear()
             self._is_idle = False
             for loop in self._loop_outputs.values():
@@ -496,13 +496,13 @@ class Task:
 
     @property
     def tells_progress(self) -> bool:
-        """Whether it tells the readers of repartition topics how far it has come."""
+        """Whether this task reports its progress to the readers of repartition topics."""
         return bool(self._told)
 
     def note_held(self, now_s: float, *, is_restoring: bool) -> None:
-        """Called every so often: move time, and do not wait for ever for writers of repartition topics.
+        """Called periodically: advance time, and time out silent repartition writers.
 
-        `is_restoring`: some of them may have to wait for their tables.
+        `is_restoring`: some writers may be waiting for their tables to be restored.
         """
         if is_restoring or not self.inputs.is_idle or self._idle_since_s == inf:
             self._idle_since_s = now_s
@@ -535,11 +535,11 @@ class Task:
             self.stream_time_ms = self._time.now_ms
 
     def expects_records(self) -> bool:
-        """Whether records may be on their way to it that need the rows that its tables have now."""
+        """Whether in-flight records may still need the current rows of this task's tables."""
         return self.is_loaded and self._time is not None and not self._time.are_writers_idle
 
     def hasty_writers(self) -> set[TaskId]:
-        """The tasks that should wait for slower ones, because too much of what they sent waits here."""
+        """The writers that should wait for slower ones: too much of their output is held here."""
         hasty = set()
         for merged in self._merged.values():
             if len(merged) - merged.ready_count > MANY_MESSAGES:
@@ -549,7 +549,7 @@ class Task:
         return hasty
 
     def _write_marks(self) -> None:
-        """Tell the readers of repartition topics how far this task has come."""
+        """Report this task's progress to the readers of repartition topics."""
         for written in self.sub_topology.writes:
             topic, delay_ms = written.topic.name, written.delay_ms or 0
             is_direct = not (self._own_topics or written.holders)
@@ -560,7 +560,7 @@ class Task:
                 time_ms = worked_ms = self._sent[topic].time_ms = loop.time.now_ms
                 state = IDLE if loop.is_idle else BEHIND
             elif written in self._told:
-                told_count = self.record_count  # who started meanwhile waits to hear of it again
+                told_count = self.record_count  # newly started readers wait for a fresh mark
                 if state == BEHIND and self._is_at_end:
                     state = AT_END
                 elif state == BEHIND:
@@ -574,13 +574,13 @@ class Task:
                     self.outputs.add_to(topic, partition, [(None, mark, max(0, worked_ms))])
 
     def _holds_results(self, written: Repartition) -> bool:
-        """Whether results for a topic wait for time, here or in the tasks before this one."""
+        """Whether results for a topic are held until time advances, here or upstream."""
         if loop := self._loop_outputs.get(written.topic.name):
             return loop.time.are_writers_holding
         if self._time is not None and self._time.are_writers_holding:
             return True
         for node in written.holders:
-            stage = self._stages.get(node)  # Of a merge, other tasks run some branches.
+            stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
             if isinstance(stage, TimedStage) and stage.table.idle_stream_time_ms() is not None:
                 return True
             schedule = node.schedule if isinstance(node, StoreNode) else None
@@ -589,21 +589,21 @@ class Task:
         return False
 
     def _worked_to_ms(self) -> int:
-        """The time up to which it has worked through its input."""
+        """The time up to which the input has been processed."""
         if self._time is not None and (self._loop_inputs or not self._merged):
             return self.stream_time_ms
         return self._worked_ms
 
     @property
     def _has_everything(self) -> bool:
-        """Whether those who write its repartition topics have sent all there is."""
+        """Whether the writers of this task's repartition topics have sent everything."""
         return all(progress.time_ms == EVERYTHING for progress in self._progress.values())
 
     @property
     def _is_at_end(self) -> bool:
-        """Whether it has worked through all there is, and nothing more is on its way."""
+        """Whether all input is processed and no more is in flight."""
         if any(topic not in self._progress for topic in self._own_topics):
-            return self._is_idle  # in a loop nobody knows earlier
+            return self._is_idle  # in a loop, this cannot be known sooner
         return (self.is_recent or self.inputs.is_idle) and self._has_everything
 
     def _is_said_to_be_behind(self) -> bool:
@@ -611,7 +611,7 @@ class Task:
         return any(mark is None or mark[1] == BEHIND for mark in said)
 
     def _heed_mark(self, topic: str, message: Any, now_ms: int) -> int:
-        """A writer of a repartition topic says how far it has come; the stream time now."""
+        """Apply a repartition writer's progress mark; return the new stream time."""
         if topic in self._progress:
             self._progress[topic].note(message)
         if self._time is None:
@@ -627,7 +627,7 @@ class Task:
         ]
 
     def _sign_outputs(self) -> None:
-        """Have the readers of repartition topics tell the records of several writers apart."""
+        """Sign repartition records so that readers can tell their writers apart."""
         for written in self.sub_topology.writes:
             topic = written.topic.name
             if self._topology.meets_others(topic):
@@ -665,13 +665,13 @@ class Task:
         return lambda: self.outputs.remove(topic.name, row)
 
     def fail_in(self, node: Node) -> Callable[[Exception, Any], None]:
-        """The failure handler of a step that gathers."""
+        """The failure handler for a stage."""
         return lambda error, message: self.failures.handle(error, node, message)
 
     def lookup_in(self, table: StoreNode) -> Callable[..., Any]:
-        """The function from a key to its value in a table of this task; None: it has none.
+        """A function that returns a key's value in one of this task's tables, or None.
 
-        Where a `ttl` counts, it takes the stream time too; a history takes the record's time.
+        If a `ttl` applies, it also takes the stream time; for a history, the record's time.
         """
         if isinstance(history := self._stages[table], HistoryStage):
             value_at: Callable[..., Any] = history.table.value_at
@@ -683,7 +683,7 @@ class Task:
         return partial(read_at, expiring, stage.value_of) if expiring else stage.value_of
 
     def reader_of(self, table: StoreNode) -> Lookup:
-        """The same with the value's timestamp."""
+        """Like `lookup_in`, but the function also returns the value's timestamp."""
         value_of: Lookup = self.table_stage(table).table.value_of
         return value_of
 
@@ -694,7 +694,7 @@ class Task:
         return stage
 
     def _bind(self, segment: Segment | None, topic: str = "") -> Callable[[Sequence[Any]], None]:
-        """Give a segment the parts of this task; the result runs it and moves stream time."""
+        """Bind a segment to this task; the result runs it and advances stream time."""
         if segment is None:
             return lambda rows: None
         bound = segment
@@ -737,7 +737,7 @@ class Task:
     def _make_copartition_check(
         self, partition_counts: Mapping[str, int]
     ) -> CopartitionCheck | None:
-        """Only where topics of others meet, or one of them meets the app's own."""
+        """Needed only if an external topic is read with another topic, external or internal."""
         names = [source.topic.name for source in self.sub_topology.sources]
         count = self.sub_topology.task_count(partition_counts)
         if len(names) < 2 or count < 2 or not self.stores:
@@ -753,7 +753,7 @@ class Task:
         return PlacementCheck(self.partition, count, names)
 
     def _make_time(self, position: TaskPosition) -> StreamTime | None:
-        """None where the times of records say how far the writers of repartition topics have come."""
+        """The stream time tracker; None if record timestamps show the writers' progress."""
         writers = {}
         for source in self.sub_topology.sources:
             if source.is_repartition:
@@ -781,7 +781,7 @@ class Task:
         return [stage for stage in self._stages.values() if isinstance(stage, AsyncStage)]
 
     def _shared_concurrency(self) -> Concurrency | None:
-        """What all async steps that wait can do; None where none can run calls at the same time."""
+        """The concurrency all suspending async steps allow; None if calls cannot overlap."""
         steps = [stage.concurrency for stage in self._async_stages() if stage.may_suspend]
         if not steps or any(source.is_one_by_one for source in self.sub_topology.sources):
             return None
@@ -824,7 +824,7 @@ class Task:
         self.dropped_count += 1
 
     def _count_keyless(self, step: str) -> None:
-        """A step that sets keys has given None."""
+        """Count a record dropped because a rekeying step returned None."""
         self.dropped_count += 1
         if step not in self._keyless_steps:
             self._keyless_steps.add(step)
@@ -851,7 +851,7 @@ def _time_of(source: Source) -> TimeOf:
     def event_time(message: Any) -> int:
         try:
             return timestamp_of(decode(message.value()))
-        except Exception:  # the step that reads it will say so
+        except Exception:  # the step that reads it will report the error
             return _timestamp(message)
 
     return event_time

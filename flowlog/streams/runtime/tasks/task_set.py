@@ -1,8 +1,9 @@
 """The tasks of one worker through rebalances: opened, restored, run, suspended, closed.
 
-With the classic protocol a rebalance takes everything away and gives most of it back: tasks that
-come back exactly as they were committed go on with the state they have in memory. With the new one
-only the partitions that move come and go. A task runs while all of its partitions are here.
+With the classic protocol, a rebalance revokes all partitions and usually returns most of them;
+tasks that return with unchanged commits keep their in-memory state. With the consumer protocol,
+only partitions that move are revoked or assigned. A task runs while all of its partitions are
+assigned to this worker.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 OpenStore = Callable[[str, int], Store]
 TopicPart = tuple[str, int]
 TakeCopy = Callable[[StoreNode, int], Store | None]
-"""Gives the copy that this worker has kept of another's store, if there is one."""
+"""Returns this worker's standby for a store, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +108,7 @@ class TaskSet:
         self._cluster_option = cluster_option
         self._reads_from_start = reads_from_start
         self.restored_count = 0
-        """How many changelog records have been read for the tasks that came here."""
+        """The number of changelog records restored for this worker's tasks."""
         self.take_copy: TakeCopy = lambda node, partition: None
         self.running: dict[TaskId, Task] = {}
         self._memory = memory or StateMemory()
@@ -122,25 +123,25 @@ class TaskSet:
         self._restoring: dict[TaskId, _Restoring] = {}
         self._suspended: dict[TaskId, Task] = {}
         self._incomplete: set[TopicPart] = set()
-        """Partitions that are here without the others of their tasks."""
+        """Assigned partitions whose tasks are still missing other partitions."""
 
     def restoring_jobs(self) -> list[RestoreJob]:
-        """The restores that go on."""
+        """The restores in progress."""
         return [restoring.job for restoring in self._restoring.values()]
 
     def has(self, task_id: TaskId) -> bool:
-        """Whether a task is here, at work or not."""
+        """Whether a task is on this worker: running, restoring or suspended."""
         return task_id in self.running or task_id in self._restoring or task_id in self._suspended
 
     def partitions(self) -> list[TopicPart]:
-        """Those of all tasks that are here."""
+        """The partitions of all running and restoring tasks."""
         found = {task_id: task.topics for task_id, task in self.running.items()}
         found |= {task_id: one.start.topics for task_id, one in self._restoring.items()}
         return [(topic, task_id.partition) for task_id, topics in found.items() for topic in topics]
 
     @property
     def has_incomplete(self) -> bool:
-        """Whether partitions are here that wait for the others of their tasks."""
+        """Whether any task has only some of its partitions assigned."""
         return bool(self._incomplete)
 
     def task_id_of(self, topic: str, partition: int) -> TaskId:
@@ -148,7 +149,7 @@ class TaskSet:
         return TaskId(self._topology.sub_topology_of(topic).number, partition)
 
     def whole(self, partitions: Collection[TopicPart]) -> list[TopicPart]:
-        """Partitions have come: the ones, of all that have, whose tasks can start now."""
+        """Add newly assigned partitions; return all pending ones whose tasks can now start."""
         self._incomplete.update(partitions)
         topics: dict[TaskId, set[str]] = {}
         for topic, number in self._incomplete:
@@ -163,8 +164,8 @@ class TaskSet:
     def _topics_of(self, task_id: TaskId) -> set[str]:
         """The topics that the task cannot do without.
 
-        One without tables may read some here and some elsewhere: `range` does not keep topics
-        together whose partition counts differ.
+        A stateless task's topics may be split across workers: `range` does not keep topics together
+        if their partition counts differ.
         """
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]
         if not sub_topology.stores:
@@ -189,17 +190,17 @@ class TaskSet:
                     if job is not None:
                         jobs.append(job)
         finally:
-            if jobs:  # also when a later one failed: `drop` waits until they have ended
+            if jobs:  # even if a later task failed to start: `drop` waits for these jobs
                 self._restorer.submit(jobs)
 
     def _share_memory(self, coming: Collection[TaskId] = ()) -> None:
-        """Among the stores of all tasks that are here, and of those that come."""
+        """Divide the memory budget among the stores of current and incoming tasks."""
         tasks = {*self.running, *self._restoring, *coming}
         counts = (len(self._topology.sub_topologies[one.sub_topology].stores) for one in tasks)
         self._memory.store_count = max(1, sum(counts))
 
     def suspend(self) -> None:
-        """Take all tasks out of work; they are committed and clean."""
+        """Suspend all tasks; they must have no uncommitted work."""
         self._cancel_restores()
         for task_id, task in self.running.items():
             assert not task.is_dirty, f"task {task_id} is suspended with uncommitted work"
@@ -209,9 +210,9 @@ class TaskSet:
         self._incomplete.clear()
 
     def close(self, partitions: Collection[TopicPart]) -> list[TopicPart]:
-        """Close the tasks of partitions that go to others, as of their last commit.
+        """Close the tasks of revoked partitions, as of their last commit.
 
-        Returns partitions of these tasks that stay, and have to wait.
+        Returns the partitions of these tasks that remain assigned and must be paused.
         """
         gone = {self.task_id_of(*part) for part in partitions}
         left = [part for part in self.partitions() if self.task_id_of(*part) in gone]
@@ -223,7 +224,7 @@ class TaskSet:
         return [part for part in left if part not in partitions]
 
     def drop(self) -> None:
-        """Give all tasks up without a commit: somebody else has them, or the worker stops."""
+        """Close all tasks without committing: they were reassigned, or the worker is stopping."""
         self._cancel_restores()
         for task in [*self.running.values(), *self._suspended.values()]:
             task.close()
@@ -232,7 +233,7 @@ class TaskSet:
         self._incomplete.clear()
 
     def roll_back(self) -> None:
-        """Make the running tasks anew, as of their last commit."""
+        """Recreate the running tasks from their last commit."""
         for task_id, task in list(self.running.items()):
             self.running[task_id] = self._make(
                 task_id,
@@ -266,7 +267,7 @@ class TaskSet:
         return ready
 
     def _start(self, task_id: TaskId, parts: Sequence[Assigned]) -> RestoreJob | None:
-        """Resume or make a task, or give the job that has to be done first."""
+        """Resume or create a task, or return the restore job that must run first."""
         offsets = {part.topic: part.offset for part in parts if part.offset >= 0}
         suspended = self._suspended.pop(task_id, None)
         if suspended is not None:
@@ -310,7 +311,7 @@ class TaskSet:
         return job
 
     def _positions(self, parts: Sequence[Assigned]) -> dict[str, TaskPosition]:
-        """By topic, what the app committed with its offset.
+        """The committed positions, by topic.
 
         Raises:
             StateError: TOPIC_REPLACED, the offset is one of an older topic of that name.
@@ -325,7 +326,7 @@ class TaskSet:
         return positions
 
     def open_store(self, node: StoreNode, partition: int) -> Store:
-        """The store; emptied if it holds the state of another topic than the changelog there is."""
+        """Open a store; clear it if its state came from a different changelog topic."""
         store = self._open_store(node.name, partition)
         changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
         position = store.position()
@@ -342,7 +343,7 @@ class TaskSet:
         return store
 
     def _open_source(self, node: TableSourceNode, partition: int, offset: int) -> Store:
-        """The same; emptied also if it is ahead of the group's offset, which somebody set back."""
+        """Like `open_store`, but also clear the store if it is ahead of a rewound group offset."""
         store = self.open_store(node, partition)
         position = store.position()
         if position.changelog_offset > offset:
@@ -374,14 +375,14 @@ class TaskSet:
             if isinstance(node, FoldNode | StatefulNode):
                 self._check_type(node, store)
                 self._check_keys(node, store, start.position)
-        if self._reads_from_start:  # then a first commit can say who has the task
+        if self._reads_from_start:  # so that a first commit can publish the task's owner
             for topic in start.topics:
                 start.offsets.setdefault(topic, 0)
         task = self.running[task_id] = self._make(task_id, start)
         return task
 
     def _check_type(self, node: FoldNode | StatefulNode, store: Store) -> None:
-        """Read one state: a type that has changed is better known before there is work to lose.
+        """Decode one state, to detect a type change before there is work to lose.
 
         Raises:
             StateError: STATE_TYPE_CHANGED.
@@ -404,7 +405,7 @@ class TaskSet:
     def _check_keys(
         self, node: FoldNode | StatefulNode, store: Store, position: TaskPosition | None
     ) -> None:
-        """After a change from text to numbers: whether all keys are numbers as we write them.
+        """After a key type change from text to numbers, check that every key round-trips.
 
         Raises:
             StateError: STATE_TYPE_CHANGED.
@@ -430,7 +431,7 @@ class TaskSet:
     def _check_offsets(
         self, table: str, read: Mapping[str, tuple[str, int]], offsets: Mapping[str, int]
     ) -> None:
-        """These offsets are not the app's own, or gone: reading again must not count twice.
+        """Check that missing or externally set offsets would not count records twice.
 
         Raises:
             StateError: the offsets lie before what the state holds.
@@ -438,7 +439,7 @@ class TaskSet:
         app = self._topology.app
         for topic, (topic_id, read_to) in read.items():
             if not read_to or topic_id != self._topic_ids.get(topic, ""):
-                continue  # a topic that was made anew is read from its start
+                continue  # a recreated topic is read from its start
             offset = offsets.get(topic)
             if offset is not None and offset >= read_to:
                 continue
@@ -453,7 +454,7 @@ class TaskSet:
 
     def _make(self, task_id: TaskId, start: Start) -> Task:
         position = start.position
-        if position is None:  # the stores know best what time it is
+        if position is None:  # fall back to the stores' stream time
             times = [store.position().stream_time_ms for store in start.stores.values()]
             position = TaskPosition(max(times, default=-1))
         unread = [topic for topic in start.moved if not start.offsets.get(topic)]
@@ -479,7 +480,7 @@ class TaskSet:
         return task
 
     def _cancel_restores(self, task_ids: Collection[TaskId] | None = None) -> None:
-        """Of these tasks, or of all."""
+        """Cancel the restores of these tasks, or of all tasks if None."""
         for task_id in list(self._restoring):
             if task_ids is None or task_id in task_ids:
                 restoring = self._restoring.pop(task_id)
@@ -508,7 +509,7 @@ def rocks_opener(state_dir: Path, app: str, memory: StateMemory) -> OpenStore:
 
 
 def describe_job(job: RestoreJob) -> dict[str, Any]:
-    """A restore as data."""
+    """A restore job's progress as a dict."""
     return {
         "id": str(job.task_id),
         "restored": job.restored_count,
