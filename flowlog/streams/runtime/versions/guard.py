@@ -1,8 +1,8 @@
-"""Keeps a worker to what its version of the app may do.
+"""Restricts what a worker reads and writes, according to the role of its app version.
 
-A version that is being built reads no further than the live one has committed, and writes nothing but
-its own topics. When the new version is to take over, both stop at the same offsets: what comes after
-them is held back here, and the offset commits say when everything before them is done.
+A version being built reads no further than the live version has committed, and writes only to its
+internal topics. At handover both stop at the same offsets: later messages are held back here, and
+the offset commits report when all earlier ones are processed.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ log: Final = logging.getLogger("flowlog.streams.versions")
 
 FOLLOW_S: Final = 0.2
 ASKED_MAX_S: Final = 30.0
-"""A live version that has waited for so long goes on: whoever leads the rebuild has died."""
+"""After waiting this long, the live version assumes the rebuild command died, and resumes."""
 _ANSWER_S: Final = 1.0
 
 
 class HeldBack:
-    """Messages that have to wait, in the order in which they came."""
+    """Held-back messages, in arrival order."""
 
     def __init__(self) -> None:
         self._messages: dict[TopicPart, list[Any]] = {}
         self._ends: dict[TopicPart, int] = {}
-        """Where partitions end from which messages wait: the client says so only once."""
+        """End offsets of partitions with held messages; the client reports EOF only once."""
 
     def __contains__(self, part: TopicPart) -> bool:
         return part in self._messages
@@ -58,13 +58,13 @@ class HeldBack:
         limit_of: Callable[[TopicPart], int | None],
         has_task: Callable[[TopicPart], bool],
     ) -> Polled:
-        """Of what waited and what has come, the messages below each partition's limit.
+        """Return the held and newly polled messages that are below each partition's limit.
 
-        A partition from which something has to wait counts as read to its end.
+        A partition with held messages counts as read to its end.
 
         Args:
-            limit_of: an offset; None: there is no limit.
-            has_task: whether somebody takes a partition's messages; otherwise they come again.
+            limit_of: a partition's offset limit; None for no limit.
+            has_task: whether a task consumes the partition; if not, its messages are fetched again.
         """
         self._ends.update(polled.ends)
         admitted = Polled()
@@ -83,11 +83,11 @@ class HeldBack:
         return admitted
 
     def count(self, part: TopicPart) -> int:
-        """How many wait."""
+        """The number of messages held for a partition."""
         return len(self._messages.get(part, ()))
 
     def drop(self, parts: Collection[TopicPart]) -> None:
-        """Drop those of these partitions: they will be read again."""
+        """Drop the held messages of these partitions; they will be read again."""
         for part in parts:
             self._messages.pop(part, None)
             self._ends.pop(part, None)
@@ -107,7 +107,7 @@ class HeldBack:
 
 
 class Guard:
-    """Used by the task thread, but for `silence_reason`."""
+    """Used only by the task thread, except for `silence_reason`."""
 
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         """Nothing connects yet."""
@@ -122,16 +122,16 @@ class Guard:
         self._asked_since_s = 0.0
         self._held = HeldBack()
         self._limits: dict[TopicPart, int] = {}
-        """Of partitions that are followed: the offset that the live version has committed."""
+        """The live version's committed offset for each followed partition."""
         self._idle: set[TopicPart] = set()
-        """Those of them in which the live version has been idle at that offset."""
+        """The followed partitions where the live version was idle at that offset."""
         self._next_follow_s = 0.0
         self._follower: Any = None
 
     # What the version may do
 
     def check(self) -> None:
-        """Read the versions to the end of their log.
+        """Read the version log to its end.
 
         Raises:
             StateError: this one is neither live nor being built.
@@ -152,7 +152,7 @@ class Guard:
             )
 
     def look(self) -> None:
-        """See without waiting whether anything has changed. Raises StateError as `check`."""
+        """Poll for version changes without blocking. Raises StateError like `check`."""
         self._log.look()
         self._heed()
         if self._standing.followed:
@@ -161,45 +161,45 @@ class Guard:
             self._maybe_go_on()
 
     def close(self) -> None:
-        """Give the connections up."""
+        """Close the connections."""
         self._log.close()
         self._stop_following()
 
     def silence_reason(self) -> str | None:
-        """Why questions from outside are not answered; None if they are."""
+        """Why external queries are refused; None if they are served."""
         if self._standing.is_live:
             return None
         live = self._log.versions.live
         return f"version {self._version} is being built, ask version {live}"
 
-    # What it reads
+    # Input
 
     def admit(self, polled: Polled, has_task: Callable[[TopicPart], bool]) -> Polled:
-        """What may be worked on now of what has come, and of what was held back before."""
+        """The newly polled and previously held messages that may be processed now."""
         if not self._held and not self._standing.followed and not self._standing.asked:
             return polled
         return self._held.admit(polled, self._limit, has_task)
 
     def held_count(self, part: TopicPart) -> int:
-        """How many messages of a partition wait here."""
+        """The number of messages held for a partition."""
         return self._held.count(part)
 
     def forget(self, parts: Collection[TopicPart]) -> None:
-        """Drop what is held back of these partitions: it is read again, here or elsewhere."""
+        """Drop these partitions' held messages; they will be read again, here or elsewhere."""
         self._held.drop(parts)
 
     def may_idle(self, task: Task) -> bool:
-        """Whether others need not wait for a task that has nothing to do.
+        """Whether a task without input may report idle, so that others stop waiting for it.
 
-        They must if there is something that it may not read yet, for that may be of an earlier time.
-        And both versions have to close the same windows: the new one is idle where the live one is,
-        which changes nothing any more once it has been asked to finish.
+        It may not while input is held back, since that input may have earlier timestamps. Both
+        versions must also close the same windows: the new version is idle where the live one is,
+        and the live one's idleness is frozen once it is asked to finish.
         """
         if self._standing.is_live:
             return not self._standing.asked and not self._held
         parts = [(topic, task.partition) for topic in task.topics]
         for part in parts:
-            self._limit(part)  # one in which there never was a record is to be followed too
+            self._limit(part)  # also follow partitions that never had a record
         return all(
             part in self._idle if part[0] in self._standing.followed else part not in self._held
             for part in parts
@@ -207,14 +207,14 @@ class Guard:
 
     @property
     def asked(self) -> int:
-        """What tasks have to answer once they have finished; 0: nothing.
+        """The entry number that tasks must report once they have finished; 0 if none.
 
-        Negative where they never will have: the clock closes more of their windows.
+        Negative if they can never finish, because the wall clock keeps closing their windows.
         """
         return -self._standing.asked if self._closes_by_clock else self._standing.asked
 
     def _limit(self, part: TopicPart) -> int | None:
-        """The first offset that has to wait; None: none has to."""
+        """The first offset to hold back; None if there is no limit."""
         if part[0] in self._own_topics:
             return None
         if part[0] in self._standing.followed:
@@ -222,13 +222,13 @@ class Guard:
         return 0 if self._standing.asked else None
 
     def _follow(self) -> None:
-        """Ask now and then how far the live version has come."""
+        """Periodically fetch the live version's committed offsets."""
         if time.monotonic() < self._next_follow_s:
             return
         from confluent_kafka import Consumer, KafkaException, TopicPartition
 
         self._next_follow_s = time.monotonic() + FOLLOW_S
-        if self._follower is None:  # no member of the group: it only asks
+        if self._follower is None:  # only reads offsets; does not join the group
             own = {
                 "group.id": application_id(self._app, self._log.versions.live),
                 "enable.auto.commit": False,
@@ -255,17 +255,17 @@ class Guard:
             self._follower.close()
             self._follower = None
 
-    # What it writes
+    # Output
 
     def outlet(self, sender: Sender) -> Sender:
-        """The sender, without the outputs that are not to be written yet."""
+        """Wrap a sender to drop the outputs that this version may not write yet."""
         return _Outlet(sender, self._own_topics, self._may_write)
 
     def _may_write(self, topic: str) -> bool:
-        """Whether results are for readers.
+        """Whether this version may write to an external topic.
 
-        During the handover another worker may have heard earlier that this version is live now, and
-        have sent on what this one is working on: so the log is asked first.
+        During handover the version log is refreshed first: another worker may already know that
+        this version is live, and have sent the records being processed here.
         """
         if not self._standing.is_live and self._standing.asked:
             try:
@@ -311,7 +311,7 @@ def tables_closed_by_clock(topology: Topology) -> list[str]:
 
 
 def reads_what_it_writes(topic: str) -> StateError:
-    """Such an app cannot be built beside its old version."""
+    """The error for an app that reads its own output, which rules out a side-by-side rebuild."""
     return StateError(
         f"the app reads topic {topic} and writes it too: the new version would get the results of the"
         " old one there",
@@ -321,7 +321,7 @@ def reads_what_it_writes(topic: str) -> StateError:
 
 
 class _Outlet:
-    """A sender that drops rows for others until the version is live."""
+    """A sender that drops rows for external topics until the version is live."""
 
     def __init__(
         self, sender: Sender, own_topics: set[str], may_write: Callable[[str], bool]

@@ -1,8 +1,8 @@
-"""Which version of an app writes and answers, and which one is being built beside it.
+"""The version log: which version of an app is live, and which is being built beside it.
 
-That is a log, the topic `APP.versions`, which is there once an app has had more than one version. An
-entry has the number after the last one that its writer has read. The first entry of a number counts,
-later ones do not: of several writers one wins, and all readers see the same one.
+The log is the topic `APP.versions`, which exists once an app has had more than one version. A
+writer numbers its entry one above the last entry it read. Only the first entry with each number
+counts, so one of several concurrent writers wins and all readers agree on which.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ from flowlog.streams.errors import StateError
 log: Final = logging.getLogger("flowlog.streams.versions")
 
 Step = Literal["", "building", "stopping", "handover"]
-"""How far a rebuild is. stopping: the live version finishes what it has begun. handover: the next one
-reads up to where the live one has ended."""
+"""The phase of a rebuild. stopping: the live version finishes its in-flight work. handover: the
+next version reads up to where the live one stopped."""
 
 _SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 _LOOK_S: Final = 2.0
 
 
 class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An entry: what holds from there on.
+    """A log entry: the version state from this entry on.
 
-    live: the version that writes the app's outputs and answers questions.
-    next: the one that is being built; 0: none.
-    rebuild: names the run of the command that builds it.
-    followed: the topics that both read: the next version stays behind the live one there.
-    replaced: the version before, whose things are still to be deleted; 0: all is done.
-    leftover: the topics among these.
+    live: the version that writes the app's outputs and serves queries.
+    next: the version being built; 0 if none.
+    rebuild: the id of the command run that builds it.
+    followed: the topics that both read; in these, the next version never passes the live one.
+    replaced: the previous version, whose resources are still to be deleted; 0 once they are.
+    leftover: the replaced version's topics to delete.
     """
 
     number: int = 0
@@ -56,11 +56,11 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     leftover: tuple[str, ...] = ()
 
     def take(self, entry: Versions) -> Versions:
-        """What holds after an entry was read."""
+        """The state after applying an entry."""
         return entry if entry.number == self.number + 1 else self
 
     def then(self, **changes: Any) -> Versions:
-        """The entry that would change this."""
+        """The next entry, with these changes."""
         return msgspec.structs.replace(self, number=self.number + 1, **changes)
 
     def settled(self, **changes: Any) -> Versions:
@@ -72,10 +72,10 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
 class Standing:
     """What a version may do.
 
-    is_live: it writes outputs and answers questions.
+    is_live: it writes outputs and serves queries.
     followed: topics that it reads only as far as the live version has.
-    asked: the number of the entry that asks it to read nothing new, and to say when all is done that
-        it has begun; 0: none does.
+    asked: the number of the entry that asks it to stop reading and to report when its in-flight
+        work is done; 0 if none.
     """
 
     is_live: bool = True
@@ -87,7 +87,7 @@ def standing_of(app: str, version: int, versions: Versions) -> Standing:
     """What an app's version may do.
 
     Raises:
-        StateError: APP_REPLACED or APP_NOT_REBUILT: nothing.
+        StateError: APP_REPLACED or APP_NOT_REBUILT: the version may not run.
     """
     if version == versions.live:
         is_asked = versions.step in ("stopping", "handover")
@@ -110,7 +110,7 @@ def standing_of(app: str, version: int, versions: Versions) -> Standing:
 
 
 class VersionLog:
-    """One reader of the log, and writer; for one thread."""
+    """Reads and appends to the version log. Not thread-safe."""
 
     def __init__(self, cluster: Cluster, app: str) -> None:
         """Nothing connects yet."""
@@ -122,7 +122,7 @@ class VersionLog:
         self._next_look_s = 0.0
 
     def refresh(self) -> Versions:
-        """Read everything that is there now.
+        """Read the log to its current end.
 
         Raises:
             ClientError: the cluster does not answer.
@@ -140,7 +140,7 @@ class VersionLog:
         raise ClientError(f"cannot read topic {self.topic} to its end", code=TIMED_OUT)
 
     def look(self) -> Versions:
-        """What has come by now, without waiting."""
+        """The state according to the entries received so far; does not block."""
         try:
             if self._reader is None:
                 self._maybe_open()
@@ -154,10 +154,10 @@ class VersionLog:
         return self.versions
 
     def append(self, entry: Versions) -> bool:
-        """Write an entry; whether it counts.
+        """Append an entry; return whether it took effect.
 
         Raises:
-            ClientError: the cluster does not take it, or does not say.
+            ClientError: the cluster rejects the entry or does not respond.
         """
         if self.topic not in self._cluster.metadata().topics:
             try:
@@ -173,7 +173,7 @@ class VersionLog:
         return self.refresh() == entry
 
     def close(self) -> None:
-        """Stop looking; `look` begins again."""
+        """Close the reader; `look` reopens it."""
         if self._reader is not None:
             self._reader.close()
             self._reader = None
@@ -187,7 +187,7 @@ class VersionLog:
         self.versions = self.versions.take(entry)
 
     def _maybe_open(self) -> None:
-        """Begin to read as soon as the topic is there, which it is for few apps."""
+        """Start reading once the topic exists; most apps never have it."""
         from confluent_kafka import TopicCollection
 
         if self._asked is not None:

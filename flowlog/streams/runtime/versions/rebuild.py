@@ -1,6 +1,6 @@
 """Leads a new version of an app through its rebuild, until it takes over from the live one.
 
-What happens in which order, and why nothing is missing or there twice: docs/decisions, 0012.
+For the sequence, and why no result is lost or duplicated, see docs/decisions, 0012.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from .log import Step, VersionLog, Versions, standing_of
 
 LOOK_S: Final = 0.3
 GIVE_UP_S: Final = 20.0
-"""The live version does not wait for longer than this; it is tried again later."""
+"""The longest that the live version waits; the handover is then retried later."""
 AGREE_S: Final = 5.0
-"""So long for the stream times of both to agree once all is read."""
+"""How long to wait for both versions' stream times to agree once all input is read."""
 PAUSE_S: Final = 2.0
 PAUSE_MAX_S: Final = 300.0
 LEAVE_S: Final = 60.0
 DISAGREEMENTS_MAX: Final = 3
 BACKLOG_S: Final = 3.0
-"""What came in later than this ago is no backlog."""
+"""Records newer than this do not count as backlog."""
 
 Say = Callable[[str], None]
 Pause = Callable[[float], None]
@@ -49,13 +49,13 @@ Pause = Callable[[float], None]
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What the workers of a version have done, by partition.
+    """A version's progress, by partition.
 
-    offsets: committed, of the partitions that they have; empty while these are being shared out.
+    offsets: the committed offsets of its assigned partitions; empty during a rebalance.
     finished: see `TaskPosition.finished`.
-    times: the stream times of the tasks that read them.
-    ends: of the partitions, asked after the offsets.
-    own: the repartition topics that they write.
+    times: the stream time of the task that reads each partition.
+    ends: the end offsets, fetched after the committed offsets.
+    own: the repartition topics that its workers write.
     """
 
     offsets: Mapping[Partition, int] = field(default_factory=dict)
@@ -73,7 +73,7 @@ class Progress:
         return sum(max(0, end - self.offsets.get(part, 0)) for part, end in goal.items())
 
     def has_finished(self, number: int) -> bool:
-        """Whether all that was begun before an entry of the versions' log is done."""
+        """Whether all work begun before this version log entry is finished."""
         own_ends = {part: end for part, end in self.ends.items() if part.topic in self.own}
         return self.has_read(own_ends) and all(
             self.finished.get(part) == number for part in self.offsets
@@ -82,13 +82,13 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Both:
-    """The two versions at one time."""
+    """A snapshot of both versions' progress."""
 
     live: Progress
     new: Progress
 
     def shared(self, followed: tuple[str, ...]) -> dict[Partition, int]:
-        """How far the live version has read what both read."""
+        """The live version's offsets in the topics that both versions read."""
         return {part: at for part, at in self.live.offsets.items() if part.topic in followed}
 
     def goal(self, followed: tuple[str, ...]) -> dict[Partition, int]:
@@ -127,7 +127,7 @@ def next_step(versions: Versions, before: Both, now: Both, timed: Mapping[str, s
     """The step that can be taken; None: not yet. "" is the last: the new version is live.
 
     Args:
-        before: a moment ago: what has come in since then is no backlog.
+        before: a recent snapshot; records that arrived since do not count as backlog.
         timed: see `timed_topics`.
     """
     if versions.step == "building":
@@ -143,9 +143,9 @@ def next_step(versions: Versions, before: Both, now: Both, timed: Mapping[str, s
 
 
 def timed_topics(topology: Topology, live: str) -> dict[str, str]:
-    """What tasks read that close windows or forget keys, and what the live version calls these topics.
+    """Map inputs of tasks that close windows or expire keys to their live version's names.
 
-    Both versions must have closed and forgotten the same before one takes over from the other.
+    Both versions must have closed the same windows and expired the same keys before handover.
     """
     own = {topic.name for topic in topology.internal_topics}
     return {
@@ -164,7 +164,7 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
 
 
 def progress_of(cluster: Cluster, group: str) -> Progress:
-    """Ask the cluster.
+    """Fetch a group's progress from the cluster.
 
     Raises:
         ClientError: it does not answer.
@@ -211,10 +211,10 @@ class RebuildPlan:
 
 
 class Rebuild:
-    """One run of the command."""
+    """One run of the rebuild command."""
 
     def __init__(self, cluster: Cluster, topology: Topology, state_dir: Path, say: Say) -> None:
-        """Nothing connects yet; `say` is told how far it is."""
+        """Does not connect yet; `say` receives progress messages."""
         self._cluster = cluster
         self._topology = topology
         self._state_dir = state_dir
@@ -227,11 +227,11 @@ class Rebuild:
         self._next_try_s = 0.0
 
     def versions(self) -> Versions:
-        """What holds now."""
+        """The current version state."""
         return self._log.refresh()
 
     def plan(self) -> RebuildPlan:
-        """Find out what there is to do.
+        """Plan the rebuild without changing anything.
 
         Raises:
             StateError: this app cannot be rebuilt, or not now.
@@ -269,7 +269,7 @@ class Rebuild:
         )
 
     def begin(self, plan: RebuildPlan) -> None:
-        """From now on workers of the new version may run; what an earlier run has left is deleted.
+        """Delete leftovers of earlier runs, and allow workers of the new version to start.
 
         Raises:
             StateError: somebody else changes the versions at the same time.
@@ -320,10 +320,10 @@ class Rebuild:
                 self._say(self._describe_rest(versions, now))
 
     def abort(self, *, only_own: bool = False) -> int:
-        """Give up the version that is being built, and delete what it has; which one that was.
+        """Abandon the version being built and delete its resources; return its number.
 
         Args:
-            only_own: not if another run of the command builds it.
+            only_own: do nothing if another run of the command is building it.
 
         Raises:
             StateError: its workers do not end.
@@ -337,10 +337,10 @@ class Rebuild:
         return 0
 
     def clean_up(self) -> None:
-        """Delete what the replaced version has, once its workers have ended.
+        """Delete the replaced version's resources once its workers have stopped.
 
         Raises:
-            StateError: they do not.
+            StateError: the workers do not stop.
         """
         versions = self._log.refresh()
         if versions.replaced:
@@ -348,7 +348,7 @@ class Rebuild:
             self._log.append(versions.then(replaced=0, leftover=()))
 
     def has_other_workers(self) -> bool:
-        """Whether the app goes on without the worker of this command; no if the cluster is away."""
+        """Whether the app has workers besides this command's; False if the cluster is down."""
         try:
             return len(members_of(self._cluster, self._topology.app)) > 1
         except ClientError as error:
@@ -363,10 +363,10 @@ class Rebuild:
         self._log = VersionLog(self._cluster, self.app)
 
     def _take_step(self, versions: Versions, before: Both, *, waited_s: float) -> Both:
-        """Write the next entry, if it is time; return how far both versions are.
+        """Append the next entry if it is due; return both versions' progress.
 
         Args:
-            waited_s: how long the step that holds has held.
+            waited_s: the time spent in the current step.
         """
         live = application_id(self.app, versions.live)
         now = Both(progress_of(self._cluster, live), progress_of(self._cluster, self._topology.app))
@@ -398,7 +398,7 @@ class Rebuild:
         return now
 
     def _try_later(self, versions: Versions) -> None:
-        """Let the live version go on, each time for longer: its readers have waited."""
+        """Resume the live version, with increasing backoff: each attempt delays its consumers."""
         self._try_count += 1
         pause_s = min(PAUSE_S * 2**self._try_count, PAUSE_MAX_S)
         self._next_try_s = time.monotonic() + pause_s
@@ -408,7 +408,7 @@ class Rebuild:
         )
 
     def _note_disagreement(self, topic: str, live: int) -> None:
-        """Later the times may agree; where a filter or a record's time has changed, they never do."""
+        """Count a stream time mismatch; it is permanent if a filter or a record's time changed."""
         self._disagreement_count += 1
         if self._disagreement_count == DISAGREEMENTS_MAX:
             raise StateError(
@@ -440,24 +440,24 @@ class Rebuild:
         )
 
     def _topics_read_by(self, app: str) -> set[str]:
-        """What a version's workers read; nothing if there are none."""
+        """The topics that a version's workers read; empty if it has no workers."""
         deadline_s = time.monotonic() + LEAVE_S
         while time.monotonic() < deadline_s and members_of(self._cluster, app):
             topics = {part.topic for part in progress_of(self._cluster, app).offsets}
             if topics:
                 return topics
-            time.sleep(LOOK_S)  # they are sharing the partitions out
+            time.sleep(LOOK_S)  # the group is rebalancing
         return set()
 
     def _topics_of(self, app: str) -> tuple[str, ...]:
-        """The topics that a version made for itself, as its commits name them."""
+        """A version's internal topics, as named in its commits."""
         inventory = take_inventory(self._cluster, app)
         named = {changelog_topic(app, table) for table in inventory.tables}
         named |= {topic for position in inventory.positions.values() for topic in position.sent}
         return tuple(sorted(named & inventory.partition_counts.keys()))
 
     def _delete(self, app: str, topics: tuple[str, ...] | None = None) -> None:
-        """Everything that a version has; `topics`: all that look like its own if None."""
+        """Delete a version's resources; `topics` defaults to all that look like its own."""
         deadline_s = time.monotonic() + LEAVE_S
         while members_of(self._cluster, app):
             if time.monotonic() > deadline_s:
@@ -506,7 +506,7 @@ def refuse(topology: Topology) -> None:
 
 
 def _written_topics(topology: Topology) -> set[str]:
-    """The topics for others that steps write."""
+    """The external topics that steps write."""
     own = {topic.name for topic in topology.internal_topics}
     segments: list[Segment | None] = []
     for sub_topology in topology.sub_topologies:
