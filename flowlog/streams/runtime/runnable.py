@@ -9,7 +9,7 @@ from flowlog.streams.topology.topology import Topology
 
 
 class RunnableApp(Protocol):
-    """An `App`, seen from below."""
+    """The runtime's view of an `App`."""
 
     @property
     def name(self) -> str:
@@ -23,13 +23,13 @@ class RunnableApp(Protocol):
 
     @property
     def partitions(self) -> int | None:
-        """Of topics that do not say."""
+        """The partition count for topics that specify none."""
         ...
 
     def topology(self) -> Topology:
-        """What it compiles to."""
+        """The compiled topology."""
         ...
 
     def answer_with(self, questions: Questions | None) -> None:
-        """Let the app's tables ask this from now on; None: nobody runs it any more."""
+        """Route the app's table queries to `questions`; None when the app stops running."""
         ...

@@ -1,7 +1,6 @@
-"""A world of lists for `app.test()`: topics, committed offsets, stores that outlive a crash.
+"""An in-memory cluster for `app.test()`: topics, offsets and stores that survive a crash.
 
-Commits are transactions, as in a worker: what a task writes is in its topics once it is committed,
-and never if it is not.
+Commits are transactional, as in a worker: a task's output reaches its topics only on commit.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ class Message:
 
 
 RECORD_BYTES_MAX: Final = 1_000_000
-"""As a producer has it unless it is told otherwise."""
+"""A producer's default size limit."""
 
 
 @dataclass(slots=True)
@@ -92,7 +91,7 @@ class Sandbox:
         self._stores: dict[tuple[str, int], MemoryStore] = {}
         self._tasks: dict[TaskId, Task] = {}
         self._given: dict[tuple[str, int], int] = {}
-        """How much of each partition its task has got so far."""
+        """How many records of each partition have been delivered to its task."""
         self._runner = AsyncRunner()
         self._idleness = Idleness(topology)
         self._null_key_turn = 0
@@ -104,7 +103,7 @@ class Sandbox:
         for name, count in internal_partition_counts(topology, known).items():
             self._create(name, count)
 
-    # What the driver drives
+    # Called by the test driver
 
     @property
     def is_running(self) -> bool:
@@ -121,7 +120,7 @@ class Sandbox:
         self.look_for_backlogs()
 
     def look_for_backlogs(self) -> None:
-        """Have the tasks know who has more to read, as a worker does that starts."""
+        """Tell the tasks which writers have a backlog, as a starting worker does."""
         counts = {name: len(logs) for name, logs in self._logs.items()}
         behind = tasks_behind(self._topology, counts, self._has_more)
         for task in self._tasks.values():
@@ -133,7 +132,7 @@ class Sandbox:
         return len(self._logs[topic][partition]) > committed
 
     def close(self) -> None:
-        """End the helpers."""
+        """Drop the tasks and stop the async runner."""
         self._tasks.clear()
         self._runner.close()
 
@@ -158,7 +157,7 @@ class Sandbox:
         return any(task.is_dirty for task in self._tasks.values())
 
     def process(self, task: Task, *, limit: int) -> bool:
-        """Work through one batch of a task, of at most so many records; whether there was any."""
+        """Process one batch of at most `limit` records; return whether there were any."""
         self._give_messages(task)
         if not task.process(limit):
             return False
@@ -167,7 +166,7 @@ class Sandbox:
         return True
 
     def work(self, records: int) -> None:
-        """Work through at most so many records of each task, without a commit."""
+        """Process at most `records` records per task, without committing."""
         for _ in range(records):
             self._process_once()
 
@@ -189,7 +188,7 @@ class Sandbox:
         self._tasks.clear()
 
     def advance(self, duration_ms: int) -> None:
-        """Move the wall clock; close what has been idle for long enough."""
+        """Advance the wall clock; close the windows of tasks that have been idle long enough."""
         self._now_ms += duration_ms
         for task, tables in self._idleness.idle_tables(self._tasks.values(), self._now_ms):
             task.close_idle_windows(tables)
@@ -255,7 +254,7 @@ class Sandbox:
     def now_ms(self) -> int:
         return self._now_ms
 
-    # Inside
+    # Internals
 
     def _create(self, name: str, partitions: int) -> None:
         self._logs[name] = [[] for _ in range(partitions)]
@@ -321,7 +320,7 @@ class Sandbox:
             task.inputs.note_end(name)
 
     def _process_once(self) -> bool:
-        """One record of each task that has one; whether there was any."""
+        """Process one record per task; return whether there were any."""
         is_busy = False
         for table in self._topology.global_tables:
             for partition, log in enumerate(self._logs[table.topic.name]):

@@ -1,7 +1,8 @@
-"""An app as bytes, for worker processes that its program starts.
+"""Serializes an app for the worker processes that its program starts.
 
-What a notebook or a script defines itself goes by value: functions, dataclasses, structs. What can be
-imported goes by name. Nothing else in flowlog unpickles, and this only what its own parent wrote.
+Functions, dataclasses and structs defined in a notebook or script are pickled by value; importable
+objects by name. This is the only place where flowlog unpickles, and it reads only data from the
+parent process.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _CODECS: Final[Mapping[type, tuple[str, ...]]] = {
     msgspec.msgpack.Decoder: ("type", "strict", "dec_hook", "ext_hook"),
     struct.Struct: ("format",),
 }
-"""Compiled readers and writers, and the arguments that compile them again."""
+"""Compiled encoders and decoders, and the arguments needed to recreate them."""
 _CACHE: Final = "__msgspec_cache__"
 _STRUCT_OPTIONS: Final = (
     *("frozen", "eq", "order", "array_like", "gc", "repr_omit_defaults", "omit_defaults"),
@@ -56,7 +57,7 @@ def pack_app(app: RunnableApp) -> bytes:
 
 
 def unpack_app(packed: bytes) -> RunnableApp:
-    """The app, once what it imports can be found."""
+    """Restore `sys.path`, then unpickle the app."""
     stream = io.BytesIO(packed)
     sys.path[:] = pickle.load(stream)
     app: RunnableApp = pickle.load(stream)
@@ -70,7 +71,7 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
             return _compiled, (type(obj), {name: getattr(obj, name) for name in names})
         if isinstance(obj, type):
             if _CACHE in vars(obj):
-                delattr(obj, _CACHE)  # msgspec makes it anew.
+                delattr(obj, _CACHE)  # msgspec recreates it.
             if issubclass(obj, msgspec.Struct) and not _can_be_imported(obj):
                 return _struct, _struct_parts(obj)
             if typing.is_typeddict(obj) and not _can_be_imported(obj):
@@ -90,7 +91,7 @@ def _can_be_imported(found: type) -> bool:
 
 
 def _struct_parts(found: type[msgspec.Struct]) -> tuple[Any, ...]:
-    """What `_struct` makes it again from: its fields, methods and options."""
+    """The fields, methods and options from which `_struct` recreates the class."""
     fields = [
         (field.name, field.type, field.default, field.default_factory, field.encode_name)
         for field in msgspec.structs.fields(found)

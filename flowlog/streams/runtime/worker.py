@@ -1,7 +1,7 @@
 """A worker: one consumer, one producer, the tasks of the partitions that the group gives it.
 
-Everything happens on the thread that calls `run`: poll, work task by task, commit every so often.
-Beside it: librdkafka's threads, the restorer, an event loop for async steps, the HTTP server.
+The thread that calls `run` does the work: it polls, processes each task and commits periodically.
+Other threads include librdkafka's, the restorer, an event loop for async steps and the HTTP server.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ GC_THRESHOLDS: Final = (100_000, 50, 100)
 
 @contextmanager
 def rare_garbage_collection() -> Iterator[None]:
-    """Batches make and drop many tuples, which is no garbage in cycles: look for it rarely."""
+    """Run the cycle collector rarely: batches allocate many short-lived tuples, but no cycles."""
     before = gc.get_threshold()
     gc.collect()
     gc.freeze()
@@ -102,12 +102,10 @@ BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits
 DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
 IDLE_CHECK_S: Final = 0.2
-SETTLE_S: Final = (
-    0.05  # messages of several topics that were written together come within this time
-)
-IDLE_AFTER_MS: Final = 1_000  # a task with nothing to read does not hold up those behind it
+SETTLE_S: Final = 0.05  # messages written together to several topics arrive within this time
+IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
-WORK_S: Final = 0.5  # then the group is asked whether anything has changed
+WORK_S: Final = 0.5  # processing time between polls
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
 STORE_FLUSH_S: Final = 30.0
@@ -135,18 +133,18 @@ class Worker:
 
         Args:
             bootstrap: HOST:PORT,... of the cluster.
-            state_dir: where tables are kept; one worker process each. `flowlog-state` if None.
-            http: HOST:PORT to answer questions at; port 0 for a free one, PORT+ for that one or the
-                next that is free; nowhere if None.
-            client_config: librdkafka properties over the worker's own.
-            commit_interval_ms: the time between commits; a second at least while there is a backlog.
-            standbys: keep copies of the tables that come here when another worker dies.
-            open_store: makes stores; RocksDB under `state_dir` if None.
-            state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
+            state_dir: where tables are stored; one per worker process. `flowlog-state` if None.
+            http: HOST:PORT to serve queries at; port 0 for a free port, PORT+ for that port or the
+                next free one; no server if None.
+            client_config: librdkafka properties that override the worker's own.
+            commit_interval_ms: the time between commits; at least a second during a backlog.
+            standbys: keep standbys of the tables that would move here if another worker died.
+            open_store: opens stores; RocksDB under `state_dir` if None.
+            state_memory: the memory budget for all tables, such as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB if None.
 
         Raises:
-            ConfigError: `state_memory` is no size.
+            ConfigError: `state_memory` is not a valid size.
         """
         self._app = app
         self._topology = app.topology()
@@ -175,15 +173,15 @@ class Worker:
         self._next_store_flush_s = 0.0
         self._has_new_tasks = False
         self._has_more_work = False
-        """Whether messages wait that could be worked on."""
+        """Whether buffered messages are ready to process."""
         self._recency: dict[TaskId, Recency] = {}
         self._asks_since_s: float | None = None
-        """Since when steps have got no answer from a table."""
+        """When the steps' table queries started failing."""
         self._restoring_parts: dict[TaskId, list[TopicPart]] = {}
         self._full_parts: set[TopicPart] = set()
         self._restart_reason: FlowlogError | None = None
-        """Why all tasks have to start again from the last commit, found out while polling: what
-        this poll brings is dropped, and read again."""
+        """An error found while polling that restarts all tasks from the last commit. That poll's
+        messages are dropped and read again."""
         self.global_rows = GlobalRows(self._topology.global_tables)
         self._idleness = Idleness(self._topology)
         self._pace = Pace()
@@ -260,7 +258,7 @@ class Worker:
                 self._step()
             self._on_revoked(self._tasks.partitions())
         except BaseException:
-            self._drop_work()  # whatever was half done must not be committed on the way out
+            self._drop_work()  # do not commit partial work during shutdown
             raise
         finally:
             self._app.answer_with(None)
@@ -278,7 +276,7 @@ class Worker:
             log.info("%s: worker stopped", self._topology.app)
 
     def _quick_cluster(self) -> Cluster:
-        """The cluster, for questions: whoever asks does not want to wait for long."""
+        """A cluster client with a short timeout, for queries."""
         return Cluster(dataclasses.replace(self._settings, timeout_s=OWNERS_WAIT_S))
 
     def _make_standbys(self) -> Standbys | None:
@@ -327,7 +325,7 @@ class Worker:
         for task in self._tasks.take_restored():
             self._resume(task)
         waiting = 0
-        if self._has_more_work:  # else all that waits does so for something yet to come
+        if self._has_more_work:  # otherwise all buffered messages are waiting for more input
             running = self._tasks.running.values()
             waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
         polled = self._reader.poll(
@@ -341,7 +339,7 @@ class Worker:
                 reason, self._restart_reason = self._restart_reason, None
                 raise reason
             if self._has_new_tasks:
-                # Their first commit says where they stand before there is anything to lose.
+                # Commit the new tasks' positions before there is work to lose.
                 self._has_new_tasks = False
                 look_for_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
                 self._commit()
@@ -353,7 +351,7 @@ class Worker:
             self._roll_back(error)
 
     def _drop_work(self) -> None:
-        """Give up everything since the last commit, and the tasks with it."""
+        """Discard all uncommitted work and close the tasks."""
         self._guard.forget(self._tasks.partitions())
         self._tasks.drop()
         self._sender.roll_back()
@@ -369,7 +367,7 @@ class Worker:
         return wait_s
 
     def _give(self, polled: Polled) -> None:
-        """Hand messages to their tasks; what no task takes will be read again."""
+        """Deliver messages to their tasks; messages without a task will be read again."""
         now_ms = time.monotonic() * 1000
         for part, messages in polled.batches.items():
             task = self._task_of(part)
@@ -397,7 +395,7 @@ class Worker:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
 
     def _work(self) -> None:
-        """Let every task work in turn until nothing waits, or until it is time to look around."""
+        """Run the tasks in turn until no input is ready or it is time to poll."""
         now_s = time.monotonic()
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
@@ -428,10 +426,10 @@ class Worker:
             self._reader.resume([part])
 
     def _tasks_to_run(self) -> list[Task]:
-        """All but those that have to wait for others.
+        """The running tasks, except those that must wait for others.
 
-        A step that asks for a table that is not complete here yet would wait for it, and it for this
-        thread. Writers of repartition topics should not get too far ahead of each other.
+        A step that queries a local table that is still loading would deadlock, because loading
+        needs this thread. Writers of repartition topics should not get too far ahead of each other.
         """
         tasks = list(self._tasks.running.values())
         hasty = {task_id for task in tasks for task_id in task.hasty_writers()}
@@ -495,7 +493,7 @@ class Worker:
         """Commit all tasks; False if no broker answered while the worker had to stop.
 
         Args:
-            released: the tasks that the worker gives back, which the commit says.
+            released: the tasks that the worker is releasing; the commit records this.
 
         Raises:
             CommitRefusedError: the work since the last commit has to be done again.
@@ -549,7 +547,7 @@ class Worker:
         ]
 
     def _flush_stores(self) -> None:
-        """Bound what a killed process has to restore: stores have no log of their own."""
+        """Flush the stores to bound the restore after a crash: they have no log of their own."""
         self._next_store_flush_s = time.monotonic() + STORE_FLUSH_S
         tasks = list(self._tasks.running.values())
         self._note_changelog_ends(tasks)
@@ -558,7 +556,7 @@ class Worker:
                 kept.flush()
 
     def _note_changelog_ends(self, tasks: Sequence[Task]) -> None:
-        """Right after a commit: who opens these stores next has nothing to read again."""
+        """Right after a commit, record the changelog ends so that reopening needs no replay."""
         written = {
             Partition(topic, task.partition): (task, store)
             for task in tasks
@@ -599,7 +597,7 @@ class Worker:
         """Start again from the last commit, with the tasks that are still this worker's.
 
         Raises:
-            TableMovingError: a table that a step asks for has been away for too long.
+            TableMovingError: a table that a step queries has been unavailable for too long.
         """
         if isinstance(error, TableMovingError):
             self._asks_since_s = self._asks_since_s or time.monotonic()
@@ -623,7 +621,7 @@ class Worker:
     # The group
 
     def _before_assigned(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
-        """The partitions that tasks can start with, of these and of those that had to wait."""
+        """The new and pending partitions whose tasks can start now."""
         if parts:
             self._guard.check()
             self._topics.check()
@@ -636,7 +634,7 @@ class Worker:
         return self._tasks.whole(parts)
 
     def _end_open_transactions(self, parts: Sequence[TopicPart]) -> None:
-        """Of workers that had these partitions and did not give them back."""
+        """End the transactions of previous owners that did not release these partitions."""
         if not self._sender.transactional_id:
             return
         positions = committed_positions(self._cluster, self._topology.app)
@@ -701,7 +699,7 @@ class Worker:
         self._idleness.note_input(task.id, time.monotonic() * 1000)
         self._reader.resume(self._restoring_parts.pop(task.id, []))
 
-    # TaskHost, for questions from other threads
+    # TaskHost, for queries from other threads
 
     @property
     def topology(self) -> Topology:
@@ -721,11 +719,11 @@ class Worker:
         return self._tasks.running
 
     def standby_count(self) -> int:
-        """How many copies of others' tables this worker keeps."""
+        """The number of standbys that this worker keeps."""
         return 0 if self._standbys is None else len(self._standbys.offsets())
 
     def standby_lag(self) -> int:
-        """How many changelog records these copies are behind, markers included."""
+        """The standbys' total lag in changelog records, markers included."""
         offsets = {} if self._standbys is None else self._standbys.offsets()
         ends = end_offsets(self._cluster, offsets)
         return sum(max(0, ends[part] - offset) for part, offset in offsets.items())
@@ -737,7 +735,7 @@ class Worker:
         return self.owners.get(task_id)
 
     def copy_of(self, table: str, partition: int) -> tuple[Store, int] | None:
-        """A copy of another worker's table that is kept here; see `Standbys.look_at`."""
+        """A local standby of another worker's table; see `Standbys.look_at`."""
         return None if self._standbys is None else self._standbys.look_at(table, partition)
 
     def topic_id(self, topic: str) -> str:
@@ -748,15 +746,15 @@ class Worker:
         return time.time_ns() // 1_000_000
 
     def is_stuck(self) -> bool:
-        """Whether the task thread has not come round for long: a function does not return."""
+        """Whether the task loop has stalled because a function does not return."""
         return time.monotonic() - self._last_step_s > STALLED_AFTER_S
 
     def silence_reason(self) -> str | None:
-        """Why it does not answer questions from outside; None if it does."""
+        """Why external queries are refused; None if they are served."""
         return self._guard.silence_reason()
 
     def unready_reason(self) -> str | None:
-        """Why the worker does not do all of its work; None if it does."""
+        """Why the worker is not ready; None if it is."""
         if self.is_stuck():
             return "the task thread is stuck"
         if reason := self.silence_reason():
@@ -773,9 +771,9 @@ class Worker:
         return None
 
     def _is_spare(self) -> bool:
-        """Whether there is nothing for this worker to do: each task has another one to itself."""
+        """Whether this worker is spare: every task already has a worker to itself."""
         if not self._protocol.is_incremental:
-            return False  # the classic protocol tells workers that they get nothing
+            return False  # the classic protocol delivers empty assignments
         try:
             positions = committed_positions(self._cluster, self._topology.app)
         except ClientError:
@@ -787,7 +785,7 @@ class Worker:
 
 
 def default_bootstrap() -> str:
-    """The cluster of those who name none."""
+    """The bootstrap address to use when none is given."""
     return os.environ.get("FLOWLOG_BOOTSTRAP") or DEFAULT_BOOTSTRAP
 
 

@@ -1,8 +1,8 @@
 """Worker processes that a program starts for its own app, and that end with it.
 
-The parent writes the app into the child's standard input and keeps that open: when it is closed, be it
-because the parent died, the worker commits and leaves. On its standard output the child says one line
-when it is ready; what it logs, the parent prints.
+The parent writes the app to the child's standard input and keeps the pipe open. When it closes,
+even because the parent died, the worker commits and exits. The child writes one line to standard
+output when it is ready, and the parent prints the child's logs.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ STOP_WAIT_S: Final = 60.0
 
 
 class WorkerOrder(msgspec.Struct, frozen=True):
-    """What a child has to do. Behind it comes the app."""
+    """A child's settings, sent just before the app."""
 
     bootstrap: str
     state_dir: str
@@ -60,7 +60,7 @@ class Workers:
         http: str,
         state_memory: str | None,
     ) -> None:
-        """Return when all are ready; from then on the app's tables can be asked here.
+        """Block until all workers are ready; this process can then query the app's tables.
 
         Raises:
             ConfigError: the app cannot be sent to another process.
@@ -85,10 +85,10 @@ class Workers:
         app.answer_with(RoutedTables(Outside(cluster, app.topology())))
 
     def close(self) -> None:
-        """Let them commit and leave. Closing twice is fine.
+        """Have the workers commit and exit. Safe to call twice.
 
         Raises:
-            FlowlogError: one had failed; the others have done its work.
+            FlowlogError: a worker had failed; the others took over its work.
         """
         failures = self._stop()
         if failures:
@@ -106,7 +106,7 @@ class Workers:
         if error is None:
             self.close()
         else:
-            self._stop()  # What happened in the block matters more.
+            self._stop()  # Do not mask the block's exception.
 
     def _stop(self) -> list[str]:
         self._app.answer_with(None)
@@ -150,7 +150,7 @@ class _Child:
             self._input.close()
 
     def wait(self) -> str:
-        """Return when it has ended: why it failed, or nothing."""
+        """Wait for the child to exit; return the failure reason, or "" on success."""
         try:
             exit_code = self._process.wait(STOP_WAIT_S)
         except subprocess.TimeoutExpired:
@@ -176,7 +176,7 @@ def work() -> None:
     configure_logging(logging.INFO, form="%(levelname)s %(message)s")
     order = msgspec.msgpack.decode(_read_part(), type=WorkerOrder)
     stop, ready = threading.Event(), os.fdopen(os.dup(1), "wb", buffering=0)
-    os.dup2(2, 1)  # What the app prints is not for the parent to read.
+    os.dup2(2, 1)  # Keep the app's output out of the readiness pipe.
     try:
         worker = Worker(
             unpack_app(_read_part()),
