@@ -1,12 +1,12 @@
 """Aggregates by name: `fl.agg(n=fl.count(), mean=fl.mean("ms"), p95=fl.quantile("ms", 0.95))`.
 
-What an aggregation needs to know is a state of plain data; what readers see is made from it when it
-is handed on or asked for. One function is generated for all columns, so that a record costs one call.
-The source text is our own template; of the user there is nothing in it but names of fields.
+An aggregation's state is plain data; its result is computed from the state when it is emitted or
+queried. One function is generated for all columns, so that a record costs one call. The source text
+is our own template; the only user input in it is field names.
 
-Columns share what they have in common, as two quantiles of one field do. But a result comes from one
-field of the state alone: a column that is added to a running table begins with that field, and must
-not meet another that is older.
+Columns share state where they can, as two quantiles of one field do. But each result comes from a
+single state field, so that a column added to a running table never combines a new field with an
+older one.
 
 A value that is None does not count, except in `fl.count()`.
 """
@@ -38,7 +38,7 @@ Of = str | Callable[[Any], Any]
 """A field of the value, or a function of it."""
 
 ACCURACY: Final = 0.01
-"""Quantiles are at most this share of their value away from a value of that rank."""
+"""The maximum relative error of a quantile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,17 +51,17 @@ class Column:
 
 
 def count(of: Of | None = None) -> Column:
-    """How many records; with a field, how many have it."""
+    """The number of records; with a field, the number of records that have it."""
     return Column("count", of)
 
 
 def sum(of: Of) -> Column:
-    """The sum; 0 of nothing."""
+    """The sum; 0 if there are no values."""
     return Column("sum", of)
 
 
 def mean(of: Of) -> Column:
-    """The arithmetic mean; None of nothing, as all that follow."""
+    """The arithmetic mean; None if there are no values, as for min, max, first, last, quantile."""
     return Column("mean", of)
 
 
@@ -86,12 +86,12 @@ def last(of: Of) -> Column:
 
 
 def collect(of: Of) -> Column:
-    """All values in a list, which grows with them; [] of nothing."""
+    """All values in an unbounded list; [] if there are none."""
     return Column("collect", of)
 
 
 def distinct(of: Of) -> Column:
-    """How many different values, exactly: they are all kept; 0 of nothing."""
+    """The exact number of distinct values, which are all stored; 0 if there are none."""
     return Column("distinct", of)
 
 
@@ -128,7 +128,7 @@ def agg(into: Any = None, /, **columns: Column) -> Aggregation[Any]:
 
 @dataclass(frozen=True, slots=True)
 class Aggregation(Generic[R]):
-    """What `fl.agg` gives; `for_values` makes it ready for a type of values."""
+    """The result of `fl.agg`; `for_values` compiles it for a value type."""
 
     into: Callable[..., R] | None
     columns: Mapping[str, Column]
@@ -137,7 +137,7 @@ class Aggregation(Generic[R]):
         """Generate its functions.
 
         Raises:
-            ConfigError: a field that the type does not have, or that does not add up.
+            ConfigError: a field is missing from the type, or cannot be summed.
         """
         return _Generator(self, value_type).generate()
 
@@ -148,10 +148,10 @@ class ReadyAggregation:
 
     A function that raises has changed nothing.
 
-    update: state and value to the state, the same object changed.
-    merge: the states of two stretches of records to that of both; changes and gives the earlier.
-    merges_exactly: in whatever order, merging gives what updating gives.
-    cannot_undo: the columns that `undo` cannot take a value out of again.
+    update: adds a value to the state in place and returns the state.
+    merge: merges a later state into an earlier one in place and returns the earlier.
+    merges_exactly: merging in any order gives the same result as updating.
+    cannot_undo: the columns from which `undo` cannot subtract a value.
     """
 
     state_serde: Serde[Any]
@@ -165,7 +165,7 @@ class ReadyAggregation:
     _subtract: Callable[[Any, Any], Any]
 
     def undo(self, table: str) -> Callable[[Any, Any], Any]:
-        """The function that takes a value out again, for groups of a table's rows, which change.
+        """The function that subtracts a value, needed when aggregating a table's changing rows.
 
         Raises:
             ConfigError: a column cannot do that.
@@ -182,8 +182,8 @@ class ReadyAggregation:
 class _Part:
     """A field of the state, and the lines that work on it.
 
-    Of the variables in the lines, `s` is the state, and `a` and `b` are states to be merged; {x} is
-    the value of the field, {p} this part's name. What computes may raise; what stores may not.
+    In the lines, `s` is the state, and `a` and `b` are states to be merged; {x} is the value of the
+    field, {p} this part's name. Compute lines may raise; store lines must not.
     """
 
     type: Any
@@ -263,7 +263,7 @@ class _Generator:
     # Columns
 
     def _type_of(self, column: Column) -> Any:
-        """Of its results; Any where JSON keeps it."""
+        """The column's result type; Any if JSON preserves the type."""
         kind: Any = Any if column.of is None else self._reads[column.of][1]
         if kind in (Any, bool, int, float) or column.kind in ("count", "distinct", "quantile"):
             return Any
@@ -272,7 +272,7 @@ class _Generator:
         return (_sum(kind).type if column.kind in _NUMBERS else kind) | None
 
     def _column(self, name: str, column: Column) -> str:
-        """Add what a column needs to the state; the code of its result from the state `s`."""
+        """Add a column's fields to the state; return the expression for its result from `s`."""
         if column.of is None:
             return "s." + self._part("records", "", _COUNT)
         x, kind, _ = self._read(name, column.of)
@@ -298,7 +298,7 @@ class _Generator:
         return "s." + self._part(f"{column.kind} {known}", x, _one(column.kind, kind))
 
     def _part(self, known: str, x: str, part: _Part) -> str:
-        """The state's field of this meaning."""
+        """The name of the state field for `known`, which is added if it is new."""
         found = self._parts.setdefault(known, (f"part_{len(self._parts)}", part, x))
         return found[0]
 
@@ -407,7 +407,7 @@ def _sum(kind: Any) -> _Part:
 
 
 def _mean(kind: Any) -> _Part:
-    """How many, and their sum."""
+    """The state of a mean: count and sum."""
     total = _sum(kind)
     kind = total.type
     return _Part(
@@ -451,7 +451,7 @@ _MIDDLE: Final = 1 << 20
 
 
 def _sketch() -> dict[str, Any]:
-    """What generated code needs of DDSketch: bins whose borders grow by a factor.
+    """DDSketch helpers for the generated code: bins whose bounds grow by a constant factor.
 
     A bin's number is ceil(log(value) / log(factor)), moved up so that all numbers of positive values
     are above 0; a negative value has the negative number of its opposite. So bins sort as values do.
@@ -498,7 +498,7 @@ def _total(bins: Mapping[int, int]) -> int:
 
 
 def _check_takes(into: Callable[..., Any], columns: Mapping[str, Column]) -> None:
-    """Whether a class takes the columns by name."""
+    """Check that the class accepts the columns as keyword arguments."""
     import inspect
 
     try:

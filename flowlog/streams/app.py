@@ -1,4 +1,4 @@
-"""`App`: topics, streams and tables under one name; what the user's program is made of."""
+"""`App`: the topics, streams and tables of a user's program, under one name."""
 
 from __future__ import annotations
 
@@ -54,17 +54,17 @@ Order = Literal["key", "partition", "none"]
 
 
 class App:
-    """A stream program. Making one, and decorating functions with it, opens nothing.
+    """A stream application. Creating one and decorating functions with it does no I/O.
 
     Args:
-        name: of the consumer group, and the beginning of the names of the app's own topics.
-        on_error: for all steps that say nothing else: "stop" (default), "skip" or `fl.dlq()`.
+        name: the consumer group's name, and the prefix of the app's internal topics.
+        on_error: the default policy for all steps: "stop" (default), "skip" or `fl.dlq()`.
         processing: "exactly_once" (default): readers of committed records see the results of every
-            record once, whatever dies. "at_least_once": a few ms less until results can be read,
-            and after a crash some records count more than once, in tables too.
-        partitions: of the topics that do not exist and do not say; the broker's default if None.
-        version: a higher one has tables of its own, which `flowlog app rebuild` computes beside those
-            of the version that runs.
+            record once, despite crashes. "at_least_once": results are readable a few ms sooner,
+            but after a crash some records count more than once, in tables too.
+        partitions: the default partition count of new topics; the broker's default if None.
+        version: each version has its own tables; `flowlog app rebuild` computes those of a higher
+            version while the current one runs.
     """
 
     def __init__(
@@ -125,7 +125,7 @@ class App:
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
     ) -> Topic[K, V]: ...
-    # For `Paid | Refunded`, which is no type to a type checker: annotate the variable.
+    # Type checkers do not accept `Paid | Refunded` as a `type`: annotate the variable.
     @overload
     def topic(
         self,
@@ -157,18 +157,18 @@ class App:
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
     ) -> Topic[Any, Any]:
-        """Declare a topic; it is made when a worker starts, unless it exists.
+        """Declare a topic; it is created when a worker starts, unless it exists.
 
         Args:
-            key: the type of the keys; text where nothing is said and somebody looks.
+            key: the type of the keys; by default they are decoded as text when needed.
             value: the type of the values; it chooses the serde.
             ts: the field of the value, or a function of it, that is the record's time (ms since
                 1970 or a datetime); the record's own timestamp unless given.
-            partitions: how many, if the topic is made.
-            config: settings in Kafka's spelling, if the topic is made.
+            partitions: the partition count, if the topic is created.
+            config: settings in Kafka's spelling, if the topic is created.
 
         Raises:
-            ConfigError: a name that Kafka does not take, a type without a serde, a field that
+            ConfigError: an invalid topic name, a type without a serde, a field that
                 the type does not have, or a topic declared twice.
         """
         if name in self._topics:
@@ -237,8 +237,8 @@ class App:
             source: a stream, a table's changes, a topic; or a topic's name, whose values are then
                 of the type that the function takes.
             to: a topic for the results, or its name.
-            name: of the step; the function's unless given.
-            on_error: of this step; the app's unless given.
+            name: the step's name; defaults to the function's.
+            on_error: this step's error policy; defaults to the app's.
             concurrency: how many calls of an `async def` run at a time; 16 unless given.
             ordered: "key" (default): its calls for one key run one after the other.
         """
@@ -393,21 +393,20 @@ class App:
         object changed. New keys start from `State()` or `init()`.
 
         Args:
-            by: the key to fold by, of the value; the record's own unless given. Of a table it folds
+            by: extracts the key from the value; defaults to the record's key. On a table it folds
                 rows, as `table.by(...)` does: a fold then needs an `@fold.undo`.
             window: fold per key and window: `fl.tumbling("1m", grace="10s")`, `fl.hopping`,
                 `fl.sliding`, `fl.session`.
             agg: aggregates in place of a function, as `fl.agg(n=fl.count(), mean=fl.mean("ms"))`;
-                the table comes back at once and needs a name.
-            emit: hand on every changed window once per commit ("update"), each window once when it
-                closes ("close"), changed windows at most so often (`fl.every("1s")`), or every
+                the table is returned directly and needs a name.
+            emit: emit every changed window once per commit ("update"), each window once when it
+                closes ("close"), changed windows at a limited rate (`fl.every("1s")`), or every
                 single change (`fl.changes()`). Without a window: "update" or `fl.every`.
-            late: the topic for records of closed windows; they are dropped with a warning unless
-                given.
-            idle_close: close all windows of a partition after so long without a record.
-            ttl: forget keys whose last change is longer ago than this, in stream time, as "7d".
-            name: of the table; the function's unless given.
-            partitions: of the repartition topic that `by` needs.
+            late: the topic for late records; by default they are dropped with a warning.
+            idle_close: close all windows of a partition after this long without a record.
+            ttl: delete keys that have not changed for this long in stream time, e.g. "7d".
+            name: the table's name; defaults to the function's.
+            partitions: the partition count of the repartition topic that `by` needs.
 
         Raises:
             ConfigError: options that do not go together.
@@ -452,7 +451,7 @@ class App:
     def global_table(
         self, source: str | Topic[Any, Any], *, key: Any = None, value: Any = None
     ) -> GlobalTable[Any, Any]:
-        """A topic as a table that every worker has in memory, whole: for small things to look up.
+        """A topic as a table that every worker holds fully in memory: for small lookup tables.
 
         Any function can read it, as `rates["EUR"]`; see also `app.join(orders, rates, on=...)`.
         """
@@ -468,7 +467,7 @@ class App:
             self._changed()
         return GlobalTable(self, node)
 
-    # A table is a stream too: of the overloads that fit, the first counts.
+    # A table is also a stream, so order matters: the first matching overload wins.
     @overload
     def join(  # type: ignore[overload-overlap]
         self,
@@ -646,23 +645,23 @@ class App:
 
         - A stream and a table: every record with what the table has for its key at that time.
           Where `how="left"`, also records without such a row; the second value is then None.
-        - Two streams: every pair of records `within` so much time of each other, once. "left" and
-          "outer" give a record without a partner alone, when none can come any more.
-        - Two tables: a table that follows both.
-        - A stream and a global table: the same as a table, by any key of the record.
+        - Two streams: every pair of records `within` the given time of each other, once. "left" and
+          "outer" emit an unmatched record once no match can arrive any more.
+        - Two tables: a table that is updated when either changes.
+        - A stream and a global table: like a stream and a table, but by any key from the record.
 
         Args:
             on: the key in a global table, from the record's value.
             fk: join the rows of two tables by a key that is in the left one's values: the name of
                 the field, or a function of the value. The result has the left table's keys.
-            within: "5m", or ("-5m", "10m"): from when until when the right record may be, seen from
+            within: "5m", or ("-5m", "10m"): the time range of the right record, relative to
                 the left one.
-            history: keep the versions of a table's rows for so long, as "1d". Each record is then
+            history: keep a table's row versions for this long, e.g. "1d". Each record is then
                 joined with the version of its own time, in whatever order they arrive.
             grace: how long after `within`, in stream time, late records are still joined; with
                 `history`, how long each record waits for late versions.
-            late: the topic for records that are later; they are dropped with a warning unless given.
-            idle_close: give records without a partner after so long without any record.
+            late: the topic for records past the grace; by default they are dropped with a warning.
+            idle_close: emit unmatched records after this long without any record.
             to: a topic for the results, or its name.
 
         Raises:
@@ -682,7 +681,7 @@ class App:
     # Use
 
     def topology(self) -> Topology:
-        """What the app compiles to.
+        """The app's compiled topology.
 
         Raises:
             TopologyError: its parts do not fit together.
@@ -703,7 +702,7 @@ class App:
         """Run the app without a broker: synchronous, with a clock that stands still.
 
         Args:
-            partitions: of topics that do not say.
+            partitions: the partition count of topics that do not specify one.
         """
         from flowlog.streams.testing import TopologyTestDriver
 
@@ -722,8 +721,8 @@ class App:
         Args:
             bootstrap: HOST:PORT,...; `FLOWLOG_BOOTSTRAP` or 127.0.0.1:9092 unless given.
             state_dir: where tables are kept; `flowlog-state` here unless given.
-            http: HOST:PORT to answer questions at, PORT+ for that port or the next free one; none unless
-                given. Without it other workers cannot ask this one for its tables.
+            http: HOST:PORT to serve queries on, PORT+ for that port or the next free one; off by
+                default. Without it other workers cannot query this one's tables.
             state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB unless given.
         """
@@ -742,10 +741,10 @@ class App:
         http: str = "127.0.0.1:6066+",
         state_memory: str | None = None,
     ) -> Workers:
-        """Run workers in processes of their own and go on, as in a notebook.
+        """Run workers in background processes, for example from a notebook.
 
-        Return when they are ready. Tables answer here until the workers are closed, which they are
-        at the end of this program too. What the app needs of `__main__` is sent along.
+        Return when they are ready. Tables can be queried from this process until the workers are
+        closed, at the latest on exit. Objects that the app needs from `__main__` are sent to them.
 
         Args:
             processes: how many; they share the partitions.
@@ -769,7 +768,7 @@ class App:
     # For the parts of an app
 
     def answer_with(self, questions: Questions | None) -> None:
-        """Let tables ask this from now on; the runtime calls this."""
+        """Set the object that serves table queries; the runtime calls this."""
         self._answering = questions
 
     def _count(
@@ -782,7 +781,7 @@ class App:
         late: str | Topic[Any, Any] | None,
         idle_close: Duration | None,
     ) -> Table[K, int] | WindowedTable[K, int]:
-        """What `source.count(...)` gives."""
+        """Implement `source.count(...)`."""
         options = TableOptions(
             window=window,
             emit=checked_emit(emit, window, late, idle_close),
@@ -814,10 +813,10 @@ class App:
         return root
 
     def _check_source(self, source: object, usage: str) -> None:
-        """Whether steps of this app can follow on it.
+        """Check that steps of this app can read from `source`.
 
         Raises:
-            ConfigError: it is nothing that records come from, or another app's.
+            ConfigError: it is not a topic, stream or table, or it belongs to another app.
         """
         if isinstance(source, StreamLike) and source._app is not self:
             raise ConfigError(
@@ -831,7 +830,7 @@ class App:
         """The step whose records a function gets.
 
         Args:
-            value_type: what the function takes, for topics that are only named.
+            value_type: the function's parameter type, used for topics given only by name.
         """
         streams = [
             self._named_topic(source, value_type) if isinstance(source, str) else source
@@ -853,7 +852,7 @@ class App:
         return self.topic(name, value=value_type)
 
     def _sink_topic(self, topic: str | Topic[Any, Any], node: Node) -> Topic[Any, Any]:
-        """The topic that a step writes; one that is only named takes the types of the step."""
+        """The topic that a step writes; a topic given only by name gets the step's types."""
         if isinstance(topic, Topic):
             return topic
         if not isinstance(topic, str):
@@ -887,7 +886,7 @@ class App:
     def _declared(
         self, source: str | DeclaredTopic[Any, Any], key: Any, value: Any
     ) -> DeclaredTopic[Any, Any]:
-        """The topic of a table, which may be declared by the way."""
+        """The topic of a table; declare it if necessary."""
         if not isinstance(source, str):
             return source
         known = self._topics.get(source)
@@ -898,7 +897,7 @@ class App:
         return self.topic(source, key=key, value=value) if key else self.topic(source, value=value)
 
     def _table_of(self, topic: DeclaredTopic[Any, Any]) -> TableSourceNode:
-        """The step that keeps a topic as a table; the same for all who ask."""
+        """The step that materializes a topic as a table; there is one per topic."""
         root = self._roots.get(topic.name)
         if root is None:
             key_serde = topic.key_serde or STR

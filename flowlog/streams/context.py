@@ -1,4 +1,4 @@
-"""What functions may ask for besides values: `fl.Ctx`, the record in hand, and `fl.State`."""
+"""Optional parameters of user functions: `fl.Ctx`, the current record, and `fl.State`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SetTimer = Callable[[bytes, str, "int | None", int], None]
 
 
 class Ctx:
-    """The record in hand. One object is used again for every record: do not keep it."""
+    """The current record. The object is reused for every record: do not keep it."""
 
     __slots__ = ("_key", "_key_serde", "_message", "_send", "_sent", "set_timer", "timestamp")
 
@@ -50,7 +50,7 @@ class Ctx:
 
     @property
     def key(self) -> Any:
-        """The record's key as the step before made it; None if it has none."""
+        """The record's key as set by the previous step; None if it has none."""
         return None if self._key is None else self._key_serde.decode(self._key)
 
     @property
@@ -82,7 +82,7 @@ class Ctx:
         timestamp: int | None = None,
         headers: Headers | None = None,
     ) -> None:
-        """Write a record to a topic of the app; it goes out with the commit of this one."""
+        """Write a record to a topic of the app; it is committed with the current record."""
         at_ms = self.timestamp if timestamp is None else timestamp
         if self._sent is None:
             self._sent = []
@@ -102,7 +102,7 @@ class Ctx:
 
         Args:
             at: when, as a datetime or in ms since 1970.
-            after: or how long after the time of the record in hand, as "1h".
+            after: or how long after the current record's time, e.g. "1h".
             every: repeat until it is cancelled; periods that stream time jumps over are skipped.
 
         Raises:
@@ -128,9 +128,9 @@ class Ctx:
 
 
 class State(Generic[T]):
-    """What a step remembers of the key of the record in hand. Do not keep it: read its value.
+    """A step's state for the current record's key. Do not keep this object: read its value.
 
-    The step's results and its new state are committed together. One that raises changes nothing.
+    The step's results and its new state are committed together. A call that raises changes nothing.
     """
 
     __slots__ = ("value",)
@@ -139,5 +139,5 @@ class State(Generic[T]):
     """None where the key has no state yet; set it to None to forget the key."""
 
     def __init__(self, value: T | None = None) -> None:
-        """Functions get theirs from the app; make one to call such a function in a test."""
+        """The app passes a `State` to functions; create one to call such a function in a test."""
         self.value = value

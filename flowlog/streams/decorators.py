@@ -1,7 +1,7 @@
-"""What `@app.stream` and `@app.table` do with the function under them.
+"""The `@app.stream` and `@app.table` decorators.
 
-The overloads tell a type checker what comes of each form of function; at run time there is one
-implementation.
+The overloads tell a type checker the result type for each form of function; at run time there is
+one implementation.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class StreamDecorator(Generic[K, V]):
         )
 
     def _check_async(self, read: Function) -> None:
-        """What is only for `async def`, and what is not for it."""
+        """Check the options that require an `async def`, and those that forbid it."""
         is_async = read.form is Form.COROUTINE
         if not is_async and (self._concurrency is not None or self._ordered is not None):
             raise ConfigError(
@@ -175,7 +175,7 @@ def result_serde(read: Function) -> Serde[Any] | None:
 
 @dataclass(frozen=True, slots=True)
 class TableOptions:
-    """What was said in `@app.table(...)` or `count(...)`."""
+    """The arguments of `@app.table(...)` or `count(...)`."""
 
     by: Callable[[Any], Any] | None = None
     window: WindowKind | None = None
@@ -204,8 +204,8 @@ class TableDecorator(Generic[K, V]):
         """Add the table.
 
         Raises:
-            ConfigError: a function that is no fold.
-            TopologyError: types that cannot be told.
+            ConfigError: the function is not a fold.
+            TopologyError: types cannot be inferred.
         """
         node = add_fold(self._app, self._source, function, self._options)
         return TableFunction(self._app, node, function)
@@ -247,8 +247,8 @@ class WindowedTableDecorator(Generic[K, V]):
         """Add the table.
 
         Raises:
-            ConfigError: a function that is no fold.
-            TopologyError: types that cannot be told.
+            ConfigError: the function is not a fold.
+            TopologyError: types cannot be inferred.
         """
         node = add_fold(self._app, self._source, function, self._options)
         return WindowedTableFunction(self._app, node, function)
@@ -299,7 +299,7 @@ def add_aggregation(
     ready = aggregation.for_values(given_by(parent)[1])
     node = _fold_node(app, _keyed(source, name, options), name, options)
     if node.folds_rows:
-        ready.undo(name)  # to hear now if it cannot
+        ready.undo(name)  # fail early if it cannot be undone
     node.aggregation = ready
     node.state_serde, node.value_serde = ready.state_serde, ready.result_serde
     return node
@@ -314,7 +314,7 @@ def _keyed(source: StreamLike[Any, Any], name: str, options: TableOptions) -> No
 
 
 def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> FoldNode:
-    """A table that counts, to be made into another by whoever adds it."""
+    """Add a counting table, which the caller may turn into another kind of fold."""
     folds_rows = isinstance(parent, TableKeyNode)
     if folds_rows and options.window is not None:
         raise ConfigError(
@@ -366,7 +366,7 @@ def _ttl_ms(name: str, options: TableOptions, *, folds_rows: bool) -> int | None
 
 
 def _window_key_serde(inner: Serde[Any], window: WindowKind | None) -> Serde[Any]:
-    """Of the keys that a table hands on."""
+    """The serde of the keys that a table emits."""
     if window is None:
         return inner
     return (
@@ -398,7 +398,7 @@ def _state_type(function: Callable[..., Any], read: Function) -> Any:
 def _init(
     function: Callable[..., Any], state_type: Any, init: Callable[[], Any] | None
 ) -> Callable[[], Any]:
-    """How a new key starts; tried once here, so that a mistake shows at once."""
+    """The factory for a new key's state; tried here so that a mistake shows early."""
     if init is not None:
         if not callable(init):
             raise ConfigError("init is a function without arguments", hint="init=lambda: 0")

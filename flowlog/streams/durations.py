@@ -1,4 +1,4 @@
-"""Durations as people write them, in milliseconds."""
+"""Conversion between human-readable durations and milliseconds."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def to_ms(duration: Duration) -> int:
 
 
 def to_text(duration_ms: int) -> str:
-    """The duration in the largest unit that it is a whole number of: 90000 as "90s"."""
+    """Format the duration in the largest unit that divides it: 90000 as "90s"."""
     unit = max((u for u in _UNIT_MS if duration_ms % _UNIT_MS[u] == 0), key=_UNIT_MS.__getitem__)
     return f"{duration_ms // _UNIT_MS[unit]}{unit}"
 

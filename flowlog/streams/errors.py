@@ -1,4 +1,4 @@
-"""What the streams layer raises; each is one line that a person can act on."""
+"""Errors of the streams layer; each is one line that a person can act on."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class ProcessingError(FlowlogError):
     """A step raised and its `on_error` says stop.
 
     The message names app, step, record and exception; the exception itself is the cause. `place` is
-    the line of the user's that raised it.
+    the line of user code that raised it.
     """
 
     def __init__(self, message: str, *, place: str = "") -> None:
@@ -40,13 +40,13 @@ class StateError(FlowlogError):
 
 
 class StoreClosedError(StateError):
-    """The store was given up while somebody read it."""
+    """The store was closed during a read."""
 
 
 class NotHereError(FlowlogError):
-    """A question about a key whose partition this worker does not own, or not yet.
+    """A query for a key whose partition this worker does not own, or not yet.
 
-    `owner` is the address of the worker that last said it owns it, if that is known.
+    `owner` is the address of the worker that last claimed the partition, if known.
     """
 
     def __init__(self, message: str, *, owner: str | None = None, hint: str = "") -> None:
@@ -55,14 +55,14 @@ class NotHereError(FlowlogError):
 
 
 class TableMovingError(NotHereError):
-    """Nobody answered in time: the key's partition is on its way to another worker.
+    """A query timed out while the key's partition was moving to another worker.
 
     A step that gets this is called again later.
     """
 
 
 class RecordTooLargeError(FlowlogError):
-    """A record that its topic does not take."""
+    """A record is too large for its topic."""
 
     def __init__(self, topic: str, size_bytes: int) -> None:
         super().__init__(
@@ -73,7 +73,7 @@ class RecordTooLargeError(FlowlogError):
 
 
 class RecordTimeError(FlowlogError):
-    """A record whose time its topic does not take."""
+    """A record's timestamp is outside the range that its topic accepts."""
 
     def __init__(self, topic: str, timestamp_ms: int) -> None:
         super().__init__(

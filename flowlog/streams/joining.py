@@ -1,4 +1,4 @@
-"""What `@app.join` does with the function under it."""
+"""The `@app.join` decorator."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ one to 10 minutes after it."""
 
 @dataclass(frozen=True, slots=True)
 class JoinOptions:
-    """What was said in `@app.join(...)`."""
+    """The arguments of `@app.join(...)`."""
 
     how: How
     to: str | Topic[Any, Any] | None
@@ -330,7 +330,7 @@ class TableJoinDecorator(Generic[K, A, B]):
         left: StoreNode,
         right: StoreNode,
     ) -> ForeignKeyJoinNode:
-        """Rows of the left table go to the partitions of the right one, and answers come back."""
+        """Send left rows to the right table's partitions, and route the responses back."""
         asked = SubscribeNode(
             name=f"{name}-subscription",
             key_serde=right.state_key_serde,
@@ -382,7 +382,7 @@ class TableJoinDecorator(Generic[K, A, B]):
 def _foreign_key(
     given: str | Callable[[Any], Any] | None, serde: Serde[Any]
 ) -> Callable[[Any], bytes | None]:
-    """From a row of the left table to the bytes of the key in the right one."""
+    """A function from a left row to the encoded key in the right table."""
     assert given is not None
     key_of = given if callable(given) else attrgetter(given)
     encode = serde.encode
@@ -397,7 +397,7 @@ def _foreign_key(
 def _encoded(
     on: Callable[[Any], Any] | None, table: GlobalTableNode
 ) -> Callable[[Any], bytes | None]:
-    """From a record's value to the bytes of the key to look up."""
+    """A function from a record's value to the encoded lookup key."""
     assert on is not None
     assert table.key_serde is not None
     key_of, encode = on, table.key_serde.encode
@@ -412,7 +412,7 @@ def _encoded(
 def _check_function(
     read: Function, left: Node, right: Node, options: JoinOptions, *, has_context: bool
 ) -> None:
-    """Whether the function takes what the join gives it, None included."""
+    """Check that the function accepts the join's arguments, including None."""
     given = [given_by(left), given_by(right)]
     if options.how != "inner":
         given[1] = or_none(given[1])
@@ -445,7 +445,7 @@ def _key_serde(read: Function, left: Node, right: Node) -> Serde[Any] | None:
 
 
 def _value_serde(node: Node) -> Serde[Any]:
-    """Joined records wait for each other, so they have to be written down."""
+    """The serde of one side; required because the join stores records until they match."""
     if node.value_serde is None:
         raise TopologyError(
             f"the type of what {node.name} gives is not known",

@@ -27,10 +27,10 @@ def dlq(topic: str | None = None) -> Dlq:
 
 
 def checked(on_error: OnError) -> OnError:
-    """The policy itself.
+    """Validate the policy and return it.
 
     Raises:
-        ConfigError: it is none.
+        ConfigError: it is not a valid policy.
     """
     if on_error not in (STOP, SKIP) and not isinstance(on_error, Dlq):
         raise ConfigError(f"on_error={on_error!r}", hint='"stop", "skip" or fl.dlq()')

@@ -1,4 +1,4 @@
-"""What a table answers in Python: keys and values of their types, from here or from any worker."""
+"""Table queries in Python: typed keys and values, from this process or from any worker."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ ROWS_AT_A_TIME: Final = 100
 class Window(Generic[V]):
     """A window of a key: start and end as in `fl.Windowed`, its value, and whether it has closed.
 
-    A copy of a table may call a window open that has closed, but never the other way round.
+    A standby may report a closed window as open, but never the other way round.
     """
 
     start: int
@@ -51,11 +51,11 @@ class Window(Generic[V]):
 
 @dataclass(frozen=True)
 class Answer(Generic[T]):
-    """What a table says of a key, and how old that is.
+    """The result of a key query, and how stale it is.
 
-    position: the input that is in it, as `{"clicks-3": 9120}`: the next offset by partition.
-    lag: how many records of the table's changelog are missing in the copy that answered; None: the
-        worker that has the table answered, as of its last commit.
+    position: the input that it reflects, as `{"clicks-3": 9120}`: the next offset by partition.
+    lag: how many changelog records the standby that answered is behind; None if the
+        table's owner answered, as of its last commit.
     """
 
     value: T
@@ -65,7 +65,7 @@ class Answer(Generic[T]):
 
 
 class Scan(AsyncIterator[T]):
-    """The rows of a table, for `async for`; they are fetched as they are taken."""
+    """The rows of a table, for `async for`; they are fetched lazily."""
 
     def __init__(
         self, reader: Reader[Any, Any], rows: Rows, value_of: Callable[[Row], T], limit: int | None
@@ -77,7 +77,7 @@ class Scan(AsyncIterator[T]):
 
     @property
     def lag(self) -> int | None:
-        """Of the copies that have answered so far, the largest; see `Answer`."""
+        """The largest lag of the standbys that have answered so far; see `Answer`."""
         lags = [page.lag for page in self._rows.pages.values() if page.lag is not None]
         return max(lags, default=None)
 
@@ -92,7 +92,7 @@ class Scan(AsyncIterator[T]):
 
 
 class Reader(Generic[K, V]):
-    """Questions about one table, and its rows as Python values."""
+    """Builds queries for one table and decodes its rows into Python values."""
 
     def __init__(self, node: StoreNode, questions: Questions) -> None:
         self.node = node
@@ -101,7 +101,7 @@ class Reader(Generic[K, V]):
         self._value_of = node.result_serde.decode
 
     def question(self, key: K, since: Time | None = None, until: Time | None = None) -> Question:
-        """All of one key. Raises `ConfigError` if the table cannot have it."""
+        """A query for all rows of one key. Raises `ConfigError` if the key has the wrong type."""
         since_ms, until_ms = time_span(since, until, self.questions.now_ms())
         return key_question(self.node.name, self._encode(key), since_ms=since_ms, until_ms=until_ms)
 
@@ -113,7 +113,7 @@ class Reader(Generic[K, V]):
         since: Time | None = None,
         until: Time | None = None,
     ) -> Question:
-        """Several keys; see `key_range_question`."""
+        """A query for a key range; see `key_range_question`."""
         question = key_range_question(
             self.node,
             prefix.encode() if isinstance(prefix, str) else prefix,
@@ -126,7 +126,7 @@ class Reader(Generic[K, V]):
     async def find(
         self, question: Question, options: ReadOptions, limit: int | None = None
     ) -> tuple[list[Row], Page]:
-        """The rows of a key, and who has answered."""
+        """The rows of a key, and the page that tells where they came from."""
 
         def find() -> tuple[list[Row], Page]:
             found = self.questions.find(question, options)
@@ -136,15 +136,15 @@ class Reader(Generic[K, V]):
         return await _in_thread(find)
 
     def with_keys(self, rows: Iterable[Row]) -> Iterator[Row]:
-        """Those whose keys are of the table's type; a warning names the first other one.
+        """Yield the rows whose keys can be decoded; warn about the first that cannot.
 
-        A fold keeps such a row whatever comes after it: no scan would ever get past it.
+        A fold keeps such a row forever, so raising would stop every scan at that row.
         """
         is_warned = False
         for row in rows:
             try:
                 self._key_of(row.key)
-            except Exception as error:  # whatever a serde raises on what is not its own
+            except Exception as error:  # a serde may raise anything on invalid input
                 if not is_warned:
                     is_warned = True
                     self._warn_of_key(row.key, error)
@@ -164,11 +164,11 @@ class Reader(Generic[K, V]):
         """The value of a row.
 
         Raises:
-            StateError: ROW_UNREADABLE, a producer wrote something else.
+            StateError: ROW_UNREADABLE, a producer wrote a value that cannot be decoded.
         """
         try:
             return self._value_of(row.value)  # type: ignore[no-any-return]
-        except Exception as error:  # whatever a serde raises on what is not its own
+        except Exception as error:  # a serde may raise anything on invalid input
             raise StateError(
                 f"table {self.node.name} has a row that cannot be read, of key {row.key!r}: {error}",
                 code="ROW_UNREADABLE",
@@ -188,13 +188,13 @@ class Reader(Generic[K, V]):
         return self._key_of(row.key), self.window(row)
 
     def _encode(self, key: K) -> bytes:
-        """The key's bytes. One of another type has none: it would just not be found."""
+        """Encode the key. Reject one of the wrong type, which would silently not be found."""
         serde = self.node.state_key_serde
         try:
             encoded = serde.encode(key)
             back = serde.decode(encoded)
             is_key = back == key or type(back) is type(key)
-        except Exception:  # whatever a serde raises on what is not its own
+        except Exception:  # a serde may raise anything on invalid input
             is_key = False
         if not is_key:
             raise ConfigError(
@@ -204,7 +204,7 @@ class Reader(Generic[K, V]):
 
 
 def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:
-    """As people give them."""
+    """Build `ReadOptions` from the user's arguments."""
     return ReadOptions(to_ms(wait) / 1000, stale_ok)
 
 
@@ -214,7 +214,7 @@ async def _in_thread(function: Callable[[], T]) -> T:
 
 
 class LocalView(Generic[K, V]):
-    """What this process holds of a table, as of the last commit."""
+    """This process's partitions of a table, as of the last commit."""
 
     def __init__(self, reader: Reader[K, V]) -> None:
         self._reader = reader
@@ -251,7 +251,7 @@ class LocalView(Generic[K, V]):
 
 
 class LocalWindows(Generic[K, V]):
-    """What this process holds of a table with windows, as of the last commit."""
+    """This process's partitions of a windowed table, as of the last commit."""
 
     def __init__(self, reader: Reader[K, V]) -> None:
         self._reader = reader

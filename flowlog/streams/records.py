@@ -14,7 +14,7 @@ Headers = Sequence[tuple[str, bytes | None]]
 
 
 class Unset:
-    """The type of a value that nobody gave; None is a value."""
+    """The type of the "not given" sentinel; None is a valid value."""
 
 
 UNSET: Final = Unset()
@@ -26,7 +26,7 @@ class Tombstone:
 
 
 class Rec(Generic[K, V]):
-    """A value together with what else of the record a function wants to set."""
+    """A value together with the key, timestamp or headers that a function wants to set."""
 
     __slots__ = ("headers", "key", "timestamp_ms", "value")
 
@@ -44,7 +44,7 @@ def rec(
     timestamp: int | datetime | None = None,
     headers: Headers | None = None,
 ) -> Rec[K, V]:
-    """A record to go on: what is not given stays as it came.
+    """An output record; omitted fields keep the input record's values.
 
     A function that sets keys says so in its annotation: `-> fl.Rec[str, Order]`.
     """
@@ -52,11 +52,11 @@ def rec(
 
 
 TIMESTAMP_MAX_MS: Final = 253_402_300_799_999
-"""The end of the year 9999: a later time is a mistake, as of a clock in microseconds."""
+"""The end of the year 9999: a later time is a mistake, such as a timestamp in microseconds."""
 
 
 def refuse_timestamp(timestamp_ms: int) -> None:
-    """A record whose `ts=` gives no time that a record can have.
+    """Reject a record whose `ts=` yields an out-of-range timestamp.
 
     Raises:
         ValueError: always.
@@ -65,7 +65,7 @@ def refuse_timestamp(timestamp_ms: int) -> None:
 
 
 def timestamp_ms_of(value: int | datetime) -> int:
-    """Milliseconds since 1970; an int already is that.
+    """Convert to milliseconds since 1970; an int is returned unchanged.
 
     Raises:
         TypeError: neither an int nor a datetime.

@@ -1,4 +1,4 @@
-"""`Stream` and `Topic`: what the user chains. Every method adds a step to the app's graph."""
+"""`Stream` and `Topic`: the chainable API. Every method adds a step to the app's graph."""
 
 from __future__ import annotations
 
@@ -71,12 +71,12 @@ class StreamLike(Generic[K, V]):
 
     @abstractmethod
     def _as_node(self) -> Node:
-        """The step whose records these are."""
+        """The step that produces these records."""
 
     def to(self, topic: str | Topic[K, V]) -> Self:
-        """Write every record to a topic, and go on with them.
+        """Write every record to a topic, and return this stream for chaining.
 
-        A topic that is only named has the types of the records.
+        A topic given only by name gets the types of the records.
         """
         node = self._as_node()
         add_sink(node, self._app._sink_topic(topic, node))
@@ -98,7 +98,7 @@ class StreamLike(Generic[K, V]):
     def map(
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Stream[K, R]:
-        """Every value as the function makes it; `@app.stream` for anything larger.
+        """Apply the function to every value; use `@app.stream` for anything larger.
 
         Args:
             value: the type of the results, where the function is not annotated and it matters.
@@ -116,7 +116,7 @@ class StreamLike(Generic[K, V]):
         return Stream(self._app, node)
 
     def repartition(self, *, name: str, partitions: int | None = None) -> Stream[K, V]:
-        """Send the records through a topic of the app, keys as they are.
+        """Send the records through an internal topic without changing their keys.
 
         For streams whose topics have different numbers of partitions and are to be joined.
         """
@@ -141,12 +141,12 @@ class StreamLike(Generic[K, V]):
     ) -> Stream[K2, V]:
         """Give every record a new key; records for which it is None are left out.
 
-        Where state follows, the records go through the topic `<app>-<name>-repartition`, so that
-        one task sees all of a key.
+        If a stateful step follows, the records go through the topic `<app>-<name>-repartition`, so
+        that one task sees all records of a key.
 
         Args:
-            key: the key's type, where it cannot be told from the function.
-            partitions: of the repartition topic; as many as the source has unless given.
+            key: the key's type, if it cannot be inferred from the function.
+            partitions: the repartition topic's partition count; defaults to the source's.
         """
         return Stream(self._app, add_key(self._as_node(), key_of, name, key, partitions))
 
@@ -204,7 +204,7 @@ class Mergeable(StreamLike[K, V]):
 
 
 class Stream(Mergeable[K, V]):
-    """The records that a step gives."""
+    """The records that a step emits."""
 
     def __init__(self, app: App, node: Node) -> None:
         self._app = app
@@ -224,7 +224,7 @@ class Stream(Mergeable[K, V]):
 
 
 class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
-    """A decorated function: the stream of its results, and still the function."""
+    """A decorated function: the stream of its results, still callable as the function."""
 
     def __init__(self, app: App, node: FunctionNode) -> None:
         super().__init__(app, node)
@@ -290,7 +290,7 @@ def read_mapper(
     """The function of a `map`, and the serde of its results if their type is known.
 
     Raises:
-        ConfigError: it is no plain function of one value.
+        ConfigError: it is not a plain function of one value.
     """
     read = read_function(function)
     if read.form is not Form.PLAIN:
@@ -342,7 +342,7 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
 
 
 def add_merge(parents: Sequence[Node], name: str | None = None) -> MergeNode:
-    """Let a step follow that hands on the records of several."""
+    """Add a step that merges the records of several parents."""
     node = MergeNode(
         name=name or "-and-".join(parent.name for parent in parents),
         key_serde=_same(parents, lambda parent: parent.key_serde, "keys"),
@@ -356,7 +356,7 @@ def add_merge(parents: Sequence[Node], name: str | None = None) -> MergeNode:
 def _same(
     parents: Sequence[Node], serde_of: Callable[[Node], Serde[Any] | None], what: str
 ) -> Serde[Any] | None:
-    """What merged streams have in common.
+    """The serde that the merged streams share.
 
     Raises:
         TopologyError: they differ.
@@ -374,14 +374,14 @@ def _same(
 
 
 def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
-    """Let a sink follow.
+    """Add a sink after `parent`.
 
     Raises:
         TopologyError: the topic's keys or values are of another type.
     """
     _check_value(parent, topic)
     own, wanted = parent.key_serde, topic.key_serde
-    # A table with windows knows more of them than `fl.Windowed[K]` says.
+    # A windowed table's key serde knows more about the windows than `fl.Windowed[K]` does.
     is_windowed = (
         own is not None
         and wanted is not None
@@ -420,10 +420,10 @@ def add_key(
     key_type: Any,
     partitions: int | None,
 ) -> KeyNode:
-    """Let a step follow that sets keys.
+    """Add a step that sets keys.
 
     Raises:
-        TopologyError: the type of the keys cannot be told.
+        TopologyError: the key type cannot be inferred.
     """
     if not callable(key_of):
         raise ConfigError(
@@ -447,10 +447,10 @@ def add_row_key(
     key_type: Any,
     partitions: int | None,
 ) -> TableKeyNode:
-    """Let a step follow that groups the rows of a table by another key.
+    """Add a step that groups the rows of a table by another key.
 
     Raises:
-        TopologyError: the type of the keys cannot be told.
+        TopologyError: the key type cannot be inferred.
     """
     node = TableKeyNode(
         name=checked_name(name, "step"),
@@ -479,10 +479,10 @@ def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: 
 
 
 def checked_emit(emit: EmitOption, window: WindowKind | None, late: Any, idle_close: Any) -> Emit:
-    """What `emit=` says.
+    """Parse and validate `emit=`.
 
     Raises:
-        ConfigError: none of its values, or options for windows without a window.
+        ConfigError: an invalid value, or window options without a window.
     """
     if window is not None and not isinstance(window, WindowKind):
         raise ConfigError(f"window={window!r} is no window", hint='fl.tumbling("1m")')

@@ -1,4 +1,4 @@
-"""`Table` and `WindowedTable`: state per key that can be read, asked and joined."""
+"""`Table` and `WindowedTable`: state per key that can be read, queried and joined."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class _TableBase(StreamLike[K, V]):
 
 
 class Table(_TableBase[K, V]):
-    """A value per key. As a stream it gives every changed key once per commit."""
+    """A value per key. As a stream it emits every changed key once per commit."""
 
     def filter(  # type: ignore[override]  # a table of a table
         self, predicate: Callable[[V], object], *, name: str | None = None
@@ -73,10 +73,10 @@ class Table(_TableBase[K, V]):
     def map(  # type: ignore[override]  # a table of a table
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Table[K, R]:
-        """The table of what the function makes of each row. For its changes: `@app.stream(table)`.
+        """A table with the function applied to each row. For its changes: `@app.stream(table)`.
 
         Raises:
-            TopologyError: the type of the results is not known; `value` says it.
+            TopologyError: the result type is unknown; pass it as `value`.
         """
         parent = self._as_node()
         name = name or default_name(function, parent, "map")
@@ -97,7 +97,7 @@ class Table(_TableBase[K, V]):
     def _derived(
         self, name: str, function: Callable[[V, V], Any], serde: Serde[Any]
     ) -> Table[K, Any]:
-        """A table that follows this one row by row: its join with itself."""
+        """A table derived from this one row by row, implemented as a self-join."""
         parent = self._as_node()
         node = TableJoinNode(
             name=checked_name(name, "table"),
@@ -120,35 +120,35 @@ class Table(_TableBase[K, V]):
         key: type[K2] | None = None,
         partitions: int | None = None,
     ) -> Stream[K2, V]:
-        """The rows by another key, to be counted or folded.
+        """Group the rows by another key, to be counted or folded.
 
-        A row that changes is taken out where it was and put in where it is now; so `count` counts
-        rows. A fold says how with `@fold.undo`. For a stream of changes: `@app.stream(table)`.
+        A changed row is subtracted from its old group and added to its new one, so `count` counts
+        rows. A fold subtracts with `@fold.undo`. For a stream of changes: `@app.stream(table)`.
         """
         return Stream(self._app, add_row_key(self._as_node(), key_of, name, key, partitions))
 
     @property
     def local(self) -> LocalView[K, V]:
-        """What this process holds; see also `get`, which asks the owner."""
+        """The partitions in this process; see also `get`, which queries the owner."""
         return LocalView(self._reader())
 
     async def get(self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT) -> V | None:
         """The key's value, from whichever worker has it.
 
         Args:
-            stale_ok: a copy that another worker keeps may answer; `ask` tells how old that is.
+            stale_ok: allow a standby to answer; `ask` reports how stale it is.
             wait: how long to wait while the key's partition moves to another worker.
 
         Raises:
-            ConfigError: the table cannot have such a key.
-            NotHereError: nobody answered in time.
+            ConfigError: the key has the wrong type.
+            NotHereError: no worker answered in time.
         """
         return (await self.ask(key, stale_ok=stale_ok, wait=wait)).value
 
     async def ask(
         self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT
     ) -> Answer[V | None]:
-        """The same, with where it comes from and how old it is."""
+        """Like `get`, but also report where the value comes from and how stale it is."""
         reader = self._reader()
         question = reader.question(key)
         try:
@@ -171,14 +171,14 @@ class Table(_TableBase[K, V]):
     ) -> Scan[tuple[K, V]]:
         """Keys and values from all workers, in the order of the keys' bytes: for `async for`.
 
-        They are fetched as they are taken, so the table may be larger than the memory. Each is as of
-        the last commit when it was fetched.
+        Rows are fetched lazily, so the table may be larger than memory. Each row reflects the last
+        commit before it was fetched.
 
         Args:
-            prefix: only keys whose bytes begin so.
-            from_key, to_key: only keys in between, without `to_key`; keys are `str` or `bytes`.
-            limit: at most so many; all unless given.
-            stale_ok, wait: as for `get`; the time is for each partition that is away.
+            prefix: only keys whose bytes start with this.
+            from_key, to_key: only keys in `[from_key, to_key)`; keys are `str` or `bytes`.
+            limit: the maximum number of rows; unlimited by default.
+            stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
         """
         reader = self._reader()
         question = reader.range_question(prefix, from_key, to_key)
@@ -197,10 +197,10 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         key: type[K2] | None = None,
         partitions: int | None = None,
     ) -> Stream[K2, V]:
-        """The closed windows by another key.
+        """Group the closed windows by another key.
 
         Raises:
-            TopologyError: the table hands windows on before they are final, and each would count
+            TopologyError: the table emits windows before they are final, so each would count
                 several times.
         """
         self._check_final()
@@ -216,7 +216,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
     def map(
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Stream[Windowed[K], R]:
-        """What the function makes of each closed window. Raises as `group_by`."""
+        """Apply the function to each closed window. Raises as `group_by`."""
         self._check_final()
         return super().map(function, name=name, value=value)
 
@@ -230,7 +230,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
 
     @property
     def local(self) -> LocalWindows[K, V]:
-        """What this process holds."""
+        """The partitions in this process."""
         return LocalWindows(self._reader())
 
     async def windows(
@@ -246,14 +246,14 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         """The key's windows, the oldest first, from whichever worker has them.
 
         Args:
-            since, until: only windows that touch this time, without `until` itself. "-1h" is before
-                now, an int is ms since 1970; all that are kept unless given.
-            limit: at most so many; all unless given.
+            since, until: only windows that overlap `[since, until)`. "-1h" is relative to
+                now, an int is ms since 1970; all retained windows by default.
+            limit: the maximum number of windows; unlimited by default.
             stale_ok, wait: as for `Table.get`.
 
         Raises:
-            ConfigError: the table cannot have such a key, or a time cannot be read.
-            NotHereError: nobody answered in time.
+            ConfigError: the key has the wrong type, or a time cannot be parsed.
+            NotHereError: no worker answered in time.
         """
         answer = await self.ask(
             key, since=since, until=until, limit=limit, stale_ok=stale_ok, wait=wait
@@ -270,7 +270,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Answer[list[Window[V]]]:
-        """The same, with where they come from and how old they are."""
+        """Like `windows`, but also report where they come from and how stale they are."""
         reader = self._reader()
         question = reader.question(key, since, until)
         rows, page = await reader.find(question, read_options(wait, stale_ok), limit)
@@ -290,8 +290,8 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
     ) -> Scan[tuple[K, Window[V]]]:
         """Keys and windows from all workers, for `async for`: the oldest windows first, then by key.
 
-        Old is by start, for sessions and sliding windows by end. The arguments are those of `windows`
-        and of `Table.scan`.
+        Windows are ordered by start; sessions and sliding windows by end. The arguments are those
+        of `windows` and of `Table.scan`.
         """
         reader = self._reader()
         question = reader.range_question(prefix, from_key, to_key, since, until)
@@ -300,7 +300,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
 
 
 class TableFunction(Table[K, V], Generic[P, T, K, V]):
-    """A decorated fold: the table of its states, and still the function."""
+    """A decorated fold: the table of its states, still callable as the function."""
 
     def __init__(self, app: App, node: StoreNode, function: Callable[P, T]) -> None:
         super().__init__(app, node)
@@ -311,10 +311,10 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
         return self.__wrapped__(*args, **kwargs)
 
     def undo(self, function: Callable[P, T]) -> Callable[P, T]:
-        """Decorate the function that takes a row out of the state, for folds of a table's rows.
+        """Decorate the function that subtracts a row from the state, for folds of a table.
 
         Raises:
-            ConfigError: the fold is of records, which are never taken back.
+            ConfigError: the fold is over a stream, whose records are never retracted.
         """
         node = self._as_node()
         assert isinstance(node, FoldNode), node
@@ -332,7 +332,7 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
 
 
 class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
-    """The same with windows."""
+    """A decorated windowed fold: the table of its states, still callable as the function."""
 
     def __init__(self, app: App, node: FoldNode, function: Callable[P, T]) -> None:
         super().__init__(app, node)
@@ -341,9 +341,9 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
         self.__doc__ = function.__doc__
 
     def merge(self, function: Callable[[V, V], V]) -> Callable[[V, V], V]:
-        """Decorate the function that makes one state of two: of the earlier and the later session.
+        """Decorate the function that merges the states of an earlier and a later session.
 
-        Sessions need it: a record between two of them makes them one.
+        Session windows need it: a record that bridges two sessions merges them.
         """
         check_returns(read_function(function), wants_result=True)
         self._fold_node.merge = function

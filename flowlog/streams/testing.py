@@ -1,8 +1,8 @@
 """`TopologyTestDriver`: an app without a broker, for tests.
 
-The same tasks as in a worker, over topics that are lists. Every `send` is worked through and
-committed before it returns; time is a number that tests move. `crash` loses what a killed process
-would lose, `restart` starts again from the last commit.
+It runs the same tasks as a worker, over in-memory topics. Every `send` is processed and committed
+before it returns; tests advance the clock themselves. `crash` loses what a killed process would
+lose, `restart` starts again from the last commit.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Record(Generic[K, V]):
 
 
 class TopologyTestDriver:
-    """A context manager; see the module."""
+    """Runs an app without a broker. Use it as a context manager; see the module docstring."""
 
     def __init__(self, app: RunnableApp, *, partitions: int = 1, now_ms: int = START_MS) -> None:
         self._app = app
@@ -81,13 +81,13 @@ class TopologyTestDriver:
         headers: Headers | None = None,
         partition: int | None = None,
     ) -> None:
-        """Write a record to a topic, let the app work through it, commit.
+        """Write a record to a topic, process it and commit.
 
         Args:
-            topic: or the table of a topic.
+            topic: a topic, or the table of a topic.
 
         Raises:
-            ConfigError: a table that no topic is behind.
+            ConfigError: the table has no source topic.
             ProcessingError: a step raised and its policy is to stop.
         """
         if isinstance(topic, Table | GlobalTable):
@@ -115,7 +115,7 @@ class TopologyTestDriver:
         headers: Headers | None = None,
         partition: int | None = None,
     ) -> None:
-        """The same with bytes."""
+        """Like `send`, with key and value as bytes."""
         at_ms = self.now_ms if timestamp is None else timestamp
         self._last = self._sandbox.write(topic, (key, value, at_ms, headers, None), partition)
         self._work()
@@ -129,7 +129,7 @@ class TopologyTestDriver:
 
     @contextmanager
     def one_commit(self) -> Iterator[None]:
-        """Records sent inside are worked through one by one and committed together."""
+        """Records sent inside the block are processed one by one and committed together."""
         self._holds = True
         try:
             yield
@@ -149,7 +149,7 @@ class TopologyTestDriver:
         self._work()
 
     def read(self, topic: Topic[K, V]) -> list[Record[K, V]]:
-        """The records that came to a topic since the last `read`, by partition."""
+        """The records written to a topic since the last `read`, by partition."""
         key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
         return [
             Record(
@@ -164,7 +164,7 @@ class TopologyTestDriver:
         ]
 
     def read_raw(self, topic: str) -> list[Record[bytes | None, bytes | None]]:
-        """The same as bytes; also for topics that the app makes for itself."""
+        """Like `read`, with keys and values as bytes; also works for internal topics."""
         logs = self._sandbox.topic(topic)
         positions = self._read.setdefault(topic, [0] * len(logs))
         found: list[Record[bytes | None, bytes | None]] = []
@@ -200,7 +200,7 @@ class TopologyTestDriver:
         """A key's windows; see `WindowedTable.windows`."""
         return table.local.windows(key, since=since, until=until)
 
-    # Time and trouble
+    # Time and failures
 
     @property
     def now_ms(self) -> int:
@@ -208,7 +208,7 @@ class TopologyTestDriver:
         return self._sandbox.now_ms()
 
     def advance(self, duration: Duration) -> None:
-        """Move the wall clock: what waits for idleness happens."""
+        """Advance the wall clock, firing any idle timeouts that are due."""
         self._sandbox.advance(to_ms(duration))
         self._work()
 
@@ -218,7 +218,7 @@ class TopologyTestDriver:
         self._sandbox.commit()
 
     def crash(self, *, at: CrashPoint = "now") -> None:
-        """Lose everything that is not committed; until `restart` nothing is worked through.
+        """Lose everything that is not committed; nothing is processed until `restart`.
 
         Args:
             at: "now"; or during a commit: "flushed" (outputs and changelogs are written, but not
@@ -231,9 +231,9 @@ class TopologyTestDriver:
         """Start again from the last commit.
 
         Args:
-            wipe_state: restore the stores from their changelogs, not as they were.
-            records: commit after so many records of each task, and then go on; a commit in the
-                middle of what is read again.
+            wipe_state: discard the stores and restore them from their changelogs.
+            records: commit after this many records of each task, then continue; this puts a commit
+                in the middle of reprocessing.
         """
         self._sandbox.start(wipe_state=wipe_state)
         if records is not None:
