@@ -1,6 +1,6 @@
 """Joins each record of a stream with the version that a table's row had at the record's time.
 
-The join keeps the versions itself: the table's topic is compacted, so it cannot give them back.
+The join stores the versions itself, because the table's topic is compacted.
 
 - A record waits until stream time is `grace` past it, so that a version that arrives late counts.
   Without a grace it does not wait, also where stream time lags behind it.
@@ -38,14 +38,14 @@ _DELETED: Final = b"-"
 _time_of: Final = itemgetter(0)
 
 Version = tuple[int, bytes]
-"""From when on it counts, in ms, and its stored form."""
+"""The time in ms from which the version is valid, and its stored form."""
 
 Waiting = tuple[int, int, bytes, bytes, Any]
 """Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
 
 
 class AsOfJoin:
-    """One partition of such a join. The values of right rows are bytes; None deletes."""
+    """One partition of an as-of join. The values of right rows are bytes; None deletes."""
 
     def __init__(
         self,
@@ -164,7 +164,7 @@ class AsOfJoin:
             results.append((key, result, timestamp_ms, message, stream_time_ms, None))
 
     def _add_version(self, key: bytes, timestamp_ms: int, value: bytes | None) -> None:
-        """It replaces a version of the same time."""
+        """Add a version, replacing any with the same timestamp."""
         versions = self._versions_of(key)
         stored = _DELETED if value is None else b"+" + value
         at = bisect_right(versions, timestamp_ms, key=_time_of)
@@ -174,7 +174,7 @@ class AsOfJoin:
         self._writes.put(_version_key(key, timestamp_ms), stored, timestamp_ms, is_new=is_new)
 
     def _drop_versions(self, key: bytes, *, before_ms: int) -> None:
-        """Those that another had replaced by this time."""
+        """Drop the versions that had been superseded by `before_ms`."""
         versions = self._versions_of(key)
         count = max(0, bisect_right(versions, before_ms, key=_time_of) - 1)
         for timestamp_ms, _ in versions[:count]:
@@ -183,7 +183,7 @@ class AsOfJoin:
         self._cached_count -= count
 
     def _versions_of(self, key: bytes) -> list[Version]:
-        """Oldest first."""
+        """The key's versions, oldest first."""
         versions = self._versions.get(key)
         if versions is None:
             prefix = _version_key(key, 0)[: -_TIME.size]

@@ -1,11 +1,10 @@
-"""A table that forgets keys: those whose last change is longer ago, in stream time, than `ttl`.
+"""A table whose keys expire when they have not changed for `ttl` in stream time.
 
-A key that is too old counts as gone from that moment on, for folds and for joins; the next commit
-deletes it from the store and the changelog and hands the deletion on. So it is the same however the
-records were cut into commits.
+Folds and joins treat an expired key as deleted at once; the next commit deletes it from the store
+and the changelog and emits a tombstone. So results do not depend on commit boundaries.
 
-To find old keys the store is read from end to end once per tenth of the `ttl`; those that come of age
-before the next time are noted.
+To find expired keys, the whole store is scanned once per tenth of the `ttl`; keys that will expire
+before the next scan are remembered.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ LOOKS_PER_TTL: Final = 10
 def read_at(
     tables: Sequence[ExpiringTable], read: Callable[[bytes], Any], key: bytes, time_ms: int
 ) -> Any:
-    """Read a key of a join of these tables, without the rows that are too old at a time."""
+    """Read a key of a join of these tables, ignoring rows that have expired at `time_ms`."""
     before = [(table, table.now_ms) for table in tables]
     for table in tables:
         table.now_ms = time_ms
@@ -55,16 +54,16 @@ class ExpiringTable(KeyedTable):
                 self.dropped_count += 1
                 continue
             entry = self._young.get(row[0]) or self._load(row[0])
-            self._end_if_old(entry, max(row[2], row[4]))  # stream time lags behind a new key
+            self._end_if_old(entry, max(row[2], row[4]))  # stream time lags after rekeying
             gone_ms = entry.timestamp_ms if entry.value is UNSET else -1
             if entry.value is UNSET:
-                entry.timestamp_ms = -1  # the new state has nothing of the old one
+                entry.timestamp_ms = -1  # the new state does not inherit the old timestamp
             super().process((row,))
             if entry.value is UNSET:
                 entry.timestamp_ms = max(gone_ms, entry.timestamp_ms)
 
     def advance(self, stream_time_ms: int) -> None:
-        """Note how far stream time is."""
+        """Record the current stream time."""
         self.now_ms = stream_time_ms
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
@@ -97,7 +96,7 @@ class ExpiringTable(KeyedTable):
             self._dirty.append(entry)
 
     def _end_old_keys(self, before_ms: int) -> None:
-        """All keys that were last changed before this."""
+        """Expire all keys that were last changed before `before_ms`."""
         if before_ms > self._noted_ms:
             self._noted_ms = before_ms + self._ttl_ms // LOOKS_PER_TTL
             self._aging = [

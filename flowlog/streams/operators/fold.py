@@ -1,4 +1,4 @@
-"""What a fold is to an operator: the user's function, how new keys start, and its precautions."""
+"""A fold as operators see it: the user's function, the initial state, and rollback options."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Bind = Callable[[Any, bytes, int], None]
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What readers see of a state, where that is not the state itself: a mean of sum and count."""
+    """Derives the visible result from a state, such as a mean from sum and count."""
 
     of: Callable[[Any], Any]
     encode: Callable[[Any], bytes]
@@ -22,10 +22,10 @@ class Result:
 class Fold:
     """A function of state and value to the next state.
 
-    needs_guard: a raising function may have changed its state half; keep a copy to go back to.
+    needs_guard: a function that raises may leave its state half changed; keep a copy for rollback.
     bind: for a function that takes a `Ctx`.
-    merge: the state of two stretches of records, of the earlier and the later one; it may change
-        the earlier one's and must keep nothing of the later one's that can change.
+    merge: combines the states of an earlier and a later run of records; it may mutate
+        the earlier state and must not keep references to mutable parts of the later one.
     merges_exactly: folding records in parts and merging those gives exactly what folding them one
         by one gives, in whatever order.
     """
@@ -41,7 +41,7 @@ class Fold:
     result: Result | None = None
 
     def refuse_none(self) -> None:
-        """A fold that forgot its `return`.
+        """Report a fold that forgot its `return`.
 
         Raises:
             TypeError: always.
@@ -52,7 +52,7 @@ class Fold:
 
 
 def count(name: str) -> Fold:
-    """How many records there were."""
+    """A fold that counts records."""
     return Fold(name, _increment, int, is_count=True, merge=_add, merges_exactly=True)
 
 

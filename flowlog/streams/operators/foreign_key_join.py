@@ -11,9 +11,9 @@ table finds them. Answers about one left row can come from several partitions, w
 changed, and overtake one another. Each change of a left row therefore has a version, and an answer
 to an older version than one already seen is ignored.
 
-A version is the left task's stream time and the number of its commit, both at the flush that hands
-the change on. Neither goes back in a restart, and a commit has at most one change of each key. The
-stream time in it tells when a version can be forgotten; see `ForeignKeyResults`.
+A version is the left task's stream time and commit number at the flush that emits the change.
+Neither decreases across a restart, and a commit has at most one change of each key. The stream time
+tells when a version can be forgotten; see `ForeignKeyResults`.
 """
 
 from __future__ import annotations
@@ -78,12 +78,12 @@ def _decode_answer(data: bytes) -> Answer:
 SUBSCRIPTION: Final[Serde[Subscription]] = Serde(
     "subscription", Subscription, _encode_subscription, _decode_subscription, is_immutable=True
 )
-"""Of the values in the subscriptions topic."""
+"""The serde of the values in the subscriptions topic."""
 
 ANSWER: Final[Serde[Answer]] = Serde(
     "answer", Answer, _encode_answer, _decode_answer, is_immutable=True
 )
-"""Of the values in the answers topic."""
+"""The serde of the values in the answers topic."""
 
 
 def subscribe(
@@ -94,16 +94,16 @@ def subscribe(
     version: Version,
     on_failure: OnFailure,
 ) -> Iterator[tuple[bytes | None, Subscription, int]]:
-    """What the updates of the left table mean to the right side: foreign key, value, timestamp.
+    """Turn updates of the left table into subscriptions: foreign key, value, timestamp.
 
     Rows without a foreign key (None) go to one partition per left key: choose it by the left key.
 
     Args:
-        updates: as a table hands them on; the fifth field is the encoded value handed on before.
+        updates: as a table emits them; the fifth field is the previously emitted encoded value.
         foreign_key_of: from a value of the left table to the key bytes in the right one. A value
             for which it raises goes to `on_failure` and counts as one without a foreign key.
-        decode: from the bytes handed on before to their value.
-        version: of these updates; see above.
+        decode: decodes a previously emitted value.
+        version: the version of these updates; see the module docstring.
     """
     for key, value, timestamp_ms, encoded, before in updates:
         old = new = None
@@ -264,7 +264,7 @@ class ForeignKeyResults:
                 self.outdated_count += 1
 
     def advance(self, stream_time_ms: int) -> None:
-        """Note how far stream time is."""
+        """Record the current stream time."""
         self._stream_time_ms = stream_time_ms
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
@@ -326,7 +326,7 @@ class ForeignKeyResults:
         self._stored.put(*flushed.changes[-1])
 
     def _forget_versions(self, flushed: Flushed) -> None:
-        """Oldest first; one that is not old enough yet holds up those noted after it."""
+        """Drop old versions, oldest first; stop at the first that is not old enough yet."""
         forgotten = []
         for key, ((sent_ms, _), timestamp_ms) in self._without_result.items():
             if max(sent_ms, timestamp_ms) + self._keep_ms >= self._stream_time_ms:
@@ -342,12 +342,12 @@ _RESULT: Final = b"\1"
 
 
 def result_key(key: bytes) -> bytes:
-    """Where the store of `ForeignKeyResults` has the result for a left key."""
+    """The store key under which `ForeignKeyResults` keeps a left key's result."""
     return _RESULT + key
 
 
 def result_of(stored: bytes) -> tuple[int, bytes]:
-    """Timestamp and encoded result of what is stored there."""
+    """Split a value stored under `result_key` into timestamp and encoded result."""
     timestamp_ms, value = unpack_value(stored)
     return timestamp_ms, value[_VERSION.size :]
 

@@ -43,7 +43,7 @@ class HoppingTable(WindowTable):
                 start_ms = timestamp_ms - timestamp_ms % part_ms
                 closes_ms = self._window.first_start_of(start_ms) + self._window.wait_ms
                 entries = None
-            if closes_ms <= stream_time_ms or start_ms < 0:  # not all of its windows take it
+            if closes_ms <= stream_time_ms or start_ms < 0:  # late for some of its windows
                 self._add(key, row)
                 continue
             if entries is None:
@@ -80,7 +80,7 @@ class HoppingTable(WindowTable):
         return self._parts.setdefault(start_ms, {})
 
     def _merge_parts(self) -> None:
-        """All windows of a part took its records, though some may have closed since."""
+        """Merge each part into all its windows, even those that closed after its records came."""
         merge, init = self._fold.merge, self._fold.init
         assert merge is not None, self._fold.name
         for part_start_ms, parts in self._parts.items():

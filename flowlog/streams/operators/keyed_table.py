@@ -44,7 +44,7 @@ class KeyedTable:
         self._young: dict[bytes, Entry] = {}
         self._old: dict[bytes, Entry] = {}
         self._dirty: list[Entry] = []
-        # True: a key that is not in the cache is in no store either, and need not be looked for.
+        # If true, the cache holds every key, so a miss needs no store lookup.
         self._is_complete = next(iter(store.scan(b"", None)), None) is None
 
     def process(self, rows: Iterable[Row]) -> None:
@@ -146,7 +146,7 @@ class KeyedTable:
 
 
 class CountTable(KeyedTable):
-    """The same for the commonest fold, without a call per record."""
+    """A `KeyedTable` specialized for counting, without a function call per record."""
 
     def process(self, rows: Iterable[Row]) -> None:
         entries, dirty = self._young, self._dirty

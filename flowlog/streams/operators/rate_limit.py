@@ -30,7 +30,7 @@ class RateLimit:
         self._committed_ms = stream_time_ms
 
     def exchange(self, updates: Iterable[Update], stream_time_ms: int) -> list[Update]:
-        """Take the updates of a commit, and give those that have waited for long enough."""
+        """Buffer the updates of a commit, and return those that are due."""
         for key, _, timestamp_ms, encoded, old in updates:
             # On a backlog one commit covers hours: the update's time says when in it the key changed.
             due_ms = min(max(timestamp_ms, self._committed_ms), stream_time_ms) + self._every_ms

@@ -10,10 +10,10 @@ Row = tuple[bytes | None, Any, int, Any, int]
 task's stream time in ms including this record."""
 
 OnFailure = Callable[[Exception, Row], None]
-"""Told about a row whose function raised; returns to go on without the row, or raises to stop."""
+"""Called with a row whose function raised; returns to skip the row, or raises to stop."""
 
 Joined = tuple[bytes | None, Any, int, Any, int, None]
-"""A row that a join hands on: a `Row` and its headers, of which a result has none."""
+"""A row that a join emits: a `Row` plus headers, which are always None."""
 
 Lookup = Callable[[bytes], tuple[Any, int]]
 """A table's `value_of`: from key bytes to the value (None: there is none) and its timestamp in ms

@@ -1,6 +1,6 @@
-"""Notes that fall due in stream time, at most one per key: timers, and updates that are held back.
+"""Entries that fall due in stream time, at most one per key: timers and suppressed updates.
 
-Only keys and times are in memory. A stored value is the time, then the note:
+Only keys and times are in memory. A stored value is the due time, then the payload (the "note"):
 
     due ms, int64 | note …
 """
@@ -18,7 +18,7 @@ _STALE_ENTRIES: Final = 1_000
 
 
 class Schedule:
-    """One partition of such notes, with a store of its own."""
+    """One partition of a schedule, with its own store."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -63,7 +63,7 @@ class Schedule:
         return None
 
     def pop_due_of(self, keys: Iterable[bytes], time_ms: int) -> tuple[bytes, int, bytes] | None:
-        """The same among these keys."""
+        """Like `pop_due`, but only for these keys."""
         due_ms, key = min((self._due_ms.get(key, time_ms + 1), key) for key in keys)
         if due_ms > time_ms:
             return None

@@ -1,8 +1,8 @@
 """Folds records into sessions: stretches of a key's records without a long gap.
 
-A record that is in time continues all sessions that are at most a gap away, as in Kafka Streams: also
-one that has just closed. But what was handed on as final stays as it was: with `emit="close"` the
-record begins a session of its own.
+A record that is not late extends all sessions that are at most a gap away, even one that has just
+closed, as in Kafka Streams. But a result emitted as final never changes: with `emit="close"` the
+record starts a new session.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class SessionTable(SpanTable):
                 self._add(key, row, near)
 
     def _continue(self, session: Span, row: Row) -> None:
-        """Fold a row into the only session near it: `_add` without what that needs for others."""
+        """Fold a row into the only session near it: the fast path of `_add`."""
         _, value, timestamp_ms, _, _ = row
         try:
             state = self._fold.function(session.value, value)
@@ -98,13 +98,13 @@ class SessionTable(SpanTable):
             session.value = state
 
     def _end(self, session: Span) -> None:
-        """Its fold deleted it."""
+        """Remove a session that its fold deleted."""
         session.value = UNSET
         session.is_gone = True
         self._remove(session)
 
     def _add(self, key: bytes, row: Row, near: list[Span]) -> None:
-        """Fold a row into what the sessions near it make together."""
+        """Merge the sessions near a row, and fold the row into the result."""
         _, value, timestamp_ms, message, stream_time_ms = row
         states = [self._state_of(span) for span in near]
         before = self._snapshot(near)

@@ -51,7 +51,7 @@ class SlidingTable(SpanTable):
                 self._add(key, row, stream_time_ms - self._wait_ms)
 
     def _add(self, key: bytes, row: Row, open_from_ms: int) -> None:
-        """Fold a row into the windows it falls into, the ones that it makes among them."""
+        """Fold a row into the windows it falls into, including those that it creates."""
         _, value, timestamp_ms, message, stream_time_ms = row
         spans = self._spans.get(key, [])
         first = bisect_left(spans, timestamp_ms - 2 * self._size_ms - 1, key=_START)

@@ -1,4 +1,4 @@
-"""A table that is a topic: the last value of each key, stored as the bytes that came."""
+"""A table backed by a topic: the last value of each key, stored as raw bytes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class SourceTable:
         self._flushed: dict[bytes, tuple[bytes | None, int]] = {}
         # What was looked up, as of the last flush.
         self._looked_up: dict[bytes, tuple[bytes | None, int]] = {}
-        # The same decoded, where readers cannot change it.
+        # Decoded lookups, cached only for immutable values.
         self._decoded: dict[bytes, tuple[Any, int]] = {}
         self.cache_entries = cache_entries
 
@@ -54,7 +54,7 @@ class SourceTable:
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The latest value and its timestamp, committed or not; see `Lookup`.
 
-        Decoded for each reader who could change it.
+        A mutable value is decoded again for each reader.
         """
         found = self._decoded.get(key)
         if found is None:

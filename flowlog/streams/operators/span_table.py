@@ -1,4 +1,4 @@
-"""Tables whose windows are made by the records: what sessions and sliding windows share.
+"""The shared base of session and sliding windows, whose bounds depend on the records.
 
 The windows of a key that may still change, or that others may be built from, are listed in memory,
 as a start and an end each. Their states are in a bounded cache, and in the store when they are not.
@@ -45,8 +45,8 @@ _LENGTH: Final = struct.Struct(">I")
 class Span(Entry):
     """A window [start, end] of a key.
 
-    stored: the keys under which the store has it, or has what it was made of.
-    handed_on: the keys under which readers have it, or have what it was made of.
+    stored: the store keys of this window, or of the windows that it replaces.
+    handed_on: the keys under which it, or the windows that it replaces, were emitted.
     is_gone: merged into another, or deleted by its fold.
     is_hidden: kept only to build others from.
     """
@@ -63,7 +63,7 @@ class Span(Entry):
 
 
 class SpanTable(WindowedFold):
-    """One partition of such a table; `process` is its subclasses'."""
+    """One partition of a session or sliding table; subclasses implement `process`."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class SpanTable(WindowedFold):
         )
         self._wait_ms = window.wait_ms
         self._needed_ms = needed_ms
-        # What waits must have been handed on before it expires.
+        # A suppressed update must be emitted before its window expires.
         self._retention_ms = max(
             window.retention_ms, window.wait_ms + max(emit.every_ms, needed_ms)
         )
@@ -151,7 +151,7 @@ class SpanTable(WindowedFold):
     # Handing on
 
     def advance(self, stream_time_ms: int) -> list[Update]:
-        """What is handed on now that stream time is this; windows by end, then by key."""
+        """Return the updates to emit at this stream time, ordered by window end, then by key."""
         closed = sorted(self._close(stream_time_ms - self._wait_ms), key=_by_end)
         self._closed.extend(closed)
         if self._emit.when is When.CLOSE:
@@ -171,7 +171,7 @@ class SpanTable(WindowedFold):
         return self._final(self._readers_key(span), self._state_of(span), span.timestamp_ms)
 
     def _close(self, before_ms: int) -> Iterator[Span]:
-        """Forget and give the open windows that end before this."""
+        """Remove and yield the open windows that end before `before_ms`."""
         while self._open and self._open[0][0] < before_ms:
             _, _, span = heapq.heappop(self._open)
             if span.is_gone:
@@ -182,7 +182,7 @@ class SpanTable(WindowedFold):
                 heapq.heappush(self._open, (span.end_ms, next(self._number), span))
 
     def _hand_on(self, span: Span) -> Iterator[Update]:
-        """The window as it is; before it, the ends of what readers have of its making."""
+        """Yield tombstones for the emitted windows that this one replaces, then its update."""
         key = b"" if span.is_gone else self._readers_key(span)
         for old in span.handed_on:
             if old != key:
@@ -199,7 +199,7 @@ class SpanTable(WindowedFold):
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
         flushed = Flushed()
-        # First what is gone: another window may have come to the same start and end since.
+        # Deletions first: another window may now have the same start and end.
         spans = [entry for entry in self._dirty if isinstance(entry, Span)]
         for span in sorted(spans, key=lambda span: not span.is_gone):
             span.is_dirty = False
@@ -215,7 +215,7 @@ class SpanTable(WindowedFold):
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
-        """The store now holds what was flushed: forget what nothing needs, and states if too many."""
+        """After the store write: drop unneeded windows, and evict states if there are too many."""
         needed_from_ms = stream_time_ms - self._wait_ms - self._needed_ms
         closed = self._closed
         while closed and (
@@ -252,7 +252,7 @@ class SpanTable(WindowedFold):
         flushed.changelog.append((self._changelog_key_of(stored_key), None, timestamp_ms))
 
     def _notes(self) -> dict[bytes, tuple[int, bytes]]:
-        """What the store keeps of windows that wait: since when, and what readers have of them."""
+        """The store entries for suppressed windows: since when, and the keys already emitted."""
         notes: dict[bytes, tuple[int, bytes]] = {}
         for span, since_ms in self._waiting.items():
             key = flagged(span_store_key(span.key, span.start_ms, span.end_ms), WAITING)
@@ -302,7 +302,7 @@ class SpanTable(WindowedFold):
             self._waiting.note(span, since_ms)
 
     def _unlisted(self, stored_key: bytes) -> Span:
-        """A window that is closed and needed no more, or gone."""
+        """Load a window that is not listed in memory: closed and no longer needed, or deleted."""
         start_ms, end_ms, key = split_span_store_key(unflagged(stored_key))
         span = Span(key, start_ms, end_ms, IN_STORE)
         span.stored = (stored_key,)

@@ -1,4 +1,4 @@
-"""A function per record that may read and change what is remembered of the record's key."""
+"""A function per record that may read and change the state of the record's key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Record = tuple[bytes | None, Any, int, Any, int, Any]
 
 
 class StatefulStep(KeyedTable):
-    """One partition of such a step; its states are kept as a table's."""
+    """One partition of a stateful step; its states are stored like a table's."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class StatefulStep(KeyedTable):
         on_failure: OnFailure,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
-        """`call` gives the results for a value; the function under it has `state` in hand."""
+        """`call` returns the results for a value; the function that it wraps uses `state`."""
         fold = Fold(name, lambda state, _: state, lambda: None, needs_guard=needs_guard, bind=bind)
         super().__init__(store, serde, fold, on_failure=on_failure, cache_entries=cache_entries)
         self._call = call
@@ -70,7 +70,7 @@ class StatefulStep(KeyedTable):
         return results
 
     def flush(self) -> Flushed:
-        """What the commit writes; a state is handed on to nobody."""
+        """What the commit writes; states are never emitted."""
         flushed = super().flush()
         flushed.updates.clear()
         return flushed

@@ -7,7 +7,7 @@ sides are buffered until nothing can join them any more.
   grace. All pairs of rows that are not late are joined, in whatever order they come.
 - A row without a partner is handed on alone (left and outer joins) once stream time is past the end
   of its own bounds by more than grace. It has left the buffer then: a row that comes still later
-  does not join it, so that no result takes back another.
+  does not join it, so no result is ever retracted.
 
 One store holds the buffered rows of both sides, with one key per row. The changelog's keys are the
 same.
@@ -77,8 +77,8 @@ class StreamJoin:
         self._join = join
         self._on_failure = on_failure
         self.cache_entries = cache_rows
-        # By side: what is before and after a row that it joins; whether it is handed on alone, and
-        # how long it waits for that; how long it is buffered.
+        # By side: the join range before and after a row; whether an unmatched row is emitted, and
+        # how long it waits for a match; how long a row is buffered.
         self._reach = (before_ms, after_ms), (after_ms, before_ms)
         self._may_be_alone = how != "inner", how == "outer"
         self._wait_ms = after_ms + grace_ms, before_ms + grace_ms
@@ -96,7 +96,7 @@ class StreamJoin:
         self._slices: tuple[dict[int, set[bytes]], dict[int, set[bytes]]] = ({}, {})
         self._open_slices = OpenWindows(), OpenWindows()
         self._expired_before_ms = [0, 0]
-        # Since the last flush: new rows; those of them that are gone again; stored ones to delete.
+        # Since the last flush: new rows; new rows already removed; stored rows to delete.
         self._new: tuple[list[Buffered], list[Buffered]] = ([], [])
         self._gone: set[int] = set()
         self._deleted: tuple[list[Buffered], list[Buffered]] = ([], [])
@@ -190,7 +190,7 @@ class StreamJoin:
         return results
 
     def advance(self, stream_time_ms: int) -> list[Joined]:
-        """Hand on, in order of time, the rows that stay alone; forget those that join no more.
+        """Emit unmatched rows in time order, and drop rows that can no longer join.
 
         To be called after every run and before a flush, with the stream time of its last row.
         """
@@ -267,7 +267,7 @@ class StreamJoin:
             self._evicted.add(key)
 
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
-        """A row without a key joins nothing, so it is alone at once; one without a value is none."""
+        """A row without a key is unmatched at once; a row without a value is dropped."""
         if row[1] is not None and self._may_be_alone[side]:
             self._hand_on_alone(side, row, results)
         else:
@@ -333,7 +333,7 @@ class StreamJoin:
         return buffer
 
     def _read(self, key: bytes) -> Buffer:
-        """The rows of a key in the store, without those whose deletion is on its way there."""
+        """The rows of a key in the store, except those whose deletion is pending."""
         prefix = _LENGTH.pack(len(key)) + key
         buffer = _buffer_of(self._store.scan(prefix, prefix_end(prefix)))
         for side in (LEFT, RIGHT):
@@ -369,7 +369,7 @@ class StreamJoin:
             heapify(queue)
 
     def _has_partner(self, side: int, timestamp_ms: int, buffer: Buffer) -> bool:
-        """Whether a row that still waits has joined another: that one is buffered for longer."""
+        """Whether a waiting row has a match; any match is still buffered, as it is kept longer."""
         before_ms, after_ms = self._reach[side]
         partners = buffer[RIGHT if side == LEFT else LEFT]
         first = _first(partners, timestamp_ms - before_ms)

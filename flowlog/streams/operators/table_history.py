@@ -1,4 +1,4 @@
-"""The earlier rows of a table, for records that are still on their way to it; see `topology.loops`.
+"""Earlier versions of a table's rows, for records still in flight; see `topology.loops`.
 
 They are all in memory. In the store, and the same in the changelog:
 
@@ -27,7 +27,7 @@ _replaced_ms = itemgetter(0)
 
 
 class TableHistory:
-    """One partition."""
+    """One partition of a table's history."""
 
     def __init__(self, name: str, store: Store, serde: Serde[Any], current: Lookup) -> None:
         self.dropped_count = 0
@@ -44,7 +44,7 @@ class TableHistory:
             self._add(*unpack_value(stored_key), unpack_value(stored)[1])
 
     def keep(self, key: bytes, timestamp_ms: int) -> None:
-        """A record of this time is about to change the key's row."""
+        """Save the key's row before a record with this timestamp changes it."""
         rows = self._rows.get(key)
         if timestamp_ms <= (rows[-1][0] if rows else 0):
             return
@@ -67,7 +67,7 @@ class TableHistory:
         return None if row == _NO_ROW else self._serde.decode(row[1:])
 
     def forget(self, until_ms: int) -> None:
-        """No record before this time is on its way any more."""
+        """Drop rows replaced by `until_ms`: no earlier record is still in flight."""
         oldest = self._oldest
         while oldest and (oldest[0][0] <= until_ms or len(oldest) > self.cache_entries):
             replaced_ms, key = heapq.heappop(oldest)

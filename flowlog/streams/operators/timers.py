@@ -25,7 +25,7 @@ class Fired:
 
 
 class Timers:
-    """Those of one partition. What a call asks for counts once it has returned."""
+    """The timers of one partition. A call's timer changes take effect when it returns."""
 
     def __init__(self, schedule: Schedule, names: Collection[str], *, stream_time_ms: int) -> None:
         self._schedule = schedule
@@ -47,7 +47,7 @@ class Timers:
         self._asked.append((_stored_key(name, key), at_ms, every_ms))
 
     def dispatcher(self, on_record: Call, on_timer: Mapping[str, Call]) -> Call:
-        """The step's function for both: values of records, and timers."""
+        """Build the step's function, which handles both record values and timers."""
 
         def call(value: Any) -> Sequence[Any]:
             self._asked.clear()
@@ -74,7 +74,7 @@ class Timers:
             yield from self._fire(pop_due, now_ms)
             self._now_ms = max(self._now_ms, now_ms)
             if timestamp_ms > now_ms and key is not None:
-                # Stream time lags behind a new key: the record must not replace a timer that is due.
+                # Stream time lags after rekeying: the record must not replace a timer that is due.
                 own = [_stored_key(name, key) for name in self._names]
                 yield from self._fire(partial(self._schedule.pop_due_of, own), timestamp_ms)
             yield record
@@ -92,7 +92,7 @@ class Timers:
                 self._schedule.put(stored_key, at_ms + every_ms, note)
             name, _, key = stored_key.partition(b"\0")
             self._firing_ms = at_ms
-            # For the steps behind it time has not jumped yet: the results are not late.
+            # Downstream steps have not seen time jump yet, so the results are not late.
             yield key, Fired(name.decode()), at_ms, None, max(at_ms, self._now_ms), None
         self._firing_ms = -1
 

@@ -128,7 +128,7 @@ class WindowTable(WindowedFold):
                 dirty.append(entry)
 
     def _process_hops(self, rows: Iterable[Row]) -> None:
-        """The same for several windows per row.
+        """Like `process`, for several windows per row.
 
         The grid is cut into parts: rows of one part and key go into the same windows.
         """
@@ -146,7 +146,7 @@ class WindowTable(WindowedFold):
                 part_start_ms = timestamp_ms - timestamp_ms % part_ms
                 closes_ms = self._window.first_start_of(part_start_ms) + self._window.wait_ms
                 part = parts.setdefault(part_start_ms, {})
-            if closes_ms <= stream_time_ms or part_start_ms < 0:  # not all of its windows take it
+            if closes_ms <= stream_time_ms or part_start_ms < 0:  # late for some of its windows
                 self._add(key, row)
                 continue
             entries = part.get(key)
@@ -181,7 +181,7 @@ class WindowTable(WindowedFold):
         return range(first_ms, part_start_ms + 1, self._window.every_ms)
 
     def _process_each(self, rows: Iterable[Row]) -> None:
-        """The same for any number of windows per row, and for any `emit`."""
+        """Like `process`, for any number of windows per row and any `emit`."""
         for row in rows:
             if row[0] is None:
                 self.dropped_count += 1
@@ -225,7 +225,7 @@ class WindowTable(WindowedFold):
             self._waiting.note(store_key(entry.key, entry.start_ms), stream_time_ms)
 
     def advance(self, stream_time_ms: int) -> list[Update]:
-        """What is handed on now that stream time is this; windows by start, then by key."""
+        """Return the updates to emit at this stream time, ordered by window start, then by key."""
         closed = list(self._open.close(wait_ms=self._window.wait_ms, stream_time_ms=stream_time_ms))
         if self._emit.when is When.CLOSE:
             return [update for start_ms in closed for update in self._final_values(start_ms)]
@@ -318,7 +318,7 @@ class WindowTable(WindowedFold):
         return entry
 
     def _read(self, key: bytes, start_ms: int) -> Entry:
-        """What the store has."""
+        """Read a key's window from the store."""
         entry = Entry(key, start_ms=start_ms)
         stored = self._store.get(store_key(key, start_ms))
         if stored is not None:

@@ -1,4 +1,4 @@
-"""What all tables with windows have in common: guarded calls of folds, and handing windows on."""
+"""The shared base of windowed tables: calling folds with rollback, and emitting windows."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class WindowedFold:
         self._changelog_key_of = changelog_key_of
         self._dirty: list[Entry] = []
         self._changes: list[Update] = []
-        # What the store says of waiting windows: since when, and a note of the operator.
+        # The stored entries for suppressed windows: since when, and the operator's payload.
         self._noted = {
             stored_key: unpack_value(stored) for stored_key, stored in store.scan(HIDDEN_END, None)
         }
@@ -66,19 +66,19 @@ class WindowedFold:
         return state
 
     def _copy(self, state: Any) -> Any:
-        """The state as an object of its own."""
+        """A copy of the state, unless it is immutable."""
         if state is UNSET or self._serde.is_immutable:
             return state
         return self._serde.decode(self._serde.encode(state))
 
     def _snapshot(self, entries: Sequence[Entry]) -> list[Any] | None:
-        """Copies to go back to, where a function that raises may have changed its state half."""
+        """Copy the states for rollback, if a function that raises may leave them half changed."""
         return [self._copy(entry.value) for entry in entries] if self._fold.needs_guard else None
 
     def _fail(
         self, error: Exception, row: Row, entries: Sequence[Entry], before: list[Any] | None
     ) -> None:
-        """Put the states back as they were and tell about the row."""
+        """Roll the states back and report the row."""
         if before is not None:
             for entry, value in zip(entries, before, strict=True):
                 entry.value = value
@@ -87,7 +87,7 @@ class WindowedFold:
     # Handing on
 
     def _update(self, key: bytes, entry: Entry) -> Update:
-        """A window as it is now."""
+        """The update for a window's current value."""
         state, timestamp_ms = entry.value, entry.timestamp_ms
         if state is UNSET:
             return key, Tombstone, timestamp_ms, None, None
@@ -109,12 +109,12 @@ class WindowedFold:
         return changes
 
     def _final(self, key: bytes, state: Any, timestamp_ms: int) -> Update:
-        """A window that has closed."""
+        """The update for a closed window."""
         result = self._fold.result
         return key, state if result is None else result.of(state), timestamp_ms, None, None
 
     def _flush_noted(self, flushed: Flushed, noted: dict[bytes, tuple[int, bytes]]) -> None:
-        """Write what has changed about the windows that wait, by the keys of such notes."""
+        """Write the changes to the entries for suppressed windows; `noted` is by store key."""
         for stored_key, (since_ms, note) in sorted(noted.items() - self._noted.items()):
             flushed.changes.append((stored_key, pack_value(since_ms, note)))
             flushed.changelog.append((self._changelog_key_of(stored_key), note, since_ms))
@@ -133,28 +133,28 @@ W = TypeVar("W", bound=Hashable)
 
 
 class Waiting(Generic[W]):
-    """Each with the stream time of its first change that was not handed on."""
+    """Suppressed windows, each with the stream time of its first change not yet emitted."""
 
     def __init__(self, wait_ms: int) -> None:
         self._wait_ms = wait_ms
         self._since: dict[W, int] = {}
-        # With a number, so that windows need no order; one that no longer holds is passed over.
+        # The counter breaks ties, so windows need not be comparable; stale entries are skipped.
         self._heap: list[tuple[int, int, W]] = []
         self._number = count()
 
     def note(self, window: W, stream_time_ms: int) -> None:
-        """A window has changed; one that waits already does not wait longer for it."""
+        """Record a change; this does not extend the wait of a window that is already waiting."""
         known = self._since.get(window)
         if known is None or known > stream_time_ms:
             self._since[window] = stream_time_ms
             heapq.heappush(self._heap, (stream_time_ms, next(self._number), window))
 
     def forget(self, window: W) -> int | None:
-        """The window does not wait any more; since when it did."""
+        """Remove the window; return when it began to wait, or None."""
         return self._since.pop(window, None)
 
     def due(self, stream_time_ms: int) -> Iterator[W]:
-        """Forget and give the windows that have waited for long enough."""
+        """Remove and yield the windows that are due."""
         heap = self._heap
         while heap and heap[0][0] + self._wait_ms <= stream_time_ms:
             since_ms, _, window = heapq.heappop(heap)

@@ -1,1 +1,1 @@
-"""Between bytes and Python values: which form a type has in a topic, a changelog and a store."""
+"""Serdes: how Python values are encoded in topics, changelogs and stores."""

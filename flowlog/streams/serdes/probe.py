@@ -1,8 +1,8 @@
-"""Finding the type that a key function gives, from the type that it takes.
+"""Infers a key function's return type from its argument type.
 
-`lambda click: click.page` has no annotations. Called with a probe in place of a click it gives back
-a sample of the field's type, and its type is the type of the key. A function for which a probe is
-not good enough gives no answer; then the caller must be told the type.
+`lambda click: click.page` has no annotations. Called with a probe in place of a click, it returns a
+sample of the field's type, which is the type of the key. If a function does not work on a probe,
+the type must be given explicitly.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ def _stand_in(value_type: Any) -> Any:
 
 
 def key_type_of(function: Callable[..., Any], argument_type: Any) -> Any:
-    """The type that the function gives for an argument of the type; UNSET if it cannot be told."""
+    """The function's return type for this argument type; UNSET if it cannot be inferred."""
     try:
         result = function(_stand_in(argument_type))
-    except Exception:  # the user's function met something that is no real value
+    except Exception:  # the user's function does not work on a probe
         return UNSET
     return _type_of(result)
 

@@ -1,6 +1,6 @@
-"""What a serde is, and those of text, bytes and numbers.
+"""`Serde`, and the serdes for text, bytes and numbers.
 
-Two functions, and the name by which two serdes are told to be the same.
+A serde is two functions and a name; serdes with the same name are equal.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Serde(Generic[T]):
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
     is_immutable: bool = False
-    """Whether a value can be kept while a function works with it and still be as it was."""
+    """Whether values are immutable, and so can be shared with a function without copying."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Serde) and self.name == other.name

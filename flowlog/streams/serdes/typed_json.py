@@ -55,7 +55,7 @@ def json_serde(value_type: Any) -> Serde[Any]:
 
 
 def _is_immutable(value_type: Any, *around: Any) -> bool:
-    """Also of a frozen Struct, if its fields are; `around`: the types that it is a part of."""
+    """A frozen Struct is immutable if its fields are; `around` holds the enclosing types."""
     import msgspec
 
     if typing.get_origin(value_type) in (typing.Union, types.UnionType):

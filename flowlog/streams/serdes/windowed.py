@@ -1,7 +1,7 @@
 """Keys of windows: the key's bytes, then the window's times as 8 bytes each, big-endian.
 
 The same bytes as Kafka Streams' TimeWindowedSerializer and SessionWindowedSerializer. The size of a
-window is not in them, so whoever knows it passes it; a session says its end itself.
+window is not encoded, so the caller passes it if known; a session's key includes its end.
 
     key bytes … | start ms, int64
     key bytes … | end ms, int64 | start ms, int64        sessions

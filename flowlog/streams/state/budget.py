@@ -3,7 +3,7 @@
     half   RocksDB: rows that are not in a file yet, and blocks, indexes and filters of its files
     half   rows as Python objects, the same for each store
 
-Not counted: what changes between two commits, and records on their way.
+Not counted: uncommitted changes and records in flight.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MEMORY_MIN_BYTES: Final = 16 << 20
 ROWS_MAX: Final = 200_000
 USUAL_ROW_BYTES: Final = 1_000
 OPEN_FILES: Final = 1024
-OPEN_FILES_MIN: Final = 20  # RocksDB takes no less
+OPEN_FILES_MIN: Final = 20  # RocksDB's minimum
 
 _OBJECT_BYTES: Final = 300  # an entry, its key, its places in dictionaries
 _OBJECT_FACTOR: Final = 4  # a value as objects, beside its bytes in the store
@@ -57,7 +57,7 @@ class StateMemory:
 
 
 def row_bytes(changes: Sequence[Change]) -> int:
-    """About how much memory a row of a table takes as objects, judged by some that are written."""
+    """Estimate the memory that a row takes as Python objects, from a sample of the changes."""
     sample = changes[:: len(changes) // _SAMPLE + 1]
     sizes = [len(key) + _OBJECT_FACTOR * len(value or b"") for key, value in sample]
     return _OBJECT_BYTES + sum(sizes) // max(1, len(sizes))

@@ -1,4 +1,4 @@
-"""A key's state as a live Python object, and what a commit makes of the changed ones.
+"""A key's state as a live Python object, and what a commit writes for changed keys.
 
 A stored value is the timestamp of the result, then the value as its serde writes it:
 
@@ -23,14 +23,14 @@ ChangelogRow = tuple[bytes | None, bytes | None, int]
 """Key, value (None: deleted) and timestamp in ms, as they go to one partition of a topic."""
 
 Update = tuple[bytes, Any, int, bytes | None, bytes | None]
-"""A changed row, as a table hands it on: key, value (or `Tombstone`), timestamp in ms, the value's
-bytes, and those of the value that was handed on before (None: there was none, or nobody asks)."""
+"""A changed row, as a table emits it: key, value (or `Tombstone`), timestamp in ms, the encoded
+value, and the previously emitted encoded value (None: there was none, or it is not needed)."""
 
 
 class Entry:
     """One key in the cache. `value` is UNSET where the key has none.
 
-    `last_sent` are the value's bytes that readers have, if they need to know.
+    `last_sent` is the encoded value that was last emitted, if downstream steps need it.
     """
 
     __slots__ = ("is_dirty", "key", "last_sent", "start_ms", "timestamp_ms", "value")
@@ -106,7 +106,7 @@ CACHE_ENTRIES: Final = 200_000
 
 
 class StoreCache:
-    """The stored bytes of the keys that were used last, those of the commit in hand included."""
+    """The stored bytes of recently used keys, including those of the commit in progress."""
 
     def __init__(self, store: Store) -> None:
         self._store = store

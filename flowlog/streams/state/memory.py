@@ -41,10 +41,10 @@ class MemoryStore:
         return self._position
 
     def begin_load(self) -> None:
-        """It is fast as it is."""
+        """Do nothing: this store needs no bulk-load mode."""
 
     def end_load(self) -> None:
-        """It is fast as it is."""
+        """Do nothing: this store needs no bulk-load mode."""
 
     def flush(self) -> None:
         """Nothing outlives the process."""

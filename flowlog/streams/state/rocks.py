@@ -1,7 +1,7 @@
 """A store in RocksDB, without a write-ahead log: the changelog is the log.
 
-Values and position lie in one column family, so whatever prefix of the writes survives a killed
-process, its position belongs to it; the changelog gives back the rest.
+Values and position are in one column family, so they agree whichever prefix of the writes survives
+a killed process; the rest is restored from the changelog.
 
     b"d" + key -> value          b"p" -> position (msgpack)
 
@@ -47,7 +47,7 @@ LOADING_MEMTABLES: Final = 4
 LOADING_FILES: Final = 16
 ROOM_WAIT_S: Final = 10.0
 _CLOSING: Final = "Already mutably borrowed"
-"""What rocksdict says to other threads while one closes the database."""
+"""rocksdict's error message in other threads while one closes the database."""
 
 
 class RocksStore:
@@ -100,7 +100,7 @@ class RocksStore:
         except Exception as error:
             raise self._failure(error, "read") from error
         finally:
-            found = None  # RocksDB is open for as long as an iterator lives, and a traceback may
+            found = None  # a traceback could keep the iterator alive, and with it RocksDB open
 
     def write(self, changes: Sequence[Change], position: StorePosition) -> None:
         batch = self._write_batch(raw_mode=True)
@@ -147,11 +147,11 @@ class RocksStore:
         try:
             self.flush()
         finally:
-            with suppress(self._closed_error):  # where it could not be opened after a load
+            with suppress(self._closed_error):  # if reopening failed after a load
                 self._db.close()
 
     def cache_capacity_bytes(self) -> int:
-        """The size of the cache of blocks that it uses, with others or alone."""
+        """The capacity of the store's block cache, which may be shared."""
         capacity: int = self._db.property_int_value("rocksdb.block-cache-capacity")
         return capacity
 
@@ -259,7 +259,7 @@ def _open(path: Path, options: Any, lock_wait_s: float) -> Any:
 
 
 def _is_damage(error: Exception) -> bool:
-    """Whether the files are not what RocksDB wrote; not: no space, no permission, no descriptor."""
+    """Whether the error means corruption, rather than no space, permission or descriptor."""
     text = str(error)
     return "Corruption" in text or "No such file or directory" in text
 
@@ -274,7 +274,7 @@ def _owner(path: Path) -> str:
 
 @cache
 def _shared_by_stores(memory: StateMemory) -> tuple[Any, Any]:
-    """The cache of blocks, and what limits the memtables, which count as part of it."""
+    """The block cache, and the write buffer manager that charges memtables to it."""
     from rocksdict import Cache, WriteBufferManager
 
     blocks = Cache(memory.rocks_bytes)
@@ -304,8 +304,8 @@ def _options(memory: StateMemory) -> Any:
 
 
 def _loading_options(memory: StateMemory) -> Any:
-    """Rows lie in memory as they come and are sorted when they are written to a file, by a thread
-    of RocksDB's: several times faster than a memtable that is always in order, but slow to read."""
+    """Options for bulk loads: rows are appended unsorted, and a RocksDB thread sorts them on flush.
+    Several times faster than a sorted memtable, but slow to read."""
     from rocksdict import MemtableFactory
 
     options = _options(memory)

@@ -1,4 +1,4 @@
-"""What a store is: ordered bytes to bytes, and a position that is written together with them."""
+"""The store interface: an ordered map of bytes, and a position written atomically with it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Change = tuple[bytes, bytes | None]
 
 
 class StorePosition(msgspec.Struct, frozen=True, array_like=True):
-    """How far a store is, and of what.
+    """How far a store has progressed in its changelog and its inputs.
 
     changelog_offset: all records of the changelog below it are in the store; later ones may be.
     stream_time_ms: the task's stream time when the store was written; -1 before any record.
@@ -55,11 +55,11 @@ class Store(Protocol):
         ...
 
     def begin_load(self) -> None:
-        """Be made for a great many writes: reading is slow until `end_load`."""
+        """Switch to bulk loading: reads are slow until `end_load`."""
         ...
 
     def end_load(self) -> None:
-        """Be made for reading again; what has been written survives a crash of the process."""
+        """End bulk loading; everything written so far survives a crash of the process."""
         ...
 
     def flush(self) -> None:
@@ -67,7 +67,7 @@ class Store(Protocol):
         ...
 
     def close(self) -> None:
-        """Flush and give the store up; it may be opened again."""
+        """Flush and close the store; it may be opened again."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""When a table with windows hands a window on.
+"""When a windowed table emits a window.
 
 "update"         every changed window once per commit
 "close"          every window once, when it closes
@@ -17,7 +17,7 @@ from flowlog.streams.durations import Duration, to_ms
 
 
 class When(Enum):
-    """What makes a table hand a window on."""
+    """The trigger for emitting a window."""
 
     COMMIT = "update"
     CLOSE = "close"
@@ -40,11 +40,12 @@ EmitOption = Literal["update", "close"] | Emit
 
 
 def every(time: Duration) -> Emit:
-    """Hand a changed window or key on at most once in this time: `emit=fl.every("1s")`.
+    """Emit a changed window or key at most once per interval: `emit=fl.every("1s")`.
 
-    The time is stream time, as for Kafka Streams' `suppress(untilTimeLimit(...))`: so much after
-    the first change that was not handed on, the latest value goes out, and a window's last value when
-    it closes. A table without windows counts that time from the key's last change in a commit.
+    The interval is in stream time, as for Kafka Streams' `suppress(untilTimeLimit(...))`. The
+    latest value is emitted one interval after the first suppressed change, and a window's last
+    value when it closes. A table without windows starts the interval at the key's last change in a
+    commit.
 
     Raises:
         ConfigError: a duration that cannot be read, or is 0.
@@ -56,7 +57,7 @@ def every(time: Duration) -> Emit:
 
 
 def changes() -> Emit:
-    """Hand on every single change, also several of one window in one commit.
+    """Emit every change, even several to one window in one commit.
 
     Costs an encoding per record. A session that grows or is merged is deleted under its old start
     and end first.
@@ -65,10 +66,10 @@ def changes() -> Emit:
 
 
 def emit_of(option: EmitOption) -> Emit:
-    """What `emit=` says.
+    """Parse `emit=`.
 
     Raises:
-        ConfigError: none of the four.
+        ConfigError: it is none of the four valid options.
     """
     if isinstance(option, Emit):
         return option

@@ -5,14 +5,14 @@ Windows of a fixed grid (tumbling, hopping), by start:
     in the store:        start ms, int64 | key …                      a window's keys lie together
     in the changelog:    key … | start ms, int64 | sequence, int32    as Kafka Streams writes it
 
-Windows that the records make (session, sliding), by end:
+Windows whose bounds depend on the records (session, sliding), by end:
 
     in the store:        end ms, int64 | start ms, int64 | key …
     in the changelog:    key … | end ms, int64 | start ms, int64      as Kafka Streams' sessions
 
-Times are not negative, so the first two bits of a store's key are free. They tell a window that
-readers see (00) from what an operator notes for itself: a window kept only to build others from
-(01), and a window whose latest change has not been handed on yet (1x). In this order they sort.
+Times are not negative, so the first two bits of a store's key are free. They distinguish visible
+windows (00) from an operator's internal entries: a window kept only to build others from (01), and
+a window whose latest change has not been emitted yet (1x). Keys sort in this order.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SPAN_BYTES: Final = _SPAN.size
 HIDDEN: Final = 0x40
 WAITING: Final = 0x80
 WINDOWS_END: Final = bytes([HIDDEN])
-"""Below it lie the keys of the windows that readers see."""
+"""The exclusive upper bound of the keys of visible windows."""
 HIDDEN_END: Final = bytes([WAITING])
 
 pack_start = _START.pack
@@ -64,28 +64,28 @@ def store_key_of_changelog(key: bytes) -> bytes:
 
 
 def span_store_key(key: bytes, start_ms: int, end_ms: int) -> bytes:
-    """The key in the store of a window that records made."""
+    """The store key of a session or sliding window."""
     return _SPAN.pack(end_ms, start_ms) + key
 
 
 def split_span_store_key(stored: bytes) -> tuple[int, int, bytes]:
-    """Start, end and key of such a key."""
+    """Split a `span_store_key` into start, end and key."""
     end_ms, start_ms = _SPAN.unpack_from(stored)
     return start_ms, end_ms, stored[SPAN_BYTES:]
 
 
 def span_changelog_key_of_store(stored: bytes) -> bytes:
-    """From the store's form to the changelog's, for windows that records made."""
+    """Convert a session or sliding window's store key to its changelog key."""
     return stored[SPAN_BYTES:] + stored[:SPAN_BYTES]
 
 
 def span_store_key_of_changelog(key: bytes) -> bytes:
-    """From the changelog's form to the store's, for windows that records made."""
+    """Convert a session or sliding window's changelog key to its store key."""
     return key[-SPAN_BYTES:] + key[:-SPAN_BYTES]
 
 
 def flagged(stored: bytes, flag: int) -> bytes:
-    """The key of what an operator notes for itself about a window; see the module."""
+    """The key of an operator's internal entry for a window; see the module docstring."""
     return bytes([stored[0] | flag]) + stored[1:]
 
 

@@ -53,7 +53,7 @@ class TumblingWindow:
         return self.size_ms
 
     def first_start_of(self, timestamp_ms: int) -> int:
-        """The start of the oldest window that the timestamp belongs to: of the only one."""
+        """The start of the oldest window that the timestamp belongs to; here there is only one."""
         return self.start_of(timestamp_ms)
 
     def start_of(self, timestamp_ms: int) -> int:
@@ -207,7 +207,7 @@ def session(
 ) -> SessionWindow:
     """A key's records up to a pause of more than `gap`: `fl.session("30m", grace="5m")`.
 
-    A record between two sessions makes one of them, so a fold needs `@table.merge`.
+    A record that bridges two sessions merges them, so a fold needs `@table.merge`.
 
     Raises:
         ConfigError: durations that cannot be read or do not fit together.

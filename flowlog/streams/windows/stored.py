@@ -1,4 +1,4 @@
-"""Reading windows back from a store, whatever kind they are of."""
+"""Reads windows of any kind from a store."""
 
 from __future__ import annotations
 
@@ -53,13 +53,13 @@ def find_windows(
     until_ms: int = TIME_MAX_MS,
     begin: bytes = b"",
 ) -> Iterator[tuple[bytes, StoredWindow | None]]:
-    """The windows that touch [`since_ms`, `until_ms`), each with its key in the store, in that order.
+    """Yield store key and window for those that overlap [`since_ms`, `until_ms`), in key order.
 
-    What is looked at and passed over comes as None, so that the caller can stop there and go on later.
+    A skipped entry is yielded with None, so that the caller can stop there and resume later.
 
     Args:
         from_key, to_key: only keys in between; `to_key` is exclusive, None: to the last.
-        begin: the key in the store to go on from.
+        begin: the store key to resume from.
     """
     time_ms = store.position().stream_time_ms
     if isinstance(window, SpanWindow):
