@@ -131,7 +131,7 @@ class AsOfJoin:
         return len(self._writes)
 
     def flush(self) -> Flushed:
-        """What changed since the last flush; results were handed on before."""
+        """What changed since the last flush; results were emitted before."""
         return self._writes.flush()
 
     def written(self) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 Bind = Callable[[Any, bytes, int], None]
-"""Points the fold's `Ctx` at the record in hand: message, key bytes, timestamp in ms."""
+"""Points the fold's `Ctx` at the current record: message, key bytes, timestamp in ms."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -283,7 +283,7 @@ class ForeignKeyResults:
         return len(self._latest)
 
     def flush(self) -> Flushed:
-        """What changed since the last flush; a result that is the same is not handed on again."""
+        """What changed since the last flush; a result that is the same is not emitted again."""
         flushed = Flushed()
         for key, (encoded, version, timestamp_ms) in self._latest.items():
             before = self._stored.get(result_key(key))

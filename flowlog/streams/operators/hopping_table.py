@@ -2,7 +2,7 @@
 
 Only for folds whose parts merge exactly. The grid's windows are cut into parts, so that a window is
 a whole number of them. Records are folded into the state of their part; what a part has gathered
-is merged into its windows before they are written, handed on or closed.
+is merged into its windows before they are written, emitted or closed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .window_table import WindowTable
 
 
 class HoppingTable(WindowTable):
-    """One partition of a table with hopping windows, handed on per commit or when they close."""
+    """One partition of a table with hopping windows, emitted per commit or when they close."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)

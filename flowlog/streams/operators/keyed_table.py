@@ -33,7 +33,7 @@ class KeyedTable:
         cache_entries: int = CACHE_ENTRIES,
         keeps_old: bool = False,
     ) -> None:
-        """`keeps_old`: updates carry the value that was handed on before."""
+        """`keeps_old`: updates carry the value that was emitted before."""
         self.dropped_count = 0
         self._keeps_old = keeps_old
         self._store = store

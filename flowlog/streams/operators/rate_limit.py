@@ -13,7 +13,7 @@ from flowlog.streams.state.entry import Update
 
 from .schedule import Schedule
 
-# A note: the update's timestamp in ms, its value, and the value that was handed on before.
+# A note: the update's timestamp in ms, its value, and the value that was emitted before.
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None, bytes | None]).decode
 

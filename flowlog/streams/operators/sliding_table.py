@@ -110,7 +110,7 @@ class SlidingTable(SpanTable):
         return wanted
 
     def _make(self, key: bytes, start_ms: int, near: list[Span]) -> Span:
-        """A window as it would be without the record at hand."""
+        """A window as it would be without the current record."""
         made = Span(key, start_ms, start_ms + self._size_ms)
         made.is_hidden = True  # until the record is in it
         before = [span for span in near if span.start_ms < start_ms]

@@ -26,7 +26,7 @@ class SourceTable:
     ) -> None:
         """Store and serde are for `value_of`; a table that nobody reads needs neither.
 
-        `keeps_old`: updates carry the value that was handed on before.
+        `keeps_old`: updates carry the value that was emitted before.
         """
         self._keeps_old = keeps_old
         self.dropped_count = 0

@@ -145,10 +145,10 @@ class SpanTable(WindowedFold):
             self._waiting.note(span, stream_time_ms)
 
     def _readers_key(self, span: Span) -> bytes:
-        """The window's key as it is handed on."""
+        """The window's key as it is emitted."""
         raise NotImplementedError
 
-    # Handing on
+    # Emitting
 
     def advance(self, stream_time_ms: int) -> list[Update]:
         """Return the updates to emit at this stream time, ordered by window end, then by key."""

@@ -5,7 +5,7 @@ sides are buffered until nothing can join them any more.
 
 - A row is late once stream time is past it by more than the longer of `before` and `after`, plus
   grace. All pairs of rows that are not late are joined, in whatever order they come.
-- A row without a partner is handed on alone (left and outer joins) once stream time is past the end
+- An unmatched row is emitted alone (left and outer joins) once stream time is past the end
   of its own bounds by more than grace. It has left the buffer then: a row that comes still later
   does not join it, so no result is ever retracted.
 
@@ -150,7 +150,7 @@ class StreamJoin:
                         break
                     if partner_sequence in other_alone:
                         if partner_ms + other_wait_ms < stream_time_ms:
-                            continue  # The next `advance` hands it on alone.
+                            continue  # The next `advance` emits it unmatched.
                         met.append(partner_sequence)
                     if value is UNSET:
                         value = decode(encoded)
@@ -232,7 +232,7 @@ class StreamJoin:
         return sum(map(len, self._new)) + sum(map(len, self._deleted))
 
     def flush(self) -> Flushed:
-        """What changed in the buffer since the last flush; results were handed on before."""
+        """What changed in the buffer since the last flush; results were emitted before."""
         assert self._seen_ms <= self._advanced_ms, "flushed without advancing to the last row"
         flushed = Flushed()
         changes, changelog, gone = flushed.changes, flushed.changelog, self._gone

@@ -24,7 +24,7 @@ class TableJoin:
     """One partition of a table-table join.
 
     Results are computed once per commit and changed key, from both tables as they are then. One
-    that is the same as before, byte for byte, is not handed on again.
+    that is the same as before, byte for byte, is not emitted again.
     """
 
     dropped_count = 0  # rows of tables have keys

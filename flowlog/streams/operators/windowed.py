@@ -84,7 +84,7 @@ class WindowedFold:
                 entry.value = value
         self._on_failure(error, row)
 
-    # Handing on
+    # Emitting
 
     def _update(self, key: bytes, entry: Entry) -> Update:
         """The update for a window's current value."""
@@ -98,7 +98,7 @@ class WindowedFold:
         return key, state, timestamp_ms, self._serde.encode(state), None
 
     def _note_change(self, key: bytes, entry: Entry) -> None:
-        """Keep a change for `fl.changes()`; the state may change again before it is handed on."""
+        """Keep a change for `fl.changes()`; the state may change again before it is emitted."""
         _, value, timestamp_ms, encoded, _ = self._update(key, entry)
         if self._fold.result is None and value is not Tombstone:
             value = self._copy(value)

@@ -56,7 +56,7 @@ class RocksStore:
     def __init__(
         self, path: Path, memory: StateMemory | None = None, *, lock_wait_s: float = LOCK_WAIT_S
     ) -> None:
-        """Open or create; a damaged store is deleted and made anew, empty.
+        """Open or create; a damaged store is deleted and recreated, empty.
 
         Raises:
             StateError: another process holds the store for longer than `lock_wait_s`, or the

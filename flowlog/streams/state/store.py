@@ -17,7 +17,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     changelog_offset: all records of the changelog below it are in the store; later ones may be.
     stream_time_ms: the task's stream time when the store was written; -1 before any record.
     changelog_id: the id of the changelog's topic. A topic of the same name in another cluster, or
-        one that was made anew, has another. "" where it is not known.
+        one that was recreated, has another. "" where it is not known.
     inputs: by source topic, its id and the next offset whose record is not in the state.
     """
 

@@ -1,6 +1,6 @@
-"""Mistakes in users' functions that show before anything runs.
+"""Checks of user functions that can be made before anything runs.
 
-Types are compared only as far as it is certain: what has no annotation, or one that says nothing at
+Only definite type mismatches are reported: a missing annotation, or one that cannot be checked at
 run time, passes.
 """
 
@@ -32,14 +32,14 @@ _POSITIONAL: Final = (
 
 
 def given_by(node: Node) -> Given:
-    """What a function gets that follows on a step."""
+    """The source and type of the values that a step passes to the next function."""
     if isinstance(node, TableKeyNode):
         return node.name, node.row_serde.type
     return node.name, UNSET if node.value_serde is None else node.value_serde.type
 
 
 def or_none(given: Given) -> Given:
-    """The same where there may be no value."""
+    """Make the type optional."""
     source, value_type = given
     return source, value_type if value_type is UNSET else value_type | None
 
@@ -76,7 +76,7 @@ def class_of(value_type: Any) -> type | None:
 def check_arguments(
     function: Function, given: Sequence[Given], *, asks_for: Sequence[type] = (Ctx,)
 ) -> None:
-    """Whether a function can be called with these values, and with what it asks for besides.
+    """Check that a function can be called with these values and its injected parameters.
 
     Raises:
         ConfigError: a parameter that nothing fills, or too few of them.
@@ -115,7 +115,7 @@ def _check_types(function: Function, values: Sequence[Parameter], given: Sequenc
 def _check_others(
     function: Function, parameters: Sequence[Parameter], asks_for: Sequence[type]
 ) -> None:
-    """Those behind the values: asked for by annotation, or with a default."""
+    """Check the parameters after the values: each is injected by annotation or has a default."""
     may_follow, seen = True, set[Any]()
     for parameter in parameters:
         if parameter.kind in (parameter.kind.VAR_POSITIONAL, parameter.kind.VAR_KEYWORD):
@@ -144,7 +144,7 @@ def _check_others(
 
 
 def check_returns(function: Function, *, wants_result: bool) -> None:
-    """Whether a function has the `return` that its annotation or its use asks for.
+    """Check that a function has the `return` that its annotation or its use requires.
 
     Raises:
         ConfigError: it has none.
@@ -156,7 +156,7 @@ def check_returns(function: Function, *, wants_result: bool) -> None:
 
 
 def shown(value_type: Any) -> str:
-    """A type as a program spells it."""
+    """Format a type as it is written in source code."""
     if _is_union(value_type):
         return " | ".join(map(shown, typing.get_args(value_type)))
     return "None" if value_type is type(None) else type_name(value_type)

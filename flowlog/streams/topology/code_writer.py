@@ -1,4 +1,4 @@
-"""Writes the lines of a generated function and keeps account of what they need from outside."""
+"""Writes the lines of a generated function and tracks the external names that they use."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ class CodeWriter:
         return f"sent_{clock}"
 
     def _end_of_run(self) -> None:
-        """Return, and keep clocks in variables meanwhile."""
+        """Write the `return`, and the lines that load clocks into locals and store them back."""
         for clock in self._clocks:
             self._lines.insert(1, f"        sent_{clock} = {clock}.time_ms")
             self._steps.insert(1, None)

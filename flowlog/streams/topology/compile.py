@@ -1,4 +1,4 @@
-"""From the steps that the user wrote to a topology.
+"""Compiles the user's steps into a topology.
 
 Where the key changed and state follows, a repartition topic is written and read again. What stays
 connected is a sub-topology: it reads all its topics together, partition by partition.
@@ -56,7 +56,7 @@ _ANY_TIME: Final = {
     "message.timestamp.type": "CreateTime",
     "message.timestamp.after.max.ms": str(2**63 - 1),
 }
-"""Of topics for event times, which may lie in the future."""
+"""Config for topics whose timestamps are event times, which may lie in the future."""
 
 
 def compile_topology(
@@ -144,7 +144,7 @@ def in_order(roots: Iterable[Node]) -> list[Node]:
 
 
 def _note_readers(roots: Iterable[Node], readers: dict[Node, list[Node]]) -> None:
-    """Who looks values up in which table."""
+    """Collect, for each table, the steps that look values up in it."""
     left, seen = list(roots), set[Node]()
     while left:
         node = left.pop()
@@ -156,7 +156,7 @@ def _note_readers(roots: Iterable[Node], readers: dict[Node, list[Node]]) -> Non
 
 
 def _check_names(nodes: Sequence[Node]) -> None:
-    """Names make topics and stores; steps that make neither may share theirs."""
+    """Check that names are unique, except for steps that name neither a topic nor a store."""
     seen: dict[str, Node] = {}
     for node in nodes:
         if isinstance(node, SourceNode | SinkNode | FilterNode | MergeNode | JoinInputNode):
@@ -172,7 +172,7 @@ def _check_names(nodes: Sequence[Node]) -> None:
 
 
 def _check_rows(nodes: Sequence[Node]) -> None:
-    """Whatever follows a grouped table must be able to take a row back."""
+    """Check that every step after a grouped table can subtract a row."""
     for node in nodes:
         if not isinstance(node, TableKeyNode):
             continue
@@ -221,7 +221,7 @@ def _repartition(app: str, node: Node) -> Topic[Any, Any]:
 
 
 def _reader(topic: Topic[Any, Any], writer: Node) -> SourceNode:
-    """The step that reads a repartition topic: what the writer's steps that need state follow."""
+    """The step that reads a repartition topic and feeds the writer's stateful branches."""
     return SourceNode(
         name=writer.name,
         key_serde=topic.key_serde,
@@ -243,7 +243,7 @@ def _reachable(root: Node, repartitions: Repartitions) -> Iterator[Node]:
 
 
 def _connected(roots: Sequence[Root], repartitions: Repartitions) -> list[list[Root]]:
-    """The sources whose records meet in a table or a join, together; in the order of the first.
+    """Group the sources whose records meet in a table or join; order groups by first source.
 
     Streams that are only merged do not have to be read together, nor to have as many partitions.
     """
@@ -325,7 +325,7 @@ def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
 
 
 def _has_stream(node: Node) -> bool:
-    """Whether records get to a step that are not the changes of a table's topic."""
+    """Whether a step receives any records other than the changes of a table's topic."""
     return isinstance(node, SourceNode) or any(map(_has_stream, node.parents))
 
 
@@ -364,7 +364,7 @@ def _repartition_topics(
     repartitions: Repartitions,
     readers: Mapping[SourceNode, Node],
 ) -> Iterator[InternalTopic]:
-    """They have as many partitions as the topics that are read beside them, or else as their source."""
+    """Yield repartition topics, partitioned like the topics read with them or their source."""
     upstream = {node: _source_topics(node) for node in repartitions}
     for sub_topology in sub_topologies:
         own = [source for source in sub_topology.sources if source.is_repartition]

@@ -1,7 +1,7 @@
 """Which steps hold records back, and how far behind stream time their results may be.
 
-A closed window has the time of its last record, but comes out later. What follows it and goes by time
-must stay behind by as much: in the same task see `Stage.delay_ms`, in others `Repartition`.
+A closed window has the time of its last record, but is emitted later. Downstream steps that depend
+on time must lag by as much: in the same task see `Stage.delay_ms`, in others `Repartition`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from .rekeying import leads_to_state
 
 
 def gathers(node: Node) -> bool:
-    """Whether records are gathered there, to be worked through together."""
+    """Whether the step buffers records to process them as a batch."""
     return isinstance(node, StoreNode) or (
         isinstance(node, MapNode) and node.function.form is Form.COROUTINE
     )
@@ -55,7 +55,7 @@ def goes_by_time(node: Node) -> bool:
 
 
 def is_awaited(node: Node) -> bool:
-    """Whether a step's results get to one that goes by time, in any task."""
+    """Whether a step's results reach a step that depends on stream time, in any task."""
     return any(goes_by_time(child) or is_awaited(child) for child in node.children)
 
 
@@ -109,7 +109,7 @@ def input_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
 
 
 def output_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
-    """The same for its results."""
+    """Like `input_delay_ms`, for the step's results."""
     before_ms, own_ms = input_delay_ms(node, repartitions), _own_delay_ms(node)
     return before_ms if own_ms is None else (before_ms or 0) + own_ms
 
@@ -133,7 +133,7 @@ def _comes_in_batches(node: Node, repartitions: Container[Node]) -> bool:
 
 
 def _parents(node: Node, repartitions: Container[Node]) -> list[Node]:
-    """Those in the same task, without the table whose versions a join keeps."""
+    """The step's parents in the same task, except the table whose versions a join keeps."""
     return [
         parent
         for parent in node.parents

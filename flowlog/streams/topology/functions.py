@@ -1,4 +1,4 @@
-"""What a user's function is, read once from its form and its annotations."""
+"""Inspects a user's function once: its form and its annotations."""
 
 from __future__ import annotations
 
@@ -73,12 +73,12 @@ class Function:
 
     @property
     def name(self) -> str:
-        """As people know it."""
+        """The function's name, for messages."""
         return getattr(self.call, "__name__", type(self.call).__name__)
 
     @property
     def parameter_types(self) -> tuple[Any, ...]:
-        """Of its parameters, in order."""
+        """The types of its parameters, in order."""
         return tuple(parameter.type for parameter in self.parameters or ())
 
     @property
@@ -104,7 +104,7 @@ def read_function(
         locals_: names of the place where it is defined, for annotations that need them.
 
     Raises:
-        ConfigError: a form that steps do not have.
+        ConfigError: this form of function cannot be a step.
     """
     hints = annotations_of(function, locals_)
     result = hints.get("return", UNSET)
@@ -174,7 +174,7 @@ def _injected_type(annotation: Any) -> Any:
 
 
 def _returns_nothing(function: Callable[..., Any]) -> bool:
-    """Whether every end of the function is one without a value, as Python compiled it."""
+    """Whether every return in the function's bytecode returns None."""
     code = getattr(function, "__code__", None)
     if not isinstance(code, types.CodeType):
         return False
@@ -211,7 +211,7 @@ def _item_type(result: Any) -> Any:
 
 
 def _without_markers(result: Any) -> Any:
-    """Without `None` and `type[fl.Tombstone]` in a union."""
+    """Remove `None` and `type[fl.Tombstone]` from a union."""
     if typing.get_origin(result) in (typing.Union, types.UnionType):
         rest = [part for part in typing.get_args(result) if part != type[Tombstone]]
         result = rest[0]

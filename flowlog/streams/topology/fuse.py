@@ -1,8 +1,8 @@
 """Fuses steps into one function over a batch: a loop with the steps' calls in its body.
 
-The source text is our own template; of the user there is nothing in it but calls of functions that
-are passed in as parameters. A value is decoded only if a step reads it, and bytes that nobody
-changed are passed through as they came.
+The source text is our own template; user code appears in it only as calls of functions that are
+passed in as parameters. A value is decoded only if a step reads it, and unchanged bytes are passed
+through.
 """
 
 from __future__ import annotations
@@ -71,9 +71,9 @@ class Fuser(CodeWriter):
         self._has_marks = has_marks
         self._repartitions = repartitions
         self._late_at = "stream_time"
-        """The variable that says what time it was for a record: if it is late."""
+        """The variable with the stream time that decides whether a record is late."""
         self._joined_at = "stream_time"
-        """The same for joins, which go by the task's time alone."""
+        """Like `_late_at`, for joins, which use only the task's time."""
 
     def fuse_source(
         self,
@@ -84,7 +84,7 @@ class Fuser(CodeWriter):
     ) -> Segment:
         """`run(messages, stream_time) -> stream_time` over messages of one partition.
 
-        `is_repartition`: among the messages are marks of time, which have no key.
+        `is_repartition`: among the messages are time marks, which have no key.
         `moves_time`: whether its timestamps move stream time.
         """
         topic = source.topic
@@ -135,7 +135,7 @@ class Fuser(CodeWriter):
         return self._finish()
 
     def fuse_updates(self, table: StoreNode) -> Segment:
-        """`run(updates, stream_time)` over what a table hands on."""
+        """`run(updates, stream_time)` over what a table emits."""
         self._step = table
         may_delete = not (
             isinstance(table, SubscriptionsNode)
@@ -293,7 +293,7 @@ class Fuser(CodeWriter):
         )
 
     def _after_function(self, node: FunctionNode, cursor: Cursor) -> None:
-        """Hand on what a function returned: a value, `fl.rec`, a tombstone, or None for nothing."""
+        """Emit what a function returned: a value, `fl.rec`, a tombstone, or None for nothing."""
         depth = self._indent
         cursor = replace(cursor, raw=None, serde=node.value_serde, may_delete=True)
         if node.children:
@@ -355,7 +355,7 @@ class Fuser(CodeWriter):
         self._indent = outside
 
     def _regroup(self, node: TableKeyNode, cursor: Cursor) -> None:
-        """Only ever right behind a table: `raw` and `old` are the row's bytes after and before."""
+        """Always directly follows a table: `raw` and `old` are the row's new and old bytes."""
         outside = self._indent
         key, change = self._name_for("key"), self._name_for("change")
         function = self._constant("regroup", regrouper(node))
@@ -373,7 +373,7 @@ class Fuser(CodeWriter):
         self._indent = outside
 
     def _subscribe(self, node: SubscribeNode, cursor: Cursor) -> None:
-        """Right behind a table, as `_regroup`."""
+        """Always directly follows a table, like `_regroup`."""
         outside = self._indent
         key, subscription = self._name_for("key"), self._name_for("subscription")
         function = self._constant("subscriptions", subscriber(node))
@@ -499,7 +499,7 @@ class Fuser(CodeWriter):
         return replace(cursor, value=name)
 
     def _value_only(self, cursor: Cursor) -> Cursor:
-        """Decode the value; if it may be a tombstone, open a block for the case that it is none."""
+        """Decode the value; if it may be a tombstone, open a block that skips tombstones."""
         cursor = self._decode(cursor)
         if not cursor.may_delete:
             return cursor

@@ -3,7 +3,7 @@
 The graph of steps has no cycles. But a table that is joined twice by different keys puts both joins in
 one task, with a repartition topic between them. Such a task must not wait for itself:
 
-- The marks that it writes into a loop go by the inputs before that topic, not by its stream time.
+- The marks that it writes into a loop follow the inputs upstream of that topic, not stream time.
 - A table does not wait for records that are in the loop. It keeps its earlier rows for them.
 """
 
@@ -25,7 +25,7 @@ _JOIN_A_COPY: Final = (
 
 
 def loop_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, Node]:
-    """The topics that it reads and that are in a loop, with the steps that write them."""
+    """The sub-topology's input topics that are in a loop, with the steps that write them."""
     read = {source.topic.name for source in sub_topology.sources}
     return {
         written.topic.name: written.node
@@ -94,7 +94,7 @@ def check_loops(topology: Topology) -> None:
 
 
 def _check_order(topology: Topology, written: Repartition) -> None:
-    """Records in a loop are not sorted: on a backlog there would be gaps that never were."""
+    """Records in a loop are not sorted, so on a backlog timers or a `ttl` would see false gaps."""
     step = next(filter(measures_gaps, _after(written.node)), None)
     if step is not None and written.delay_ms is None and topology.is_in_loop(written.topic.name):
         raise TopologyError(

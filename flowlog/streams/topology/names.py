@@ -1,4 +1,4 @@
-"""Names of steps, stores and topics: from functions and from what the user gave, never counted."""
+"""Names of steps, stores and topics: taken from functions or from the user, never numbered."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ def step_name(function: Callable[..., Any]) -> str:
 
 
 def checked_name(name: str, what: str) -> str:
-    """A name that Kafka takes.
+    """Return the name if it is valid in Kafka.
 
     Raises:
-        ConfigError: it does not.
+        ConfigError: it is invalid.
     """
     if not _LEGAL.fullmatch(name) or name in (".", ".."):
         raise ConfigError(
@@ -38,12 +38,12 @@ def checked_name(name: str, what: str) -> str:
 
 
 def repartition_topic(app: str, name: str) -> str:
-    """As Kafka Streams names it."""
+    """The name of a repartition topic, as in Kafka Streams."""
     return f"{app}-{name}-repartition"
 
 
 def changelog_topic(app: str, store: str) -> str:
-    """As Kafka Streams names it."""
+    """The name of a store's changelog topic, as in Kafka Streams."""
     return f"{app}-{store}-changelog"
 
 

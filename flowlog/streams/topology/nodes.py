@@ -22,7 +22,7 @@ How = Literal["inner", "left", "outer"]
 
 @dataclass(eq=False, kw_only=True)
 class Node:
-    """One step; what it hands on has keys and values of these serdes (None: not known)."""
+    """One step; what it emits has keys and values of these serdes (None: not known)."""
 
     name: str
     key_serde: Serde[Any] | None
@@ -32,7 +32,7 @@ class Node:
     on_error: OnError | None = None
 
     def add(self, child: Node) -> None:
-        """Let another step follow."""
+        """Add a downstream step."""
         self.children.append(child)
         child.parents.append(self)
 
@@ -50,7 +50,7 @@ class MapNode(Node):
 
     table: the function also gets the value that the record's key has there.
     history: the earlier rows of that table, where the compiler finds that they are needed.
-    global_table: the same with a table that every worker has; `global_key` gives the key's bytes.
+    global_table: like `table`, for a global table; `global_key` returns the encoded key.
     is_inner: records without such a value are left out.
     """
 
@@ -74,19 +74,19 @@ class GlobalTableNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class FilterNode(Node):
-    """Hands on the records for whose value the function is true."""
+    """Emits the records for whose value the function is true."""
 
     function: Callable[[Any], Any]
 
 
 @dataclass(eq=False, kw_only=True)
 class MergeNode(Node):
-    """Hands on the records of several steps."""
+    """Emits the records of several steps."""
 
 
 @dataclass(eq=False, kw_only=True)
 class KeyNode(Node):
-    """Gives records a new key; without a function they keep theirs and are only spread anew."""
+    """Gives records a new key; without a function they keep theirs and are only repartitioned."""
 
     key_of: Callable[[Any], Any] | None
     partitions: int | None = None
@@ -94,7 +94,7 @@ class KeyNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class TableKeyNode(Node):
-    """Groups the rows of a table by a new key: both the row that went and the one that came."""
+    """Groups the rows of a table by a new key, emitting both the old and the new row."""
 
     key_of: Callable[[Any], Any]
     row_serde: Serde[Any]
@@ -122,24 +122,24 @@ class StoreNode(Node):
 
     @property
     def is_table(self) -> bool:
-        """Whether people can ask for the value of a key; else the store is the step's own."""
+        """Whether the store can be queried by key; otherwise it is private to the step."""
         return True
 
     @property
     def result_serde(self) -> Serde[Any]:
-        """Of the values that readers see, which may be made from the state."""
+        """The serde of the values that readers see, which may be derived from the state."""
         return self.state_serde
 
     def result_of(self, state: bytes) -> bytes:
-        """What readers see of a state in the store."""
+        """Convert a stored state to the encoded value that readers see."""
         return state
 
     def stored_key(self, key: bytes) -> bytes:
-        """Where the store has the value of a key; also for the beginning of one."""
+        """The store key for a key or a key prefix."""
         return key
 
     def stored_value(self, stored: bytes) -> tuple[int, bytes]:
-        """Timestamp in ms, and what readers see of what the store has there."""
+        """Split a stored value into its timestamp in ms and the value that readers see."""
         timestamp_ms, state = unpack_value(stored)
         return timestamp_ms, self.result_of(state)
 
@@ -174,12 +174,12 @@ class TableSourceNode(StoreNode):
 class FoldNode(StoreNode):
     """Folds values into a state per key, or per key and window.
 
-    aggregation: what is folded, where it is no function of the user's.
-    merge: the user's function that makes one state of two; sessions need it.
+    aggregation: the `fl.agg` to fold with, in place of a user function.
+    merge: the user's function that merges two states; sessions need it.
     late_topic: where records for closed windows go; None: dropped and counted.
     idle_close_ms: close all windows after so long without records; None: never.
-    ttl_ms: keys whose last change is longer ago are gone; None: they stay.
-    folds_rows: the input are the rows of a table, which may go again; then `undo` takes them back.
+    ttl_ms: keys expire after this long without a change; None: never.
+    folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
     """
 
     input_value_serde: Serde[Any] | None
@@ -204,7 +204,7 @@ class FoldNode(StoreNode):
 
     @property
     def emits_on_close(self) -> bool:
-        """Whether windows are handed on once, when they close."""
+        """Whether windows are emitted once, when they close."""
         return self.emit.when is When.CLOSE
 
     @property
@@ -324,11 +324,11 @@ class TableJoinNode(StoreNode):
 
 
 FunctionNode = MapNode | StatefulNode | StreamJoinNode
-"""Steps that hand on what the user's function returns."""
+"""Steps that emit what the user's function returns."""
 
 
 def connect_join(join: StreamJoinNode | TableJoinNode, *inputs: Node) -> None:
-    """Let a join follow on its left and its right input."""
+    """Connect a join to its left and right inputs."""
     for side, parent in enumerate(inputs):
         node = JoinInputNode(
             name=join.name,

@@ -1,13 +1,13 @@
-"""Up to what event time everything has come that the tasks send which write a repartition topic.
+"""Tracks the event time up to which a repartition topic's writers have sent all their records.
 
-Where its records meet those of other topics, in a join or a table, all are worked through in the order
-of their times. On a backlog one writer may be hours behind another, and nobody sees what it has yet to
-send. So the marks of the writers also say how far they have come in what they read: as the timestamp of
-the mark, or that there is nothing more just now; see `stream_time`.
+Where its records meet those of other topics, in a join or a table, all are processed in timestamp
+order. On a backlog one writer may be hours behind another, and the reader cannot see what it has
+yet to send. So each writer's marks also report its progress through its input: as the mark's
+timestamp, or by saying that it has no more input for now; see `stream_time`.
 
-In such a topic the records of several writers are told apart by a few bytes after the value: those of
-one writer stay in their order, whatever their times. A header would say it too, but costs more than all
-the rest of the record's way.
+In such a topic a few bytes after the value identify the writer; one writer's records stay in order,
+whatever their timestamps. A header would work too, but costs more than all the other handling of
+the record.
 
     value of a record:   value | 00 "flw" | writer, uint16
 """
@@ -23,7 +23,7 @@ EVERYTHING: Final = 2**62
 """Later than any record: a writer has sent all there is."""
 
 WRITERS_MAX: Final = 200
-"""Of so many writers the records can be put in order; what a commit has to say of each is limited."""
+"""The most writers whose records can be ordered; a commit has limited room for each."""
 
 _SIGNATURE: Final = struct.Struct(">4sH")
 _MAGIC: Final = b"\0flw"
@@ -37,7 +37,7 @@ def signature(writer: int) -> bytes:
 
 
 def take_signature(message: Any) -> int:
-    """Who wrote the message; its value is without the signature from now on."""
+    """Strip the signature from the message's value and return the writer's number."""
     value = message.value()
     if value is None or value[-6:-2] != _MAGIC:
         return NOBODY
@@ -46,7 +46,7 @@ def take_signature(message: Any) -> int:
 
 
 class Progress:
-    """How far the writers of one repartition topic have come, by the marks in one partition."""
+    """The progress of a repartition topic's writers, according to the marks in one partition."""
 
     def __init__(self, writer_count: int) -> None:
         self._times = [-1] * writer_count
@@ -55,11 +55,11 @@ class Progress:
         self.heard_count = 0
         """How many marks have come from a writer that was furthest behind then."""
         self._doubted: dict[int, int] = {}
-        """Writers that have got more to read since they last wrote a mark, and the offset from which on
-        their marks are newer."""
+        """Writers that have received more input since their last mark, and the offset at which
+        their newer marks begin."""
 
     def note(self, message: Any) -> None:
-        """Heed a mark."""
+        """Apply a mark."""
         writer, _, state = read_mark(message.value())
         self._make_room(writer)
         if self._times[writer] == self.time_ms:
@@ -69,19 +69,19 @@ class Progress:
         self.time_ms = min(self._times)
 
     def doubt(self, writer: int, end_offset: int) -> None:
-        """A writer has more to read: its marks before this offset do not know of it."""
+        """A writer has more input: treat its marks before this offset as stale."""
         self._make_room(writer)
         self._doubted[writer] = end_offset
         self._times[writer] = self.time_ms = -1
 
     def last_writers(self) -> list[int]:
-        """Those furthest behind; none if all have sent everything."""
+        """The writers that are furthest behind; none if all have sent everything."""
         if self.time_ms == EVERYTHING:
             return []
         return [writer for writer, time_ms in enumerate(self._times) if time_ms == self.time_ms]
 
     def is_ahead(self, writer: int) -> bool:
-        """Whether a writer has come further than another."""
+        """Whether a writer is ahead of the slowest one."""
         return writer < len(self._times) and self._times[writer] > self.time_ms
 
     def _make_room(self, writer: int) -> None:
@@ -89,17 +89,17 @@ class Progress:
         self._times += [-1] * (writer + 1 - len(self._times))
 
     def forget(self, writer: int) -> None:
-        """Do not wait for a writer before it is heard again."""
+        """Do not wait for a writer until its next mark."""
         self._times[writer] = EVERYTHING
         self.time_ms = min(self._times)
 
     def pack(self) -> str:
-        """Who has sent everything, a bit each. The others will say more, and are waited for."""
+        """A bitmap of the writers that have sent everything; the others will send more marks."""
         done = (1 << writer for writer, time in enumerate(self._times) if time == EVERYTHING)
         return f"{sum(done):x}"
 
     def restore(self, packed: str) -> None:
-        """Take up what `pack` kept."""
+        """Restore the state saved by `pack`."""
         done = int(packed or "0", 16)
         self._times = [EVERYTHING if done >> n & 1 else -1 for n in range(len(self._times))]
         self.time_ms = min(self._times)

@@ -1,4 +1,4 @@
-"""Where keys change, and whether state follows: what decides about repartition topics."""
+"""Decides where repartition topics are needed: where keys change and a stateful step follows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .nodes import (
 
 
 def leads_to_state(node: Node) -> bool:
-    """Whether records get from here to a store without being keyed anew in between."""
+    """Whether records get from here to a store without being rekeyed in between."""
     if isinstance(node, StoreNode) or tables_read(node):
         return True
     return not changes_key(node) and any(map(leads_to_state, node.children))
@@ -42,7 +42,7 @@ def least_grace_ms(node: Node) -> int | None:
 
 
 def grace_behind_ms(node: Node) -> int | None:
-    """The same for what follows on a step that sets keys."""
+    """Like `least_grace_ms`, for the steps downstream of one that sets keys."""
     return _least(node.children)
 
 

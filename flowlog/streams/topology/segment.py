@@ -43,7 +43,7 @@ class Segment:
 
     @property
     def filename(self) -> str:
-        """What stands in tracebacks for the generated code."""
+        """The file name that tracebacks show for the generated code."""
         return filename_of(self.name)
 
     def step_of(self, traceback: TracebackType | None) -> Node | None:

@@ -1,15 +1,15 @@
-"""What time it is in a task: the time up to which its input has come.
+"""A task's stream time: the time up to which its input has arrived.
 
-A task that reads topics of others goes by the greatest timestamp it has seen, and so does one behind
-a repartition topic that a single task writes directly. Where many tasks write it, one of them may be hours
-ahead on a backlog. So each writes marks between its records, of how far it has come, and the
-reader's time is the smallest of them. A task that has had nothing more to send for a while says so,
-and is not waited for, unless it still holds results back, as those of open windows.
+A task that reads external topics uses the greatest timestamp it has seen, and so does one that
+reads a repartition topic written directly by a single task. With many writers, one may be hours
+ahead on a backlog. So each writes progress marks between its records, and the reader's time is
+their minimum. A writer that has had nothing to send for a while marks itself idle and is not waited
+for, unless it still holds results back, such as those of open windows.
 
     value of a mark, whose key is null:   partition of the writing task, uint32 | time ms, int64 | state, uint8
 
-The state is `BEHIND`, `IDLE`, `HOLDING` or `AT_END`. What the last is good for, and the mark's timestamp, says
-`progress`.
+The state is `BEHIND`, `IDLE`, `HOLDING` or `AT_END`. See `progress` for the use of `AT_END` and of
+the mark's timestamp.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ read_mark = _MARK.unpack
 
 
 SETTLE_S: Final = 0.5
-"""How long a task takes at most, as a rule, from getting a record to saying so."""
+"""The usual upper bound on the time from a task receiving a record to reporting it in a mark."""
 
 
 class SentTime:
@@ -59,8 +59,8 @@ class SentTime:
 
 
 HEADER: Final = "flowlog.time"
-"""On a record that is later than the grace of a window behind it: the stream time that its task had
-then. So what is late does not depend on how far other tasks have come."""
+"""Set on a record that is later than a downstream window's grace: the writing task's stream time.
+This makes lateness independent of other tasks' progress."""
 
 _TIME: Final = struct.Struct(">q")
 
@@ -71,7 +71,7 @@ def with_time(headers: Headers | None, stream_time_ms: int) -> Headers:
 
 
 def time_in(headers: Headers, stream_time_ms: int) -> tuple[int, Headers | None]:
-    """What time it was for a record, at least `stream_time_ms`, and its headers without that."""
+    """The record's stream time, at least `stream_time_ms`, and its headers without `HEADER`."""
     name, value = headers[-1]
     if name != HEADER or value is None:
         return stream_time_ms, headers
@@ -80,10 +80,10 @@ def time_in(headers: Headers, stream_time_ms: int) -> tuple[int, Headers | None]
 
 
 class WriterTimes:
-    """How far the tasks have come that write one partition of a repartition topic."""
+    """The progress of the tasks that write one partition of a repartition topic."""
 
     def __init__(self, topic: str, writer_count: int, *, moves_time: bool = True) -> None:
-        """Without `moves_time` they are waited for, but take stream time no further."""
+        """Without `moves_time` the writers are waited for, but do not advance stream time."""
         if writer_count > WRITERS_MAX:
             raise TopologyError(
                 f"{writer_count} tasks write {topic}; {WRITERS_MAX} are the most",
@@ -94,7 +94,7 @@ class WriterTimes:
         self._holding: set[int] = set()
         self._moves_time = moves_time
         self._doubted: dict[int, int] = {}
-        """Writers that have more to read than their last marks knew, and where newer marks begin."""
+        """Writers with new input since their last mark, and the offset where newer marks begin."""
 
     @property
     def writer_count(self) -> int:
@@ -102,7 +102,7 @@ class WriterTimes:
         return len(self._times)
 
     def note(self, mark: bytes, offset: int = 0) -> None:
-        """Heed a mark."""
+        """Apply a mark."""
         writer, time_ms, state = _MARK.unpack(mark)
         if writer >= len(self._times):  # the topic has grown since this worker started
             self._times += [-1] * (writer + 1 - len(self._times))
@@ -116,7 +116,7 @@ class WriterTimes:
             self._holding.add(writer)
 
     def doubt(self, writer: int, end_offset: int) -> None:
-        """A writer has more to read: what it said before this offset of being idle does not count."""
+        """A writer has more input: ignore the idle state in its marks before this offset."""
         self._doubted[writer] = end_offset
         self._holding.discard(writer)
         self._is_idle[writer] = False
@@ -128,7 +128,7 @@ class WriterTimes:
                 self._is_idle[writer] = False
 
     def end_doubts(self) -> None:
-        """Nothing came of those writers: they are idle after all."""
+        """Mark the doubted writers idle again: they sent nothing after all."""
         for writer in self._doubted:
             self._is_idle[writer] = True
         self._doubted.clear()
@@ -143,7 +143,7 @@ class WriterTimes:
 
     @property
     def are_idle(self) -> bool:
-        """Whether nothing more comes unless they get more to read."""
+        """Whether no writer will send more until it gets new input."""
         return self._is_idle.count(False) == len(self._holding)
 
     @property
@@ -153,7 +153,7 @@ class WriterTimes:
 
     @property
     def has_idle_writer(self) -> bool:
-        """Whether some are not waited for."""
+        """Whether any writer is idle, and so is not waited for."""
         return True in self._is_idle
 
     @property
@@ -175,7 +175,7 @@ class WriterTimes:
         )
 
     def restore(self, packed: bytes, base_ms: int) -> None:
-        """Take up what `pack` kept; a time may be earlier than it was, never later."""
+        """Restore the state saved by `pack`; a time may be earlier than it was, never later."""
         for writer, code in enumerate(packed[: len(self._times)]):
             self._is_idle[writer] = code == _IDLE
             if code not in (_IDLE, _UNKNOWN):
@@ -186,10 +186,10 @@ class WriterTimes:
 
 
 class StreamTime:
-    """The stream time of a task behind repartition topics; it never goes back.
+    """The stream time of a task that reads repartition topics; it never decreases.
 
-    While a writer is idle, time follows the others a moment later. What was written to all partitions
-    at once may take it hours ahead, and the idle writer has read its part, but not yet said so.
+    While a writer is idle, time follows the others with a short delay. Otherwise records written to
+    all partitions at once could move it hours ahead before the idle writer has reported its share.
     """
 
     def __init__(
@@ -213,13 +213,13 @@ class StreamTime:
         return self._writers.keys()
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
-        """The time by all inputs but these; it moves along with this one."""
+        """A stream time that ignores these topics; it advances along with this one."""
         writers = {name: one for name, one in self._writers.items() if name not in topics}
         self._parts.append(StreamTime(now_ms, writers))
         return self._parts[-1]
 
     def marked(self, topic: str, mark: bytes, offset: int = 0) -> int:
-        """A mark was read; the stream time now."""
+        """Apply a mark and return the new stream time."""
         if loops := self._loops.get(topic):
             _, time_ms, _ = read_mark(mark)
             if time_ms > max(self.now_ms, self._writers[topic].latest_ms):
@@ -240,7 +240,7 @@ class StreamTime:
             writers.end_doubts()
 
     def seen(self, timestamp_ms: int) -> int:
-        """The greatest timestamp of some records of other topics; the stream time now."""
+        """Record the greatest timestamp of a batch from other topics; return the stream time."""
         self._seen_ms = max(self._seen_ms, timestamp_ms)
         for part in self._parts:
             part.seen(timestamp_ms)
@@ -262,7 +262,7 @@ class StreamTime:
         return self.now_ms
 
     def _reached(self) -> int:
-        """The time by the writers that are not idle."""
+        """The time reached by the writers that are not idle."""
         times = [writers.time_ms for writers in self._writers.values()]
         busy = [time_ms for time_ms in times if time_ms is not None]
         return min([*busy, max(self._latest_ms, self._seen_ms)])
@@ -289,6 +289,6 @@ class StreamTime:
         }
 
     def restore(self, packed: Mapping[str, str]) -> None:
-        """Take up what `pack` kept."""
+        """Restore the state saved by `pack`."""
         for topic, writers in self._writers.items():
             writers.restore(b64decode(packed.get(topic, "")), self.now_ms)

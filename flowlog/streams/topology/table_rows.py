@@ -1,7 +1,8 @@
-"""Rows of a table on their way to another key: each change is what was there and what is there now.
+"""Rekeying a table's rows: each change carries the old and the new value.
 
-A table grouped by a new key has to be taken back where a row was and added where it is: a count
-then counts rows, not changes. In the repartition topic a change is two values, either may be null:
+When a table is grouped by a new key, a changed row is subtracted from its old group and added to
+its new one, so a count counts rows, not changes. In the repartition topic a change is two values,
+either of which may be null:
 
     msgpack: [value before, value now]
 """
@@ -69,13 +70,13 @@ def regrouper(node: TableKeyNode) -> Callable[[Any, Any], Iterable[tuple[bytes, 
 
 
 NO_FOREIGN_KEY: Final = b"\x00flowlog.none\x00"
-"""Before the row's own key in place of the foreign key that it does not have."""
+"""A row without a foreign key is sent under this prefix plus its own key."""
 
 
 def subscriber(
     node: SubscribeNode,
 ) -> Callable[..., Iterable[tuple[bytes, Subscription]]]:
-    """A function from a row's change to what the other table's partitions have to hear of it."""
+    """A function from a row's change to the subscriptions for the other table's partitions."""
     foreign_key_of, decode = node.foreign_key, node.row_serde.decode
 
     def subscriptions(

@@ -21,8 +21,9 @@ TimestampOf = Callable[[Any], int]
 class Topic(Generic[K, V]):
     """A topic with the types of its keys and values.
 
-    `key_serde` is None where the app did not say what the keys are: they are then taken as they
-    come, and shown as the app writes them or as text. `timestamp_of` is None where a record's own timestamp counts.
+    `key_serde` is None if the app did not declare a key type: keys are then passed through, and
+    shown as the app writes them or as text. `timestamp_of` is None if the record's own timestamp is
+    used.
     """
 
     def __init__(
@@ -42,19 +43,19 @@ class Topic(Generic[K, V]):
         self.partitions = partitions
         self.config = dict(config or {})
         self.written_key_serde: Serde[Any] | None = None
-        """Of the step that writes the topic, if there is one."""
+        """The key serde of the step that writes the topic, if there is one."""
 
     def __repr__(self) -> str:
         return f"<topic {self.name}>"
 
     @property
     def key_serde_or_text(self) -> Serde[Any]:
-        """How keys are read for people and functions."""
+        """The serde that decodes keys for display and for user functions."""
         return self.key_serde or self.written_key_serde or STR
 
 
 def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> TimestampOf | None:
-    """From `ts=` to a function of the value to milliseconds.
+    """Turn `ts=` into a function from a value to its timestamp in milliseconds.
 
     Raises:
         ConfigError: the type has no such field.

@@ -33,9 +33,9 @@ class Stage:
 class Source:
     """A topic that a sub-topology reads, and the segment that runs on its messages.
 
-    is_repartition: written by this app only, trimmed after commits, with marks of time in it.
-    is_one_by_one: each message has to be finished before the next, for it reads what that changed.
-    is_looked_up: what comes from it changes a table that others look values up in.
+    is_repartition: written by this app only, trimmed after commits, with time marks in it.
+    is_one_by_one: finish each message before the next, which may read state that it changed.
+    is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
     """
 
@@ -58,9 +58,9 @@ class Repartition:
 
     delay_ms: how far behind the writer's stream time its records may be; None: they keep the
         order in which the writer reads them.
-    grace_ms: the shortest grace of the windows behind it; None: there are none.
+    grace_ms: the shortest grace of the downstream windows; None: there are none.
     node: the step whose records go there.
-    is_awaited: a step behind it goes by time, and has to wait for results that are held back.
+    is_awaited: a downstream step depends on time, and must wait for results that are held back.
     holders: the writer's steps that may hold such results.
     """
 
@@ -137,7 +137,7 @@ class Topology:
                 yield sub_topology, node
 
     def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
-        """Those of `stores` that people can ask."""
+        """The stores that can be queried."""
         return (found for found in self.stores() if found[1].is_table)
 
     def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
@@ -153,7 +153,7 @@ class Topology:
         ]
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
-        """Whether its stream time goes by marks, as records do not come in their first order."""
+        """Whether its stream time must follow marks, because records may arrive reordered."""
         for topic in (s.topic.name for s in sub_topology.sources if s.is_repartition):
             writer, *others = self.writers_of(topic)
             if (
@@ -167,11 +167,11 @@ class Topology:
         return False
 
     def meets_others(self, repartition_topic: str) -> bool:
-        """Whether its records are put in the order of their times among those of other topics.
+        """Whether the topic's records are merged with those of other topics in timestamp order.
 
-        Also among themselves before timers or a `ttl`, where the gaps between them count, and where
-        they go on into such a topic: that keeps the order of each writer.
-        Not in a loop: tasks that write what they read themselves would wait for themselves.
+        They are also sorted upstream of timers or a `ttl`, where the gaps between them matter, and
+        upstream of another sorted topic, which keeps each writer's order. Never in a loop: tasks
+        that read their own output would wait for themselves.
         """
         if self.is_in_loop(repartition_topic):
             return False
@@ -183,7 +183,7 @@ class Topology:
         )
 
     def tells_progress(self, repartition_topic: str) -> bool:
-        """Whether those who write it say how far they have come: it, or one behind it, meets others."""
+        """Whether the topic's writers report progress: it or a downstream topic `meets_others`."""
         if self.is_in_loop(repartition_topic):
             return False
         behind = self.sub_topology_of(repartition_topic).writes
@@ -192,7 +192,7 @@ class Topology:
         )
 
     def is_in_loop(self, repartition_topic: str) -> bool:
-        """Whether those who write it get what was made of its records."""
+        """Whether the topic's writers read results derived from its records."""
         left, seen = [self.sub_topology_of(repartition_topic)], set[int]()
         while left:
             sub_topology = left.pop()
@@ -205,7 +205,7 @@ class Topology:
         return False
 
     def sub_topology_of(self, topic: str) -> SubTopology:
-        """The one that reads a topic."""
+        """The sub-topology that reads a topic."""
         for sub_topology in self.sub_topologies:
             if any(source.topic.name == topic for source in sub_topology.sources):
                 return sub_topology

@@ -11,7 +11,7 @@ A window takes records while
     sliding    end + grace >= stream time
     session    end + gap + grace >= stream time
 
-and is closed from then on. Retention is how long a window can be asked for, in stream time: from
+and is closed from then on. Retention is how long a window can be queried, in stream time: from
 the start of a tumbling or hopping window, from the end of the others.
 """
 
@@ -30,7 +30,7 @@ DAY_MS: Final = 86_400_000
 class TumblingWindow:
     """Size, grace and retention of a table's windows, in milliseconds.
 
-    Retention is how long a window can be asked for, counted in stream time from its start; never
+    Retention is how long a window can be queried, counted in stream time from its start; never
     less than size + grace.
     """
 
@@ -76,8 +76,8 @@ def tumbling(
 
     Args:
         size: "1m" or milliseconds.
-        grace: how long after a window's end, in stream time, records are still taken.
-        retention: how long windows can be asked for; a day unless size + grace is longer.
+        grace: how long after a window's end, in stream time, records are still accepted.
+        retention: how long windows can be queried; a day unless size + grace is longer.
 
     Raises:
         ConfigError: a duration that cannot be read, a size of 0, a retention below size + grace.
@@ -173,8 +173,8 @@ def hopping(
     Args:
         size: "10s" or milliseconds.
         every: from one window's start to the next one's.
-        grace: how long after a window's end, in stream time, records are still taken.
-        retention: how long windows can be asked for; a day unless size + grace is longer.
+        grace: how long after a window's end, in stream time, records are still accepted.
+        retention: how long windows can be queried; a day unless size + grace is longer.
 
     Raises:
         ConfigError: durations that cannot be read or do not fit together.
