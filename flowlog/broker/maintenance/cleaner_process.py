@@ -1,6 +1,6 @@
-"""The process that carries out compactions, from the broker's side: started when there is work.
+"""The broker's handle on the compaction process, which is started on demand.
 
-It ends with its input, so neither a stopped nor a killed broker leaves it behind.
+The process exits when its stdin closes, so it never outlives a stopped or killed broker.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ STOP_SECONDS: Final = 5.0
 
 
 class CleaningFailedError(FlowlogError):
-    """A cleaning ended before its time; what was not swapped in counts for nothing."""
+    """A cleaning failed midway; output that was not swapped in is not used."""
 
     def __init__(self, message: str, *, is_process_gone: bool = False) -> None:
         super().__init__(message, code="CLEANING")
@@ -32,13 +32,13 @@ class CleaningFailedError(FlowlogError):
 
 
 class CleanerProcess:
-    """One job at a time."""
+    """Runs cleaning jobs in a subprocess, one at a time."""
 
     def __init__(self) -> None:
         self._process: asyncio.subprocess.Process | None = None
 
     async def clean(self, job: CleaningJob) -> AsyncGenerator[CleanedGroup, None]:
-        """Each group as it is ready. It must be swapped in before the next one is asked for.
+        """Yield each cleaned group. The caller must swap it in before taking the next.
 
         Raises:
             CleaningFailedError: a file or the process failed; nothing more comes.
@@ -75,7 +75,7 @@ class CleanerProcess:
         return self._process
 
     async def stop(self) -> None:
-        """Let it end: there is nothing to do."""
+        """Let the idle process exit by closing its stdin."""
         process = self._process
         if process is None or process.stdin is None:
             return
@@ -86,7 +86,7 @@ class CleanerProcess:
         await self.kill()
 
     async def kill(self) -> None:
-        """End it at once; what it was writing is a leftover."""
+        """Kill the process; its unfinished files are left behind."""
         process, self._process = self._process, None
         if process is not None:
             with suppress(ProcessLookupError):

@@ -1,4 +1,4 @@
-"""What the broker does by the clock: retention, checkpoints, flushes, idle connections."""
+"""Periodic broker tasks: retention, checkpoints, flushes, closing idle connections."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ MEMORY_CHECK_MS: Final = 1000
 
 
 class Housekeeping:
-    """Runs each duty at its own interval; an error in one is logged and tried again.
+    """Runs each task at its own interval; a task that fails is logged and retried.
 
-    A log that is damaged or just being deleted keeps no other log from its duty.
+    A log that is damaged or being deleted does not hold up the other logs.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Housekeeping:
         self._clock = clock
         self._unchecked: list[PartitionLog] = []
         self._is_ahead: bool | None = None
-        """Whether the clock is not believed yet; None before it was looked at."""
+        """Whether the clock jumped ahead and is not trusted yet; None before the first check."""
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -86,13 +86,13 @@ class Housekeeping:
                 said = str(error)
 
     async def _expiry_ms(self) -> int:
-        """The time to compare ages with; logs once when it stops being the calendar's."""
+        """The time used for expiry; logs once when it departs from the wall clock."""
         now_ms = self._clock.now_ms()
         expiry_ms = self._node.expiry.at(now_ms=now_ms, monotonic_ms=self._clock.monotonic_ms())
         was_ahead, self._is_ahead = self._is_ahead, expiry_ms != now_ms
         if self._is_ahead and not was_ahead:
             logger.log(
-                logging.INFO if was_ahead is None else logging.WARNING,  # Weekends are no trouble.
+                logging.INFO if was_ahead is None else logging.WARNING,  # Downtime is normal.
                 "clock.ahead: the clock jumped ahead by %.1f hours, or the broker was down that"
                 " long. Deletion by age is paused for an hour. If the clock is wrong, correct it"
                 " before then",
@@ -128,7 +128,7 @@ class Housekeeping:
         self._node.directory.note_written()
 
     async def _check_files(self) -> None:
-        """Look for replaced segments. Logs take turns, so many of them cost no more."""
+        """Check for replaced segment files, a bounded number of logs per call."""
         if not self._unchecked:
             self._unchecked = [log for log in self._node.directory.all() if log.has_files]
         for _ in range(min(len(self._unchecked), FILES_CHECKED_AT_ONCE)):
@@ -144,8 +144,8 @@ class Housekeeping:
                     logger.debug("%s", error)  # Deleted meanwhile: there is nothing to flush.
 
     async def _flush_sealed(self) -> None:
-        """Flush the segments that no longer grow, and note how far: after a crash what lies before
-        is not looked at again.
+        """Flush sealed segments and checkpoint the recovery points, so that crash recovery can skip
+        them.
 
         One log after the other: a segment may be a gigabyte, and clients need the disk too.
         """

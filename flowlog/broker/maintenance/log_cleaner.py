@@ -1,8 +1,8 @@
 """`LogCleaner`: finds the log that needs compaction most, and has it cleaned.
 
-The work is done by a process of its own (`CleanerProcess`); here are the choice, the flush before
-it and the swap after each group, which takes a few renames and two syncs of the folder.
-Source: LogCleaner and LogCleanerManager in apache/kafka.
+`CleanerProcess` does the cleaning in a separate process. This module chooses the log, flushes it
+first, and swaps in each cleaned group, which takes a few renames and two directory syncs. Source:
+LogCleaner and LogCleanerManager in apache/kafka.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class LogCleaner:
         rate = config.number("log.cleaner.io.max.bytes.per.second")
         self._bytes_per_second = int(min(rate, 2**62))
         self._failed: dict[PartitionLog, str] = {}
-        """What was said of logs that could not be cleaned; they are tried again, not said again."""
+        """The last error of each log that failed to clean, so that retries do not log it again."""
 
     async def run(self) -> None:
         """Look for work every `log.cleaner.backoff.ms`, until cancelled."""
@@ -59,7 +59,7 @@ class LogCleaner:
             await self._process.kill()
 
     async def clean_all(self) -> None:
-        """Clean until nothing is worth it; each log at most once."""
+        """Clean every log that is due, each at most once."""
         done: set[PartitionLog] = set()
         while (chosen := await self._choose(done)) is not None:
             done.add(chosen.log)
@@ -91,7 +91,7 @@ class LogCleaner:
         return dirty if dirty is not None and is_due(dirty, log.config) else None
 
     async def _clean(self, chosen: _Candidate) -> None:
-        """Clean one log and note how far.
+        """Clean one log and record the offset it is cleaned to.
 
         Raises:
             CleaningFailedError, StorageError, KafkaError: the log is as good as before.
@@ -102,11 +102,11 @@ class LogCleaner:
             await self._node.group_commit.flush(log)
         await self._node.directory.write_checkpoints()
         if log.recovery_point < chosen.dirty.first_uncleanable_offset:
-            return  # It was cut meanwhile.
+            return  # The log was truncated meanwhile.
         job = plan_cleaning(
             log,
             chosen.dirty,
-            now_ms=expiry_ms,  # By it old tombstones go.
+            now_ms=expiry_ms,  # Decides which tombstones have expired.
             map_bytes=self._map_bytes,
             bytes_per_second=self._bytes_per_second,
         )
