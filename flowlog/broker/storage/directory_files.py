@@ -11,7 +11,7 @@
     partition-directories                beside the metadata log: topic id, partition, directory.id,
                                          up to where the log was flushed, and its id or -
     partition-directories.new            ... of logs made since it was written
-    clock-ahead                          beside the metadata log: the time that was believed when the
+    clock-ahead                          beside the metadata log: the time that was trusted when the
                                          clock last went far ahead, and what the clock said then
     .kafka_cleanshutdown                 there after a clean stop, gone while serving: topic id,
                                          partition, and what segments there are (`encode_closed`), or
@@ -19,7 +19,7 @@
     written-logs                         the same while it runs, see written_logs.py
 
 The checkpoints have the topic's id in place of Kafka's name: after a topic was deleted and created
-again an old line must not speak for the new log.
+again an old line must not apply to the new log.
 """
 
 from __future__ import annotations
@@ -78,15 +78,15 @@ LogKey = tuple[uuid.UUID, int]
 
 
 class LogPlace(NamedTuple):
-    """Where a log lies, and up to which offset it is known to be on the disk."""
+    """The directory that holds a log, and the offset it is known to be flushed to."""
 
     directory_id: str
     flushed_to: int = 0
     log_id: str = ""
-    """Which log it is, as `partition.metadata` says; "": not known."""
+    """The log id from `partition.metadata`; "" if unknown."""
 
     def may_be(self, log_id: str) -> bool:
-        """Whether it is about this log, and not about another one of the same partition."""
+        """Whether this entry may describe `log_id` rather than another log of the partition."""
         return not (log_id and self.log_id) or log_id == self.log_id
 
 
@@ -116,7 +116,7 @@ def encode_offsets(offsets: Iterable[tuple[LogKey, int]]) -> bytes:
 def new_identity(
     *, cluster_id: str | None, node_id: int, directory_id: str | None = None
 ) -> dict[str, str]:
-    """The properties of a directory that has none; ids that are not given are drawn."""
+    """Properties for a new directory; ids that are not given are generated at random."""
     return {
         "version": META_VERSION,
         "cluster.id": cluster_id or encode_topic_id(uuid.uuid4()),
@@ -247,7 +247,7 @@ def _read_rows(files: FileSystem, path: str, *, fields: int) -> Sequence[Sequenc
 
 
 def rename_to_stray(files: FileSystem, directory: str, key: LogKey) -> str:
-    """Keep a partition's folder under a name that no log has; that path. Raises OSError."""
+    """Rename a partition's folder to a stray name and return the new path. Raises OSError."""
     name, attempt = directory_name(*key), 0
     while files.exists(aside := f"{directory}/{stray_name(name, attempt)}"):
         attempt += 1
@@ -257,10 +257,10 @@ def rename_to_stray(files: FileSystem, directory: str, key: LogKey) -> str:
 
 
 def last_written_ms(files: FileSystem, directory: str) -> int:
-    """When a broker last wrote here, by the calendar; 0 if there was none.
+    """The wall-clock time of a broker's last write here; 0 if there was none.
 
-    The newest checkpoint or clean marker tells. A broker that was killed in its first minute left
-    neither: then it is the newest of the other files and partitions' folders.
+    Taken from the newest checkpoint or clean marker. A broker that was killed in its first minute
+    left neither: then it is the newest of the other files and partitions' folders.
     """
     first, others = {*CHECKPOINTS, CLEAN_MARKER}, {META_PROPERTIES, DIRECTORY_IDS, PLACES}
     entries = files.list_dir(directory)
@@ -271,7 +271,7 @@ def last_written_ms(files: FileSystem, directory: str) -> int:
 
 
 def read_clock_ahead(files: FileSystem, directory: str) -> tuple[int, int] | None:
-    """The time that was believed, and the clock's, when it went ahead; None if it is not known."""
+    """The trusted time and the clock's time when the clock jumped ahead; None if unknown."""
     try:
         [row] = decode_checkpoint(read_file(files, f"{directory}/{CLOCK_AHEAD}"), fields=2)
         return int(row[0]), int(row[1])
@@ -303,7 +303,7 @@ def read_clean_marker(files: FileSystem, directory: str) -> dict[LogKey, str] | 
 
 
 def remove_clean_marker(files: FileSystem, directory: str) -> None:
-    """The directory is about to be served from. Durable when this returns."""
+    """Durably remove the clean marker, before serving from the directory."""
     path = f"{directory}/{CLEAN_MARKER}"
     if files.exists(path):
         files.remove(path)
@@ -311,7 +311,7 @@ def remove_clean_marker(files: FileSystem, directory: str) -> None:
 
 
 def write_clean_marker(files: FileSystem, directory: str, closed: Mapping[LogKey, str]) -> None:
-    """Say that the directory was closed, and how each log was: its segments, or NOT_CLOSED."""
+    """Record a clean shutdown, with each log's segments or NOT_CLOSED."""
     data = encode_checkpoint((encode_topic_id(t), p, how) for (t, p), how in closed.items())
     replace_file(files, f"{directory}/{CLEAN_MARKER}", data)
 
@@ -321,7 +321,7 @@ NOTHING: Final[Mapping[LogKey, int]] = {}
 
 @dataclass(frozen=True, slots=True)
 class LogCheckpoint:
-    """What the checkpoints say of one log."""
+    """One log's checkpointed offsets."""
 
     recovery_point: int = 0
     log_start_offset: int = 0
@@ -330,7 +330,7 @@ class LogCheckpoint:
 
 
 class WrittenCheckpoints:
-    """What the files of one directory hold, and by which job; one job writes at a time."""
+    """Each checkpoint file's content and the job that wrote it; one job writes at a time."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -342,8 +342,8 @@ class WrittenCheckpoints:
 class CheckpointJob:
     """Checkpoint files to write, by name.
 
-    A later job's content stays: a truncation writes what it takes back while a thread may be at
-    what was before.
+    The later job wins: a truncation writes lower offsets while a thread may still be writing the
+    earlier ones.
     """
 
     files: FileSystem
@@ -353,7 +353,7 @@ class CheckpointJob:
     written: WrittenCheckpoints
 
     def run(self) -> None:
-        """Write those that changed. Raises OSError."""
+        """Write the files that changed. Raises OSError."""
         with self.written.lock:
             for name, data in self.contents.items():
                 if self.written.numbers.get(name, 0) < self.number:
@@ -381,7 +381,7 @@ class LogCheckpoints:
 
     @property
     def has_recovery_points(self) -> bool:
-        """Whether it is known up to where logs were flushed, and so where they were closed."""
+        """Whether the recovery points, which also show where logs were closed, could be read."""
         return self._read[RECOVERY_POINTS] is not None
 
     def flushed_logs(self) -> dict[LogKey, int]:
@@ -390,7 +390,7 @@ class LogCheckpoints:
         return {key: offset for key, offset in points.items() if offset}
 
     def of(self, key: LogKey) -> LogCheckpoint:
-        """As it was read, or kept since; zeros where nothing was said."""
+        """A log's checkpoint as loaded, or as kept for a damaged log; missing offsets are 0."""
         if key in self.damaged:
             return self.damaged[key]
         points, starts, watermarks, cleaned = (
@@ -399,7 +399,7 @@ class LogCheckpoints:
         return LogCheckpoint(points, starts, watermarks, cleaned)
 
     def begin(self, logs: Mapping[LogKey, PartitionLog]) -> CheckpointJob:
-        """What is to be written of the logs as they are now."""
+        """A job that writes all checkpoints from the logs' current state."""
         watermarks = {key: log.checkpointed_high_watermark for key, log in logs.items()}
         cleaned = {key: log.cleaned_to for key, log in logs.items() if log.cleaned_to}
         for key, row in self._not_served(logs):
@@ -412,15 +412,15 @@ class LogCheckpoints:
         return self._job(offsets)
 
     def begin_log_starts(self, logs: Mapping[LogKey, PartitionLog]) -> CheckpointJob:
-        """The log starts alone, as they are now."""
+        """A job that writes only the current log start offsets."""
         return self._job({LOG_STARTS: self._log_points(logs)[LOG_STARTS]})
 
     def write_log_points(self, logs: Mapping[LogKey, PartitionLog]) -> None:
-        """Recovery points and log starts alone, at once. Raises StorageError."""
+        """Write only recovery points and log start offsets, now. Raises StorageError."""
         self.run(self._job(self._log_points(logs)))
 
     def run(self, job: CheckpointJob) -> None:
-        """Write it, in any thread. Raises StorageError."""
+        """Run the job, on any thread. Raises StorageError."""
         try:
             job.run()
         except OSError as error:
@@ -428,7 +428,7 @@ class LogCheckpoints:
 
     def _log_points(self, logs: Mapping[LogKey, PartitionLog]) -> dict[str, dict[LogKey, int]]:
         points = {key: log.recovery_point for key, log in logs.items()}
-        # Where a log starts with its first file, the file says so: one that was missing may come back.
+        # Omit logs that start at their first segment: a missing earlier segment may be restored.
         starts = {
             key: log.log_start_offset
             for key, log in logs.items()
@@ -443,7 +443,7 @@ class LogCheckpoints:
     def _not_served(
         self, logs: Mapping[LogKey, PartitionLog]
     ) -> list[tuple[LogKey, LogCheckpoint]]:
-        """Rows of damaged logs, but for those that were begun anew."""
+        """Rows of damaged logs, except those that were recreated."""
         return [(key, row) for key, row in self.damaged.items() if key not in logs]
 
     def _job(self, offsets: Mapping[str, Mapping[LogKey, int]]) -> CheckpointJob:

@@ -1,8 +1,8 @@
-"""What lies in each of `log.dirs`, looked at before anything is changed, and whether it fits together.
+"""Checks that the directories in `log.dirs` are consistent, before anything is changed.
 
-The metadata log says which topics there are. Without it every other log looks like one that nobody
-needs, so a broker does not start without it where there are logs, or were. Nor does it guess where
-there are two, or where a directory is another cluster's.
+The metadata log lists the topics. Without it every other log looks like a stray, so a broker
+refuses to start if it is missing and the directories were used before. It also refuses if there are
+two metadata logs, or if a directory belongs to another cluster.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class FoundDirectory:
 
     path: str
     error: OSError | None = None
-    """It cannot be read; nothing else is known of it then."""
+    """Set if the directory is unreadable; the other fields are then unknown."""
     identity: Mapping[str, str] | None = None
     logs: frozenset[df.LogKey] = frozenset()
     has_checkpoints: bool = False
@@ -49,7 +49,7 @@ class FoundDirectory:
 
     @property
     def is_empty(self) -> bool:
-        """Nothing of a broker is there: a new directory, or the disk is not mounted."""
+        """No broker files exist: the directory is new, or the disk is not mounted."""
         return self.error is None and self.identity is None and not self.was_used
 
 
@@ -76,17 +76,17 @@ class DirectorySurvey:
     """All of `log.dirs`; `fit_together` says whether a broker can start from them."""
 
     def __init__(self, files: FileSystem, paths: Sequence[str], *, starts_anew: bool) -> None:
-        """`starts_anew`: what does not fit is set aside instead of refused."""
+        """With `starts_anew`, inconsistent data is set aside instead of refused."""
         self._files = files
         self._paths = paths
         self._starts_anew = starts_anew
         self._found = {path: look(files, path) for path in paths}
 
     def fit_together(self) -> list[FoundDirectory]:
-        """What was found, the directory of the metadata log first.
+        """Check and return the directories, the one with the metadata log first.
 
         Raises:
-            ConfigError: it does not fit, with the ways out; nothing was changed.
+            ConfigError: they are inconsistent (the hint has remedies); nothing was changed.
         """
         holders = [found for found in self._found.values() if found.has_metadata_log]
         if not holders:
@@ -101,7 +101,7 @@ class DirectorySurvey:
         return sorted(self._found.values(), key=lambda found: not found.has_metadata_log)
 
     def _check_is_new(self) -> None:
-        """Where there is no metadata log nothing else may be."""
+        """Without a metadata log, require that all directories are unused."""
         every = list(self._found.values())
         used = [found for found in every if found.was_used]
         is_replaced = every[0].is_empty and any(found.identity for found in every)
@@ -120,7 +120,7 @@ class DirectorySurvey:
             self._set_aside(found.path, found.logs)
 
     def _check_clusters(self, metadata_path: str) -> None:
-        """All directories are of the cluster that the first with an identity names."""
+        """Check that all directories have the same cluster id as the first that has one."""
         in_order = sorted(self._found.values(), key=lambda found: found.path != metadata_path)
         ids = [(f.path, f.identity.get("cluster.id")) for f in in_order if f.identity is not None]
         for path, cluster_id in ids[1:]:
@@ -160,7 +160,7 @@ class DirectorySurvey:
 
 
 class DirectoriesError(ConfigError):
-    """These directories do not fit together."""
+    """The directories in `log.dirs` are inconsistent."""
 
 
 def refusal(
@@ -169,7 +169,7 @@ def refusal(
     paths: Iterable[str],
     command_options: str = f"-X {df.START_ANEW}=true",
 ) -> DirectoriesError:
-    """Why a broker does not start from these directories, and both ways out."""
+    """The error for refusing to start from these directories, with both remedies."""
     return DirectoriesError(
         f"log.dirs: {problem}",
         hint=f"nothing was changed. {way_back[0].upper()}{way_back[1:]}; then start again. If that"

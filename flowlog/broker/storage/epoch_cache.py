@@ -1,4 +1,4 @@
-"""Which leader epoch started at which offset: how replicas find where their logs part (KIP-101).
+"""Each leader epoch's start offset, by which replicas find where their logs diverge (KIP-101).
 
 Pure; the log writes it to `leader-epoch-checkpoint`.
 
@@ -33,7 +33,7 @@ class LeaderEpochCache:
     def assign(self, epoch: int, start_offset: int) -> None:
         """Note that `epoch` starts at `start_offset`; an epoch that is not newer changes nothing.
 
-        A start at or before those of older epochs means that they wrote nothing: they go.
+        Older epochs that start at or after `start_offset` wrote nothing and are removed.
         """
         if epoch <= self.latest_epoch:
             return
@@ -71,7 +71,7 @@ class LeaderEpochCache:
             self.version += 1
 
     def truncate_from_start(self, start_offset: int) -> None:
-        """Forget what lies before `start_offset`; the epoch it falls in now starts there."""
+        """Drop epochs before `start_offset`; the epoch that contains it now starts there."""
         i = bisect_right(self._start_offsets, start_offset)
         if i == 0 or (i == 1 and self._start_offsets[0] == start_offset):
             return

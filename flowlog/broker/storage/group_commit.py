@@ -1,11 +1,11 @@
-"""Group commit: one fsync answers every producer that came before it started.
+"""Group commit: one fsync covers every producer that arrived before it started.
 
-The first waiter begins a flush in a worker thread; whoever comes while it runs waits, and is served
-by the next one, which begins as soon as this one ends. So with any number of producers a log has
-one fsync under way, and each waits for two at most.
+The first waiter begins a flush in a worker thread; waiters that arrive while it runs are served by
+the next one, which begins as soon as this one ends. So with any number of producers a log has one
+fsync under way, and each waits for two at most.
 
-A flush belongs to no waiter: those who give up change nothing for the others. All of it runs by
-callbacks of the event loop, for a task would cost more than the rest of a small request.
+No waiter owns a flush, so cancelling one does not affect the others. Everything runs in event loop
+callbacks, because a task would cost more than the rest of a small request.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class GroupCommit:
 
     def __init__(self) -> None:
         self._rounds: dict[PartitionLog, _Waiting] = {}
-        """For each log that is being flushed, who waits up to which offset."""
+        """For each log being flushed, its waiters and the offsets they wait for."""
         self._idle = asyncio.Event()
         self._idle.set()
         self._threads = ThreadPoolExecutor(FLUSHING_THREADS, thread_name_prefix="flowlog-flush")
@@ -61,7 +61,7 @@ class GroupCommit:
         await self.wait_flushed(log, log.log_end_offset)
 
     async def flush_sealed(self, log: PartitionLog) -> None:
-        """Flush the segments that no longer grow. Raises as `wait_flushed`."""
+        """Flush the sealed segments. Raises as `wait_flushed`."""
         await self.wait_flushed(log, log.segments.active.base_offset)
 
     async def close(self) -> None:
@@ -76,7 +76,7 @@ class GroupCommit:
         running.add_done_callback(partial(self._end, log, job))
 
     def _end(self, log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> None:
-        """Answer those whom the job served, and begin the next one if there are others."""
+        """Wake the waiters that the job covered, and start another flush if any remain."""
         waiting = self._rounds[log]
         try:
             _finish(log, job, running)
@@ -103,7 +103,7 @@ def _finish(log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> 
 
 
 def _answer(waiting: _Waiting, log: PartitionLog) -> None:
-    """Wake those who need no other flush, as they are served or wait for what was cut away."""
+    """Wake the waiters whose offset is now flushed or was truncated away."""
     while waiting and not log.recovery_point < waiting[0][0] <= log.log_end_offset:
         _, done = waiting.popleft()
         if not done.done():  # Its waiter may have been cancelled.
@@ -122,7 +122,7 @@ CLOSING_JOBS: Final = 64
 
 
 def flush_all(logs: Iterable[PartitionLog]) -> None:
-    """Flush those that need it, and whose files are there.
+    """Flush the logs that need it, skipping those whose files were removed.
 
     Raises OSError; then the directory is offline.
     """

@@ -55,7 +55,7 @@ class LogConfig:
 
     @cached_property
     def codec(self) -> Codec | None:
-        """What batches are stored with; None keeps the producer's codec."""
+        """The codec for stored batches; None keeps the producer's codec."""
         if self.compression_type == "producer":
             return None
         return Codec[
@@ -68,7 +68,7 @@ class LogConfig:
 
     @cached_property
     def record_rules(self) -> RecordRules:
-        """What is asked of the records in a client's batch, where they are looked at."""
+        """The validation rules for the records of a client's batch, if they are decoded."""
         return RecordRules(self.batch_limits, needs_keys=self.is_compacted, codec=self.codec)
 
     @cached_property
@@ -77,18 +77,18 @@ class LogConfig:
         return self._checks_each_record or self.codec is not None
 
     def reads_records(self, batch: RecordBatchView) -> bool:
-        """Whether this batch of a client's has to be looked into before it is stored."""
+        """Whether the records of this client batch must be decoded before it is stored."""
         return self._checks_each_record or self.codec not in (None, batch.codec)
 
     @cached_property
     def _checks_each_record(self) -> bool:
-        """For its key, or for a time long past: of those a header tells the latest alone."""
+        """Whether keys or old timestamps need checking; a header has only the max timestamp."""
         is_bounded = self.message_timestamp_before_max_ms < UNLIMITED
         return self.is_compacted or (is_bounded and not self.takes_append_time)
 
     @cached_property
     def max_segment_ms(self) -> int:
-        """How old a growing segment may become: a compacted log must roll to keep its lag."""
+        """The active segment's maximum age; a compacted log also rolls for its compaction lag."""
         if not self.is_compacted:
             return self.segment_ms
         return min(self.segment_ms, self.max_compaction_lag_ms)

@@ -56,7 +56,7 @@ logger = logging.getLogger(__name__)
 
 
 class DeletedLogs:
-    """What waits to be removed; what a stop leaves of it goes at the next start."""
+    """Deleted logs awaiting removal; any left at shutdown are removed at the next start."""
 
     def __init__(self, files: FileSystem, clock: Clock) -> None:
         self._files = files
@@ -79,7 +79,7 @@ class DeletedLogs:
         self._to_remove.append((self._clock.monotonic_ms() + delay_ms, deleted))
 
     def remove_due(self) -> int:
-        """Remove those whose delay is over; how many."""
+        """Remove the directories whose delay has passed; return how many."""
         now_ms = self._clock.monotonic_ms()
         due = [path for due_ms, path in self._to_remove if due_ms <= now_ms]
         self._to_remove = [row for row in self._to_remove if row[0] > now_ms]
@@ -88,7 +88,7 @@ class DeletedLogs:
         return len(due)
 
     def remove(self, path: str) -> None:
-        """Remove one now."""
+        """Remove one directory now."""
         try:
             self._files.remove_dir(path)
         except OSError as error:
@@ -97,7 +97,7 @@ class DeletedLogs:
 
 @contextmanager
 def _links_named(directory: str) -> Iterator[None]:
-    """A link in the place of a file concerns its log alone. Raises DamagedLogError."""
+    """Turn a symbolic link error into DamagedLogError, so that it affects only this log."""
     try:
         yield
     except OSError as error:
@@ -109,7 +109,7 @@ def _links_named(directory: str) -> Iterator[None]:
 
 
 def _unnamed(key: df.LogKey) -> PartitionMetadata:
-    """The topic's name is for people; the folder's name says whose log it is."""
+    """An identity taken from the folder's name, with the topic id as the topic name."""
     return PartitionMetadata(key[0], str(key[0]), key[1])
 
 
@@ -123,7 +123,7 @@ METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
 
 
 class DamagedLog(NamedTuple):
-    """A log that could not be opened as it was flushed."""
+    """A log that could not be opened with all its flushed data."""
 
     directory: str
     identity: PartitionMetadata
@@ -131,8 +131,8 @@ class DamagedLog(NamedTuple):
 
 
 class StrayLog(NamedTuple):
-    """A log that is kept under another name and not served: nobody knows its topic, or another log of
-    the same partition is the newer one.
+    """A log that was renamed and is not served, because its topic is unknown or a newer log of the
+    same partition exists.
     """
 
     directory: str
@@ -176,7 +176,7 @@ class LogDirectory:
         self.has_lost_identity = False
         self._identity = identity
         self.reserved: set[uuid.UUID] = {METADATA_TOPIC_ID}
-        """Topic ids whose logs belong to the broker itself; no topic has to name them."""
+        """Topic ids of the broker's own logs, which need no topic in the metadata."""
         self._environment = environment
         self.files = environment.files
         self._lock = lock
@@ -184,13 +184,13 @@ class LogDirectory:
         self._clock = clock
         self._logs: dict[df.LogKey, PartitionLog] = {}
         self.damaged: dict[df.LogKey, DamagedLog] = {}
-        """Logs that are offline: nothing of them is served, and nothing changed."""
+        """Offline logs, which are neither served nor modified."""
         self.strays: dict[df.LogKey, StrayLog] = {}
-        """The newest for each partition."""
+        """The newest stray log of each partition."""
         self.on_made: Callable[[df.LogKey], None] = _nothing
-        """Hears of each log that gets its first files."""
+        """Called when a log gets its first files."""
         self.on_cut: Callable[[df.LogKey], None] = _nothing
-        """Hears of each log that is about to lose its end, or began anew."""
+        """Called before a log is truncated, and when it is recreated."""
         self._gone: set[df.LogKey] = set()
         """Deleted since the start, or set aside: checkpoints may still have their rows."""
         self.last_used_ms = 0
@@ -202,7 +202,7 @@ class LogDirectory:
         self._is_flushed = False
         self._starts_lock = anyio.Lock()
         self._starts_asked = self._starts_kept = 0
-        """How often log starts had to be kept, and up to which time they are."""
+        """The number of requests to persist log start offsets, and the last one fulfilled."""
 
     @classmethod
     def open(
@@ -220,11 +220,11 @@ class LogDirectory:
         others: Sequence[str] = (),
         starts_anew: bool = False,
     ) -> LogDirectory:
-        """Take a directory over and open its logs, recovering what a crash left.
+        """Lock a directory and open its logs, recovering them after a crash.
 
-        `free_bytes_floor` is what clients may not fill, as `FreeSpace` has it. `identity` stands in
-        for a lost `meta.properties`; `become` writes it down. `others`: data directories that may
-        remember what this one had. `starts_anew`: what is missing is given up.
+        `free_bytes_floor` is the space that clients may not fill; see `FreeSpace`. `identity`
+        replaces a lost `meta.properties`; `become` writes it. `others`: data directories that may
+        hold a copy of this one's `written-logs`. `starts_anew`: accept the loss of missing data.
 
         Raises:
             ConfigError: it is in use, or another broker's, or of a newer format.
@@ -277,13 +277,13 @@ class LogDirectory:
         return directory
 
     def become(self, cluster_id: str) -> None:
-        """Write `meta.properties` down, which was lost."""
+        """Recreate a lost `meta.properties` with this cluster id."""
         self._identity["cluster.id"] = self.cluster_id = cluster_id
         df.write_identity(self.files, self.path, self._identity)
         self.has_lost_identity = False
 
     def remember_voters(self, voters: str) -> None:
-        """Write down who keeps the metadata of this node's cluster."""
+        """Record the metadata quorum's voters in `meta.properties`."""
         if self._identity.get(df.VOTERS) != voters:
             self._identity[df.VOTERS] = voters
             df.write_identity(self.files, self.path, self._identity)
@@ -315,7 +315,7 @@ class LogDirectory:
             self.files.make_dir(path)
         write_file(self.files, f"{path}/{PARTITION_METADATA}", encode_partition_metadata(identity))
         key = identity.topic_id, identity.partition
-        if key in self._gone:  # It comes back: checkpoints may still speak of the old log.
+        if key in self._gone:  # Recreated: checkpoints may still describe the old log.
             self._note_cut(key)
             self._gone.remove(key)
         else:
@@ -329,7 +329,7 @@ class LogDirectory:
         return log
 
     def _note_cut(self, key: df.LogKey) -> None:
-        """What checkpoints say of a log is too much from now on. Raises StorageError."""
+        """Rewrite checkpoints whose offsets for this log are too high. Raises StorageError."""
         self.on_cut(key)
         self._checkpoints.write_log_points(self._logs)
 
@@ -342,7 +342,7 @@ class LogDirectory:
         return (topic_id, partition) in self._logs or (topic_id, partition) in self.damaged
 
     def is_damaged(self, topic_id: uuid.UUID, partition: int) -> bool:
-        """Whether the log is offline because of what was found in its files."""
+        """Whether the log is offline because its files are damaged."""
         return (topic_id, partition) in self.damaged
 
     def get(self, topic_id: uuid.UUID, partition: int) -> PartitionLog | None:
@@ -352,7 +352,7 @@ class LogDirectory:
         return list(self._logs.values())
 
     def delete(self, topic_id: uuid.UUID, partition: int) -> None:
-        """Take a log away at once; its files go after `file.delete.delay.ms` or at the next start."""
+        """Delete a log now, and its files after `file.delete.delay.ms` or at the next start."""
         key = topic_id, partition
         damaged = self.damaged.pop(key, None)
         if damaged is not None:
@@ -390,11 +390,11 @@ class LogDirectory:
         return aside
 
     def flushed_logs(self) -> dict[df.LogKey, int]:
-        """Up to where each log was on the disk, by the checkpoint that this start found."""
+        """Each log's recovery point, from the checkpoint read at startup."""
         return self._checkpoints.flushed_logs()
 
     def give_up_rest(self, key: df.LogKey) -> None:
-        """A log goes on where it ends now: longer copies of it are others from now on."""
+        """Accept a log's current end. It gets a new log id, so longer copies no longer match."""
         log = self._logs[key]
         logger.warning(
             "storage.anew: %s ends at offset %d now; later records are discarded",
@@ -407,11 +407,11 @@ class LogDirectory:
         replace_file(self.files, f"{log.directory}/{PARTITION_METADATA}", data)
 
     def written_to(self, key: df.LogKey) -> int:
-        """Up to where a damaged log had records, as far as that is known."""
+        """The last known end offset of a damaged log."""
         return self._checkpoints.of(key).recovery_point
 
     def take_offline(self, topic_id: uuid.UUID, partition: int, reason: str) -> None:
-        """Serve a log no more, and keep its files as they are."""
+        """Stop serving a log, leaving its files untouched."""
         log = self._logs.pop((topic_id, partition))
         log.drop_files()
         identity = PartitionMetadata(topic_id, log.topic, partition, log.log_id)
@@ -440,7 +440,7 @@ class LogDirectory:
         self._checkpoints.damaged.setdefault(key, self._checkpoints.of(key))
 
     def remove_deleted(self) -> int:
-        """Remove the files of deleted logs whose delay is over; how many logs."""
+        """Remove the files of deleted logs whose delay is over; return how many logs."""
         return self._deleted.remove_due()
 
     # Opening
@@ -466,7 +466,7 @@ class LogDirectory:
                     path
                 ):  # Else the next segment would fail, much later.
                     raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
-                # A log that the marker does not name came later, or from elsewhere: nothing of it is cut.
+                # A log not in the marker was added later or from elsewhere: do not truncate it.
                 how = df.NOT_CLOSED if closed is None else closed.get(key, "")
                 self._open_log(path, key, closed=how)
             elif is_deleted_name(entry.name):
@@ -478,7 +478,7 @@ class LogDirectory:
                 logger.warning("storage.directory: %s is not a known log and is ignored", path)
         if self.damaged:
             self._keep_losses()
-        # Not before: a start that fails half way must not forget what was there.
+        # Only now: a start that fails midway must not lose the previous state.
         self._written.begin(self._logs.values(), missed_in=self.damaged)
         df.remove_clean_marker(self.files, self.path)
         if self._logs:
@@ -490,7 +490,7 @@ class LogDirectory:
             )
 
     def _keep_losses(self) -> None:
-        """Have the checkpoints say what damaged logs had: `written-logs` is not believed after a reboot."""
+        """Checkpoint damaged logs' end offsets, since `written-logs` is ignored after a reboot."""
         try:
             self.write_checkpoints()
         except StorageError as error:
@@ -536,7 +536,7 @@ class LogDirectory:
                         )
                     elif closed != df.NOT_CLOSED:
                         raise
-                    # After a crash what was flushed is not read; perhaps more of it is good.
+                    # Crash recovery skips flushed data; a full scan may recover more of it.
                     log = recover(reads_all=True).open(identity)
             self._adopt(log)
             had = max(
@@ -556,7 +556,7 @@ class LogDirectory:
             self._checkpoints.damaged[key] = replace(checkpointed, recovery_point=had)
 
     def _read_identity(self, path: str) -> PartitionMetadata | None:
-        """Whose folder it says that it is; None where it does not say."""
+        """Read the folder's `partition.metadata`; None if it is missing or invalid."""
         try:
             data = read_file(self.files, f"{path}/{PARTITION_METADATA}")
             identity = decode_partition_metadata(data)
@@ -567,29 +567,29 @@ class LogDirectory:
     # Checkpoints
 
     def be_remembered_in(self, others: Iterable[str]) -> None:
-        """Have other data directories know what this one has."""
+        """Keep copies of this directory's `written-logs` in the other data directories."""
         for other in others:
             self._written.copy_to(_copy_of_written(other, self.directory_id))
         self._written.begin(self._logs.values(), missed_in=self.damaged)
 
     def note_written(self) -> None:
-        """Remember how far the logs have come, for a start after a crash."""
+        """Record the log end offsets, for a start after a crash."""
         self._written.note(self._logs.values())
 
     def begin_checkpoints(self) -> Callable[[], None]:
-        """Note recovery points, log starts and high watermarks; what is returned writes those that
-        changed, in any thread. Both raise StorageError.
+        """Capture recovery points, log start offsets and high watermarks. Return a function that
+        writes the changed checkpoints, on any thread. Both raise StorageError.
         """
         self.health.check()
         self.remove_deleted()
         return partial(self._checkpoints.run, self._checkpoints.begin(self._logs))
 
     def write_checkpoints(self) -> None:
-        """Write them here and now. Raises StorageError."""
+        """Write the checkpoints synchronously. Raises StorageError."""
         self.begin_checkpoints()()
 
     def write_note(self, name: str, data: bytes) -> None:
-        """Put a file into the directory, in any thread. If the disk refuses, `health` may say so."""
+        """Write a file in the directory, on any thread. Errors are logged and may set `health`."""
         if self.health.failure is None:
             try:
                 replace_file(self.files, f"{self.path}/{name}", data)
@@ -599,9 +599,9 @@ class LogDirectory:
                 )
 
     async def keep_log_starts(self) -> None:
-        """Return once the disk has the log starts as they are now: a crash moves none back.
+        """Return once the current log start offsets are durable.
 
-        Those who come while they are written share the next write. Raises StorageError.
+        Callers that arrive during a write share the next one. Raises StorageError.
         """
         self._starts_asked += 1
         asked = self._starts_asked
@@ -616,13 +616,13 @@ class LogDirectory:
     # Closing
 
     def flush_to_close(self) -> None:
-        """Flush every log for good. Raises StorageError."""
+        """Flush every log before closing. Raises StorageError."""
         if not self._is_flushed and self.health.failure is None:
             flush_all(self._logs.values())
             self._is_flushed = True
 
     def close(self, *, clean: bool = True) -> None:
-        """Flush every log and mark the directory clean; or, not clean, just let go of it."""
+        """Release the directory; if `clean`, first flush every log and write the clean marker."""
         try:
             if clean and self.health.failure is None:
                 self.flush_to_close()
@@ -654,4 +654,4 @@ def _checkpointed(log: PartitionLog) -> LogCheckpoint:
 
 
 def _nothing(key: df.LogKey) -> None:
-    """Nobody asks."""
+    """The default callback."""

@@ -1,4 +1,4 @@
-"""What of a log is on the disk: the recovery point, and what a flush has to sync to move it."""
+"""Flushing a log: the recovery point, and the files to sync in order to advance it."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
 
 PINNED_MAX: Final = 64
-"""So many sealed segments of a job keep their descriptors; those of others are opened by its thread."""
+"""The most sealed segments that a job pins; its thread opens the others by path."""
 
 
 class FlushPostponedError(StorageError):
-    """The disk is too full for what a flush writes besides the records; it can be tried again."""
+    """No space for a flush's auxiliary files; the flush can be retried."""
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class FlushJob:
     files: FileSystem
     end_offset: int
     generation: int
-    """The log's truncation count when the job was made: after a truncation it proves nothing."""
+    """The log's truncation count at job creation; a later truncation invalidates the job."""
     pinned: list[tuple[PooledFile, File]] = field(default_factory=list)
     paths: list[str] = field(default_factory=list)
     directories: list[str] = field(default_factory=list)
@@ -65,8 +65,8 @@ class FlushJob:
             self.files.sync_dir(directory)
 
     def _write_epochs(self, path: str, data: bytes) -> None:
-        """A new file is written anew the next time: no room for it now proves nothing bad of the
-        records, as a failed sync of theirs would.
+        """Write the leader epoch checkpoint. A full disk only postpones the flush: unlike a failed
+        sync it casts no doubt on the records, and the next flush rewrites the file.
         """
         try:
             replace_file(self.files, path, data)
@@ -78,7 +78,7 @@ class FlushJob:
     def _sync_path(self, path: str) -> None:
         try:
             file = self.files.open(path)
-        except FileNotFoundError:  # Retention was faster; what is gone need not be synced.
+        except FileNotFoundError:  # Retention deleted it; nothing to sync.
             return
         try:
             file.sync()
@@ -86,23 +86,23 @@ class FlushJob:
             file.close()
 
     def release(self) -> None:
-        """Let go of the descriptors; on the loop's thread."""
+        """Unpin the descriptors; on the loop's thread."""
         for pooled, _ in self.pinned:
             pooled.unpin()
 
 
 class Flushed(NamedTuple):
-    """What of a log is on the disk when it is opened."""
+    """A log's flush state when it is opened."""
 
     recovery_point: int
     epochs_version: int
-    """Of the leader epochs that its checkpoint has; -1: it has to be written."""
+    """The version of the checkpointed leader epochs; -1 if they must be written."""
     is_new: bool
-    """The partition's own directory is not known to survive either."""
+    """The partition's directory itself may not be durable yet."""
 
 
 class LogFlusher:
-    """Brings one log to the disk, as `flush.messages` and `flush.ms` ask or when told to.
+    """Flushes one log, according to `flush.messages` and `flush.ms` or on request.
 
     Invariant: every batch below `recovery_point` survives a loss of power, with the names of its
     files, the indexes of sealed segments and the leader epochs up to there.
@@ -134,12 +134,12 @@ class LogFlusher:
 
     @property
     def must_flush_before_ack(self) -> bool:
-        """Whether `flush.messages` demands that the disk has the log's end before an answer."""
+        """Whether `flush.messages` requires a flush before the acknowledgement."""
         log = self._log
         return log.log_end_offset - self.recovery_point >= log.config.flush_messages
 
     def take_turn(self, now_ms: int) -> bool:
-        """Whether `flush.messages` or `flush.ms` asks for a flush now, which the caller then begins."""
+        """Whether `flush.messages` or `flush.ms` requires a flush; if so the caller starts it."""
         log = self._log
         if log.log_end_offset <= self.recovery_point or log.is_closed:
             return False
@@ -151,7 +151,7 @@ class LogFlusher:
 
     @property
     def has_sealed(self) -> bool:
-        """Whether a sealed segment still waits for its flush, and the disk can be asked for one."""
+        """Whether a sealed segment still waits for its flush, and the log is open and online."""
         log = self._log
         return (
             self.recovery_point < log.segments.active.base_offset
@@ -162,13 +162,13 @@ class LogFlusher:
     # What the next flush has to sync
 
     def note_sealed(self, segment: LogSegment, *paths: str) -> None:
-        """A segment stopped growing: its files, and others at `paths`, wait for a flush."""
+        """Queue a newly sealed segment's files, and `paths`, for the next flush."""
         self._sealed.append(segment)
         self._extra_paths += paths
         self._names_changed = True
 
     def note_closing(self, active: LogSegment, snapshot_path: str) -> None:
-        """The index files of the growing segment were written for a clean stop."""
+        """The index files of the active segment were written for a clean stop."""
         self._extra_paths += (*_index_paths(active), snapshot_path)
         self._names_changed = True
 
@@ -178,28 +178,28 @@ class LogFlusher:
         self._names_changed = True
 
     def lower(self, offset: int) -> None:
-        """The log is about to be cut at `offset`: flushes under way prove nothing beyond it."""
+        """Lower the recovery point before a truncation, and invalidate running flushes."""
         self._generation += 1
         self.recovery_point = min(self.recovery_point, offset)
         self._sealed = [s for s in self._sealed if s.next_offset <= offset]
 
     def restart(self, offset: int) -> None:
-        """The log was emptied, starts at `offset`, and is so on the disk."""
+        """Reset after the log was durably emptied and now starts at `offset`."""
         self.lower(0)
         self.recovery_point = offset
 
     # One flush
 
     def begin(self, *, up_to: int | None = None) -> FlushJob:
-        """First step of a flush whose middle, `FlushJob.run`, happens in another thread.
+        """Prepare a flush; `FlushJob.run` then performs it in another thread.
 
         Its job is all that has to be synced for everything below `up_to` to count as flushed.
-        Sealed segments are always synced; the growing one only where `up_to` reaches into it
+        Sealed segments are always synced; the active one only where `up_to` reaches into it
         (None: up to its end). `finish`, `fail` or `abandon` must follow, on this thread.
 
         Raises:
             KafkaError: the log was closed or deleted.
-            StorageError: the disk refused; nothing is changed.
+            StorageError: disk I/O failed; nothing is changed.
         """
         log = self._log
         log.check_open()
@@ -240,7 +240,7 @@ class LogFlusher:
             job.directories.append(directory.rpartition("/")[0])
 
     def finish(self, job: FlushJob) -> None:
-        """The job's files are on the disk."""
+        """Advance the recovery point after the job succeeded."""
         job.release()
         if job.epochs is not None:
             self._epochs_version = max(self._epochs_version, job.epochs[2])
@@ -256,8 +256,8 @@ class LogFlusher:
         self._is_new = self._is_new or len(job.directories) > 1
 
     def fail(self, job: FlushJob, error: OSError) -> StorageError:
-        """A sync failed, so nothing is believed any more: the directory goes offline, for the kernel
-        may have dropped the bytes and say yes the next time. Returns the error to raise.
+        """Handle a failed sync and return the error to raise. The directory goes offline, because
+        the kernel may have dropped the bytes and report success next time.
 
         A file that could not be opened for want of descriptors is synced by the next flush.
 

@@ -1,8 +1,8 @@
 """All data directories of a broker (`log.dirs`) as one place for partition logs.
 
-A new log goes where the fewest are. A directory that fails is offline with its logs, and the others
-serve on; one that cannot be opened at the start is left out, unless it holds the metadata log. That
-one comes first here, whatever the order in `log.dirs`.
+A new log goes to the directory with the fewest logs. A failed directory goes offline with its logs
+while the others keep serving. One that cannot be opened at startup is skipped, unless it holds the
+metadata log. That directory comes first here, whatever the order in `log.dirs`.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ logger = logging.getLogger(__name__)
 
 
 class DirectoryStatus(NamedTuple):
-    """One of `log.dirs`, for people who ask."""
+    """The status of one of `log.dirs`."""
 
     path: str
     is_offline: bool
 
 
 class LogManager:
-    """What `LogDirectory` is for one folder, for several. Never empty."""
+    """Manages logs across one or more `LogDirectory` instances."""
 
     def __init__(
         self, directories: Sequence[LogDirectory], places: LogPlaces, *, missing: Sequence[str]
     ) -> None:
-        """`missing`: directories that are not here, though logs may lie in them."""
+        """`missing`: unavailable directories that may hold logs."""
         self._directories = list(directories)
         self._places = places
         self._missing = list(missing)
@@ -91,9 +91,9 @@ class LogManager:
         starts_anew: bool = False,
         open_files_max: int | None = None,
     ) -> LogManager:
-        """Open them all, as `LogDirectory.open` does.
+        """Open every directory, as `LogDirectory.open` does.
 
-        `starts_anew`: what is missing begins anew, and what does not fit is set aside.
+        `starts_anew`: recreate missing logs and set inconsistent data aside.
 
         Raises:
             ConfigError: one is in use, another broker's, or of a newer format; the metadata log is
@@ -173,14 +173,14 @@ class LogManager:
                 key = log.topic_id, log.partition
                 if log.log_end_offset < places.given_up.get(key, df.NO_PLACE).flushed_to:
                     directory.give_up_rest(key)
-        if starts_anew:  # A crash must not bring back what was given up.
+        if starts_anew:  # A crash must not bring back the discarded state.
             for directory in opened:
                 directory.write_checkpoints()
             manager._write_places()
         return manager
 
     def settle_identity(self, cluster_id: str) -> None:
-        """Write `meta.properties` where it was lost: the metadata log says whose cluster this is.
+        """Recreate lost `meta.properties` files with the metadata log's cluster id.
 
         Raises:
             DirectoriesError: a directory says that it is another cluster's.
@@ -198,7 +198,7 @@ class LogManager:
         self.cluster_id = cluster_id
 
     def remember_voters(self, voters: str) -> None:
-        """Write down who keeps the metadata of this node's cluster."""
+        """Record the metadata quorum's voters in `meta.properties`."""
         self._directories[METADATA_DIRECTORY].remember_voters(voters)
 
     # The logs
@@ -224,20 +224,20 @@ class LogManager:
         return None
 
     def is_damaged(self, topic_id: uuid.UUID, partition: int) -> bool:
-        """Whether the log is offline because of what was found in its files."""
+        """Whether the log is offline because its files are damaged."""
         return any(d.is_damaged(topic_id, partition) for d in self._directories)
 
     def is_lost(self, topic_id: uuid.UUID, partition: int) -> bool:
-        """Whether a log that `get` does not find had records all the same: it must not begin anew."""
+        """Whether a log that `get` does not find had records, and so must not be recreated."""
         key = topic_id, partition
         return self.is_damaged(*key) or key in self._places.lost
 
     def is_given_up(self, topic_id: uuid.UUID, partition: int) -> bool:
-        """Whether a log that had records begins anew, as `log.dirs.start.anew` asks."""
+        """Whether a log that had records is recreated empty, as `log.dirs.start.anew` asks."""
         return (topic_id, partition) in self._places.given_up and not self.has(topic_id, partition)
 
     def report_lost(self, topic: str, topic_id: uuid.UUID, partition: int) -> None:
-        """Have the log say why a partition is offline, unless it did for the whole directory."""
+        """Log why a partition is offline, unless its whole directory was reported."""
         key = topic_id, partition
         place = self._places.lost.get(key)
         for directory in self._directories:
@@ -257,12 +257,12 @@ class LogManager:
         return any(directory.has(topic_id, partition) for directory in self._directories)
 
     def log_keys(self) -> list[df.LogKey]:
-        """Of every log, damaged or not."""
+        """The keys of every log, damaged or not."""
         logs = [(log.topic_id, log.partition) for log in self.all()]
         return logs + [key for directory in self._directories for key in directory.damaged]
 
     def delete(self, topic_id: uuid.UUID, partition: int) -> None:
-        """Take a log away, damaged or not, at once; its files go later. No log is fine, too.
+        """Delete a log if it exists, damaged or not; its files are removed later.
 
         Raises OSError.
         """
@@ -276,7 +276,7 @@ class LogManager:
         return {key: stray for d in self._directories for key, stray in d.strays.items()}
 
     def set_aside(self, topic_id: uuid.UUID, partition: int) -> str:
-        """Keep the files of a log that nobody knows under another name; that path.
+        """Rename a log of an unknown topic to a stray name; return the new path.
 
         Raises StorageError.
         """
@@ -293,7 +293,7 @@ class LogManager:
         directory = holders[0]
         directory.bring_back(*key)
         self._places.lost.pop(key, None)
-        self._note_cut(directory, key)  # What was remembered was of the log in its place.
+        self._note_cut(directory, key)  # The recorded state was that of the log it replaces.
 
     # The directories
 
@@ -303,19 +303,19 @@ class LogManager:
 
     @property
     def paths(self) -> list[str]:
-        """Of those that are here, the one with the metadata log first."""
+        """The paths of the open directories, the one with the metadata log first."""
         return [directory.path for directory in self._directories]
 
     def reserve(self) -> Reserve:
-        """Of the directory with the metadata log."""
+        """The disk space reserve of the directory with the metadata log."""
         first = self._directories[METADATA_DIRECTORY]
         return Reserve(first.files, first.path)
 
     def believed_ms(self, now_ms: int) -> int:
-        """The latest time that a broker believed here before this start; 0 if there was none.
+        """The latest trusted time before this start; 0 if no broker ran here.
 
-        That is when it last wrote checkpoints. But where the clock went ahead less than an hour ago
-        those have times that it did not believe: a restart must not make them true.
+        Normally the time of the last checkpoint. If the clock jumped ahead less than an hour ago,
+        checkpoints carry untrusted times, and a restart must not make them trusted.
         """
         return self._believed_ahead_ms(now_ms) or max(d.last_used_ms for d in self._directories)
 
@@ -326,15 +326,15 @@ class LogManager:
         return believed_ms + passed_ms if 0 <= passed_ms < PATIENCE_MS else None
 
     def note_clock_ahead(self, *, believed_ms: int, now_ms: int) -> None:
-        """Remember for the next start that the clock is not believed; in any thread."""
+        """Remember for the next start that the clock is not trusted; in any thread."""
         if self._believed_ahead_ms(now_ms) is not None:
-            return  # The hour has begun, before a restart.
+            return  # The one-hour pause began before a restart.
         data = encode_checkpoint([(believed_ms, now_ms)])
         self._directories[METADATA_DIRECTORY].write_note(df.CLOCK_AHEAD, data)
 
     @property
     def directory_ids(self) -> tuple[uuid.UUID, ...]:
-        """Of those that are here, sorted."""
+        """The ids of the open directories, sorted."""
         return tuple(sorted(decode_topic_id(d.directory_id) for d in self._directories))
 
     def statuses(self) -> list[DirectoryStatus]:
@@ -342,21 +342,21 @@ class LogManager:
         return found + [DirectoryStatus(path, is_offline=True) for path in self._missing]
 
     async def keep_log_start(self, log: PartitionLog) -> None:
-        """Return once a crash cannot move the log's start back any more. Raises StorageError."""
+        """Return once the log start offset is durable. Raises StorageError."""
         key = log.topic_id, log.partition
         for directory in self._directories:
             if directory.get(*key) is log:
                 await directory.keep_log_starts()
 
     def note_written(self) -> None:
-        """Remember how far the logs have come, for a start after a crash."""
+        """Record the log end offsets, for a start after a crash."""
         for directory in self._directories:
             if directory.health.failure is None:
                 directory.note_written()
 
     async def write_checkpoints(self) -> None:
-        """Of every directory that is not offline, in a thread: it takes up to eight syncs of the
-        disk. Raises StorageError, the others are written.
+        """Write the checkpoints of every online directory, in a thread: it takes up to eight syncs.
+        If one fails, writes the others and then raises StorageError.
         """
         failed: StorageError | None = None
         for directory in self._directories:
@@ -380,10 +380,10 @@ class LogManager:
         return health.storage_error("write checkpoints", error)
 
     def close(self, *, clean: bool = True) -> None:
-        """Close them all as `LogDirectory.close` does; raises the first error at the end."""
+        """Close every directory as `LogDirectory.close` does; raises the first error at the end."""
         failed: OSError | None = None
         steps: list[Callable[[], None]] = [partial(d.close, clean=clean) for d in self._directories]
-        if clean:  # Each notes what all of them flushed.
+        if clean:  # Flush all first: each directory records the recovery points of all.
             flushes = [directory.flush_to_close for directory in self._directories]
             steps = [*flushes, self._write_places, *steps]
         for step in steps:

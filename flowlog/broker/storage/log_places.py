@@ -1,12 +1,12 @@
-"""Which directory each log lies in, kept beside the metadata log: so a log that is gone is missed.
+"""Records each log's directory next to the metadata log, so that missing logs are detected.
 
-A partition without records has no folder. One whose folder is not found may be such a partition,
-or its disk is not mounted, somebody removed the folder, or an older copy of the directory took its
-place. Where it had records before, it must not begin anew.
+A partition without records has no folder. One whose folder is not found may be such a partition, or
+its disk is not mounted, somebody removed the folder, or an older copy of the directory took its
+place. Where it had records before, it must not be recreated.
 
 `partition-directories` has the logs whose folders survive a loss of power; it is written with the
-other checkpoints. `partition-directories.new` has those made since, a line each. The other directories
-have a copy of the former: so an older copy of the first one is found out, too.
+other checkpoints. `partition-directories.new` has those made since, a line each. The other
+directories have a copy of the former: this also detects a stale copy of the first directory.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ logger = logging.getLogger(__name__)
 
 
 class LogPlaces:
-    """What is remembered of the directories and their logs; `lost` are those not found."""
+    """The recorded directories and their logs; `lost` holds the logs that were not found."""
 
     def __init__(self, files: FileSystem, directory: str, *, starts_anew: bool) -> None:
-        """`directory` is the one with the metadata log. `starts_anew`: nothing is missed.
+        """`directory` holds the metadata log. With `starts_anew`, nothing counts as missing.
 
-        Raises ConfigError if what was remembered is damaged.
+        Raises ConfigError if the recorded files are damaged.
         """
         self._files = files
         self._directory = directory
@@ -63,7 +63,7 @@ class LogPlaces:
             self._places = df.read_places(files, directory)
             self._new = self._read_new()
         self._newest = _decode_lines(self._new)
-        """What the new lines say that this start found."""
+        """The entries of `partition-directories.new` at startup."""
         self._written = b""
         self._starts_anew = starts_anew
         self.lost: Places = {}
@@ -79,7 +79,7 @@ class LogPlaces:
     # Starting
 
     def id_of(self, path: str) -> str | None:
-        """The directory.id that a directory had there."""
+        """The directory.id last recorded for `path`."""
         return next((name for name, known in self._known.items() if known == path), None)
 
     def place_of(self, key: df.LogKey) -> df.LogPlace | None:
@@ -87,8 +87,8 @@ class LogPlaces:
         return self._newest.get(key) or self._places.get(key)
 
     def check_mounted(self, found: FoundDirectory, every: Iterable[FoundDirectory]) -> None:
-        """Raises OSError for an empty directory while one with logs is missing: nothing may go into
-        it, for the disk that is mounted there later would hide it.
+        """Raise OSError for an empty directory while one with logs is missing. It may be a mount
+        point, and mounting the disk later would hide anything written there.
         """
         if found.error is not None:
             raise found.error
@@ -98,7 +98,7 @@ class LogPlaces:
             raise FileNotFoundError(errno.ENOENT, what)
 
     def _id_in(self, found: FoundDirectory) -> str | None:
-        """The directory.id of one that holds something."""
+        """The directory.id of a non-empty directory."""
         if found.identity is not None:
             return found.identity.get("directory.id")
         return None if found.is_empty else self.id_of(found.path)
@@ -110,12 +110,12 @@ class LogPlaces:
     def compare(self, directories: Sequence[LogDirectory]) -> None:
         """Find out what is missing, and remember the directories that are here.
 
-        A log that ends before what was on the disk is of an older copy: it goes offline, for its
-        next records would get offsets that readers know already.
+        A log that ends before its recorded recovery point is a stale copy. It goes offline, because
+        new records would reuse offsets that consumers have already seen.
 
         Raises:
             DirectoriesError: the first directory is the older copy.
-            OSError: the disk refused.
+            OSError: disk I/O failed.
         """
         if self._starts_anew:
             write_file(self._files, f"{self._path}{df.NEW_SUFFIX}", b"")
@@ -152,12 +152,12 @@ class LogPlaces:
                 continue
             elif key not in new or place.directory_id not in here or key in of_this_boot:
                 self.lost[key] = place  # Else a loss of power took the new folder with its records.
-        # The copies are written last: one that says more than the original is the newer one.
+        # The copies are written last, so a copy that is ahead shows that the original is stale.
         for other in () if self._starts_anew else directories[1:]:
             copy = self._read_copy(other.path)
             for key, place in copy.items():
                 if key in new:
-                    continue  # It was cut, or began anew, since the copy was written.
+                    continue  # Truncated or recreated since the copy was written.
                 for directory in directories:
                     if directory.directory_id == place.directory_id:
                         self._check_age(directory, key, place, here.values())
@@ -167,7 +167,7 @@ class LogPlaces:
     def _check_age(
         self, directory: LogDirectory, key: df.LogKey, place: df.LogPlace, paths: Iterable[str]
     ) -> None:
-        """Take a log offline that is of an older copy. Raises DirectoriesError if this directory is."""
+        """Take a stale log offline. Raises DirectoriesError if the metadata directory is stale."""
         log = directory.get(*key)
         if log is None or log.log_end_offset >= place.flushed_to:
             return
@@ -199,9 +199,9 @@ class LogPlaces:
     # Serving
 
     def add(self, log: PartitionLog, directory_id: str, *, is_durable: bool = False) -> None:
-        """Note that a log got its folder, or that what was flushed of it is about to go.
+        """Record that a log got its folder, or that flushed data is about to be truncated.
 
-        Without room for that the next checkpoint does.
+        If the disk is full, the next checkpoint records it.
         """
         words = (
             encode_topic_id(log.topic_id),
@@ -222,8 +222,8 @@ class LogPlaces:
             self._new += line
 
     def begin_write(self, directories: Sequence[LogDirectory]) -> Callable[[], None]:
-        """Note where the logs are now; what is returned writes it down, in any thread, and raises
-        OSError. `finish_write` must follow.
+        """Capture where the logs are now. Return a function that writes it, on any thread, and
+        raises OSError. `finish_write` must follow.
         """
         places: Places = {}
         changed: list[str] = []
@@ -253,7 +253,7 @@ class LogPlaces:
                 other.write_note(df.PLACES, data)
 
     def finish_write(self) -> None:
-        """It is written: what was new then is no more. Raises OSError."""
+        """Drop the `.new` entries that the finished write covers. Raises OSError."""
         self._places = self._begun
         if self._begun_new:
             self._new = self._new[self._begun_new :]
@@ -261,7 +261,7 @@ class LogPlaces:
 
 
 def report_missing_folder(files: FileSystem, name: str, directory: str, key: df.LogKey) -> None:
-    """One line for people: a partition is offline whose directory is here."""
+    """Log that a partition is offline because its folder is missing from a data directory."""
     path = f"{directory}/{directory_name(*key)}"
     logger.error(
         "storage.missing: %s is offline: its folder %s is %s. Put the folder back there, or into"
@@ -275,7 +275,7 @@ def report_missing_folder(files: FileSystem, name: str, directory: str, key: df.
 
 
 def report_missing(paths: Iterable[str], lost_count: int) -> None:
-    """One line for people: what is not here, and what to do."""
+    """Log which directories are missing and what to do about it."""
     logger.error(
         "storage.offline: %s is missing; %d partitions with records are offline until it is back."
         " Mount or name it and start again; if it is permanently lost, start once with -X %s=true",
@@ -286,7 +286,7 @@ def report_missing(paths: Iterable[str], lost_count: int) -> None:
 
 
 def _decode_lines(data: bytes, *, boot_id: str | None = None) -> Places:
-    """The lines that are whole; with a `boot_id` those written since the machine started."""
+    """Decode the complete lines; with a `boot_id`, only those written during that boot."""
     places: Places = {}
     for line in data.decode("ascii", "replace").split("\n")[:-1]:
         with suppress(ValueError):

@@ -1,4 +1,4 @@
-"""How records come out of a partition log: by offset within limits, by time, and what was aborted."""
+"""Reading a partition log: by offset within limits, by timestamp, and aborted transactions."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 CHUNK_BYTES: Final = 1 << 20
 NO_LIMIT: Final = 2**63 - 1
 EMPTY_READS_MAX: Final = 100
-"""So many runs of batches without records are passed over at once; each may be a file to open."""
+"""The most runs of empty batches that one read skips; each may mean opening a file."""
 
 logger = logging.getLogger(__name__)
 
@@ -62,7 +62,7 @@ logger = logging.getLogger(__name__)
 class LogReader:
     """Finds records between the log's start and end, and verifies them before anybody gets them.
 
-    It changes nothing of the log but what is known of its files: indexes, damage, what was verified.
+    It changes only derived state: indexes, known damage and verified ranges.
     """
 
     __slots__ = ("_environment", "_errors", "_log", "_segments")
@@ -93,7 +93,7 @@ class LogReader:
 
         Raises:
             KafkaError: OFFSET_OUT_OF_RANGE, or CORRUPT_MESSAGE for a damaged log file.
-            StorageError: the disk refused.
+            StorageError: disk I/O failed.
         """
         found = self.maybe_read(
             start_offset, end_offset=end_offset, max_bytes=max_bytes, min_one_batch=min_one_batch
@@ -114,9 +114,9 @@ class LogReader:
     ) -> bytes | StoredRecords | RangeCheck:
         """As `read`, unless more than `check_max_bytes` have to be checked before they are served.
 
-        Then it is for the caller to have `run_check` do so and to ask again. More than
-        `read_max_bytes` are not read here either: the caller does so piece by piece.
-        `passes_empty`: go on where there would be no record in what is read.
+        In that case the caller runs `run_check` and retries. More than `read_max_bytes` are
+        returned as `StoredRecords`, for the caller to read in pieces. `passes_empty`: skip ahead if
+        the result would contain no records.
         """
         found = self._slice(
             start_offset, end_offset=end_offset, max_bytes=max_bytes, min_one_batch=min_one_batch
@@ -179,11 +179,11 @@ class LogReader:
         check_max_bytes: int,
         read_max_bytes: int,
     ) -> bytes | StoredRecords | RangeCheck:
-        """The next records behind batches that compaction left without any; if there are none, the
-        last such batches, so that the reader's position gets to the end.
+        """Read the next records after batches that compaction emptied. If there are none, return
+        the last empty batches, so that the consumer's position reaches the end.
 
-        librdkafka takes an answer without a record for one that was cut short: it asks for more
-        bytes each time, and says in the end that a record is too large.
+        librdkafka treats a response without records as truncated: it fetches more bytes each time
+        and finally reports that a record is too large.
         """
         for _ in range(EMPTY_READS_MAX):
             try:
@@ -206,7 +206,7 @@ class LogReader:
         return empty
 
     def _survey(self, segment: LogSegment) -> None:
-        """Find out here and now what of a segment is damaged."""
+        """Scan a segment for damage, synchronously."""
         try:
             segment.rebuild_wrong_indexes()
         except DISK_ERRORS as error:
@@ -215,7 +215,7 @@ class LogReader:
     async def run_check(self, check: RangeCheck) -> None:
         """Check in a thread; the loop goes on meanwhile. Raises as `read`.
 
-        Where something is wrong the whole segment is read, to tell what of it is damaged.
+        If the check fails, the whole segment is scanned to locate the damage.
         """
         log, survey = check.segment.log, SegmentSurvey(check.segment)
         try:
@@ -239,7 +239,7 @@ class LogReader:
     def _slice(
         self, start_offset: int, *, end_offset: int | None, max_bytes: int, min_one_batch: bool
     ) -> FileSlice | None:
-        """Where the bytes lie that `read` would return; None if there are none.
+        """Locate the bytes that `read` would return; None if there are none.
 
         Where the indexes of a segment are wrong, or it is damaged, its `check` will not pass.
         """
@@ -382,17 +382,17 @@ class LogReader:
         except DISK_ERRORS as error:
             raise self._errors.translate("look up a timestamp in", error) from error
 
-    # What was aborted
+    # Aborted transactions
 
     def aborted_transactions(self, start_offset: int, end_offset: int) -> list[AbortedTransaction]:
         """Every aborted transaction that overlaps [start, end), in the order of the markers.
 
-        Of open transactions nothing is known yet: who wants all that is aborted in the range asks
-        for one that ends at the last stable offset or before.
+        Open transactions are undecided, so the result is complete only if the range ends at or
+        before the last stable offset.
 
         Raises:
             KafkaError: CORRUPT_MESSAGE for a damaged log file.
-            StorageError: the disk refused.
+            StorageError: disk I/O failed.
         """
         aborted: list[AbortedTransaction] = []
         active = self._segments.active
@@ -411,9 +411,9 @@ class LogReader:
         return aborted
 
     def load_transactions(self, missing: Collection[int] = ()) -> None:
-        """Have the growing segment's index in memory, where it is continued; once, at the start.
+        """Load the active segment's transaction index for appending; once, at startup.
 
-        `missing`: base offsets of segments whose index is gone; it is made anew.
+        `missing`: base offsets of segments whose index is gone; it is rebuilt.
         Raises OSError, or CorruptBatchError for a damaged log file.
         """
         for segment in self._segments:
@@ -422,7 +422,7 @@ class LogReader:
                 self.transaction_index(segment)
 
     def transaction_index(self, segment: LogSegment) -> TransactionIndex:
-        """Load the index of a segment that has one; it is made anew if it cannot be right."""
+        """Load the transaction index of a segment that has one; rebuild it if it is corrupt."""
         transactions = segment.transactions
         if segment.is_sealed:
             self._environment.indexes.touch(segment)
@@ -545,7 +545,7 @@ def _find_latest(
 
 
 def _cut_batch(segment: LogSegment, log_start_offset: int) -> Located | None:
-    """The batch of which the first records were deleted, and not all; None if there is none."""
+    """The batch that straddles the log start offset; None if there is none."""
     if segment.base_offset >= log_start_offset:
         return None
     first = find_batch(segment, log_start_offset)
@@ -566,7 +566,7 @@ def _largest_from(segment: LogSegment, start_offset: int) -> int:
 
 
 def _read_transaction_index(segment: LogSegment) -> TransactionIndex:
-    """Read the file and hold each entry against the records that it is about.
+    """Read the transaction index and verify each entry against the log.
 
     Raises CorruptIndexError, or CorruptBatchError for a damaged log file.
     """
@@ -581,7 +581,7 @@ def _read_transaction_index(segment: LogSegment) -> TransactionIndex:
 
 
 def _check_marker(segment: LogSegment, entry: AbortedTransaction) -> None:
-    """An entry whose marker is damaged is believed: nothing else tells of the transaction."""
+    """Verify an entry's marker. If the marker is damaged, trust the entry as the only evidence."""
     try:
         if _has_marker(segment, entry):
             return
@@ -589,7 +589,7 @@ def _check_marker(segment: LogSegment, entry: AbortedTransaction) -> None:
         if segment.is_rebuilt:
             raise
     if not segment.is_rebuilt:
-        segment.rebuild_wrong_indexes()  # Tells what is damaged.
+        segment.rebuild_wrong_indexes()  # Locates the damage.
     if segment.damage_at(entry.last_offset) is None:
         raise CorruptIndexError(f"no marker says so: {entry}")
 
@@ -605,7 +605,7 @@ def _has_marker(segment: LogSegment, entry: AbortedTransaction) -> bool:
 
 
 def _check_first(segment: LogSegment, entry: AbortedTransaction) -> None:
-    """Compaction may have taken the records away; but if there is one, it starts there."""
+    """Verify that the transaction starts at `first_offset`, unless that was compacted away."""
     located = find_batch(segment, entry.first_offset)
     if located is None:
         return  # All that follows in the segment is damaged.

@@ -1,4 +1,4 @@
-"""Finding the damage in a partition log, and taking it out for good once an operator decides so."""
+"""Finding damage in a partition log, and removing it permanently at an operator's request."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from flowlog.records.rewriting import assign_offset
 
 
 def find_damage(log: PartitionLog) -> list[DamagedRange]:
-    """Read all of the log; what is damaged of it, in order. Raises StorageError."""
+    """Scan the whole log and return its damaged ranges in order. Raises StorageError."""
     found = []
     try:
         for segment in log.segments:
@@ -42,7 +42,7 @@ def find_damage(log: PartitionLog) -> list[DamagedRange]:
 
 
 def remove_damage(log: PartitionLog) -> list[DamagedRange]:
-    """Write damaged segments anew with what is good of them; what is given up, in order.
+    """Rewrite damaged segments with only their valid batches; return the lost ranges in order.
 
     Readers pass over the lost offsets from now on, as over those that compaction took away. The
     damaged bytes are kept beside the log, in `.cut` files. A crash leaves the old segment or the
@@ -104,8 +104,7 @@ def _copy_good(
 ) -> None:
     """Copy the good batches, and put empty ones in the place of what was lost.
 
-    Where that was the marker of an aborted transaction it is written again: without it the
-    transaction's records would count.
+    A lost abort marker is rewritten, or the transaction's records would count as committed.
     """
     producer_epochs: dict[int, int] = {}
     leader_epoch = log.epochs.epoch_for_offset(segment.base_offset)

@@ -1,10 +1,10 @@
 """Segments that lost their file, or the end of it, while no broker ran.
 
-Names and sizes alone do not tell: retention deletes segments, and compaction leaves gaps. So a clean
-stop writes down how long each file is (in `.kafka_cleanshutdown`), a running broker does, too (in
-`written-logs`), and the next start compares: logs, and the indexes of aborted transactions, which may
-be older copies. What logs miss is noted in a file `….lost` beside the segment. The note stays, whatever
-stops follow, until the `.log` file is put back, or the segment is deleted or salvaged.
+Names and sizes alone do not tell: retention deletes segments, and compaction leaves gaps. So a
+clean stop writes down how long each file is (in `.kafka_cleanshutdown`), a running broker does, too
+(in `written-logs`), and the next start compares: logs, and the indexes of aborted transactions,
+which may be older copies. Missing log data is noted in a file `….lost` beside the segment. The note
+stays, across restarts, until the `.log` file is put back, or the segment is deleted or salvaged.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ class LostSegments:
     size_bytes: dict[int, int] = field(default_factory=dict)
     """How long a `.log` file was before it lost something, by base offset."""
     unindexed: set[int] = field(default_factory=set)
-    """Base offsets of segments whose transaction index has to be made again."""
+    """Base offsets of segments whose transaction index has to be rebuilt."""
     notes_to_remove: list[str] = field(default_factory=list)
-    """Of segments that are whole again, once all their indexes are made."""
+    """The `.lost` files of restored segments, to remove once their indexes are rebuilt."""
 
 
 def encode_closed(segments: Iterable[ClosedSegment]) -> str:
@@ -74,9 +74,9 @@ def decode_closed(text: str) -> list[ClosedSegment]:
 
 
 def has_grown(names: dict[str, DirEntry], closed: str) -> bool:
-    """Whether a log has more than when it was `closed`: then that was at an earlier stop.
+    """Whether the log has grown since `closed`, which then dates from an earlier stop.
 
-    So it is where a newer copy of a data folder was laid over an older one.
+    This happens when a newer copy of a data directory is copied over an older one.
     """
     sizes = {segment.base_offset: segment.size_bytes for segment in decode_closed(closed)}
     return any(found.size_bytes > sizes.get(found.base_offset, 0) for found in _found(names))
@@ -92,9 +92,9 @@ def put_back(names: dict[str, DirEntry], closed: str) -> int | None:
 def find_foreign(
     files: FileSystem, directory: str, names: dict[str, DirEntry], closed: str
 ) -> Iterator[tuple[list[ClosedSegment], int]]:
-    """Files in the range of a sealed segment that cannot be that segment, and where the range ends.
+    """Yield files in a sealed segment's range that are not that segment, and the range's end.
 
-    They are larger than it was, or begin inside it: copies from before a compaction are.
+    They are larger than it was, or begin inside it, like copies from before a compaction.
     """
     found = _found(names)
     bases = [segment.base_offset for segment in found]
@@ -118,7 +118,7 @@ def find_lost(
 
     Raises:
         CorruptCheckpointError: a note is damaged.
-        OSError: the disk refused.
+        OSError: disk I/O failed.
     """
     lost = _read_notes(files, directory, names)
     if closed and closed != encode_closed(_found(names)):
@@ -129,7 +129,7 @@ def find_lost(
                 lost.unindexed.add(base_offset)
                 if names.pop(name, None) is not None:
                     files.remove(f"{directory}/{name}")
-        for base_offset, size_bytes, _ in were_there[:-1]:  # Of the last the end offset tells.
+        for base_offset, size_bytes, _ in were_there[:-1]:  # The end offset checks the last one.
             entry = names.get(file_name(base_offset, LOG))
             is_short = (0 if entry is None else entry.size_bytes) < size_bytes
             if is_short and base_offset not in lost.size_bytes:
@@ -143,7 +143,7 @@ def find_lost(
         for base_offset in lost.size_bytes:
             name = file_name(base_offset, LOG)
             if base_offset < last and name not in names:
-                # Retention counts its age from when it was missed.
+                # Retention counts its age from when the loss was detected.
                 noted_ms = names[file_name(base_offset, LOST)].modified_ms
                 names[name] = DirEntry(name, 0, is_directory=False, modified_ms=noted_ms)
     return lost
@@ -175,7 +175,7 @@ def _read_note(files: FileSystem, path: str) -> tuple[int, int]:
 
 
 def _read_notes(files: FileSystem, directory: str, names: dict[str, DirEntry]) -> LostSegments:
-    """Earlier losses. Where the file was put back its indexes go: they are of what was left."""
+    """Read earlier `.lost` notes. If a file was restored, remove its now stale indexes."""
     lost = LostSegments()
     for name in [name for name in names if name.endswith(LOST)]:
         parsed = parse(name)

@@ -1,9 +1,9 @@
-"""Finding the batch behind one that cannot be read.
+"""Finding the next valid batch after a corrupt one.
 
-Mostly the damaged batch still says how long it is. Where its length is wrong, its checksum proves
-where it ended: a batch that a client stored inside of a record does not pass for one of the log.
-Where more is damaged than that, the first place counts, behind what the header claims if there is
-one, that has a whole batch with a right checksum and offsets that fit.
+Usually the corrupt batch's length is intact. If not, its checksum shows where it ends, so a batch
+that a client embedded in a record is not mistaken for one of the log. With worse damage, the scan
+takes the first complete batch with a valid checksum and plausible offsets, after the end that the
+header claims if there is a header.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from flowlog.records.batch import (
 )
 
 PROOF_BYTES: Final = 16 * 1024 * 1024
-"""How far behind such a place the end of the damaged batch is still looked for."""
+"""How far past such a candidate the search for the corrupt batch's end continues."""
 _MAGIC_POSITION: Final = 16
 _MAGIC_BYTE: Final = bytes([MAGIC])
 _START: Final = Struct(">qi4xbI2xi")
@@ -31,7 +31,7 @@ _START: Final = Struct(">qi4xbI2xi")
 
 
 class Next(NamedTuple):
-    """What follows on a damaged batch."""
+    """The result of searching past a corrupt batch."""
 
     position: int | None
     """Where the next good batch starts; None if there is none."""
@@ -40,7 +40,7 @@ class Next(NamedTuple):
 
 
 class NextBatch:
-    """Looks through `[0, end)` of a file for batches with offsets in `[next_offset, bound_offset)`."""
+    """Searches `[0, end)` of a file for batches with offsets in `[next_offset, bound_offset)`."""
 
     def __init__(self, file: Readable, end: int, *, next_offset: int, bound_offset: int) -> None:
         self._file = file
@@ -49,7 +49,7 @@ class NextBatch:
         self._bound_offset = bound_offset
 
     def find(self, damaged: int) -> Next:
-        """What follows on the damaged batch at that position."""
+        """Find the next valid batch after the corrupt one at position `damaged`."""
         position, size = damaged, self._size_at(damaged)
         while size is not None:
             position += size
@@ -63,7 +63,7 @@ class NextBatch:
         return self._search(damaged)
 
     def _search(self, damaged: int) -> Next:
-        """Look at every place behind `damaged` where a header may stand."""
+        """Try every possible header position after `damaged`."""
         head = self._file.pread(HEADER_BYTES, damaged)
         if len(head) < HEADER_BYTES:
             return Next(None)
@@ -90,7 +90,7 @@ class NextBatch:
         return Next(behind, may_be_more=inside)
 
     def _candidates(self, position: int) -> Iterator[int]:
-        """Places from `position` on where a header may stand, ascending."""
+        """Possible header positions from `position` on, ascending."""
         while position + HEADER_BYTES <= self._end:
             chunk = self._file.pread(min(SCAN_CHUNK_BYTES, self._end - position), position)
             last = len(chunk) - HEADER_BYTES
@@ -126,7 +126,7 @@ class NextBatch:
         return size if length >= BATCH_LENGTH_MIN and position + size <= self._end else None
 
     def _is_good(self, position: int) -> bool:
-        """Whether a whole batch with the right checksum stands there and fits."""
+        """Whether a complete batch with a valid checksum and plausible offsets starts there."""
         head = self._file.pread(HEADER_BYTES, position)
         if len(head) < HEADER_BYTES or not self._fits(head, 0, position):
             return False

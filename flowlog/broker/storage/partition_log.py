@@ -1,4 +1,4 @@
-"""The log of one partition: append, roll, truncate, delete. What everything else stands on.
+"""The log of one partition: append, roll, truncate, delete.
 
 `PartitionLog` owns the segments, all offsets, and the policy: when to roll, what to delete. Its parts
 do the rest: `log.reader` finds records and verifies them, `log.flusher` brings them to the disk.
@@ -69,12 +69,12 @@ CLIENT: Final = AppendOrigin.CLIENT
 
 
 class AppendResult(NamedTuple):
-    """Where a batch went; offsets inclusive. A duplicate's are those it got the first time."""
+    """The offsets of an appended batch, inclusive; for a duplicate, its original offsets."""
 
     base_offset: int
     last_offset: int
     log_append_time_ms: int
-    """-1 unless the topic takes the broker's time."""
+    """-1 unless the topic uses LogAppendTime."""
     log_start_offset: int
     is_duplicate: bool
 
@@ -85,8 +85,8 @@ class PartitionLog:
     Invariant: `log_start_offset <= log_end_offset`; offsets are given out in order and once;
     `recovery_point <= log_end_offset`, and what lies below it survives a loss of power.
 
-    What touches the disk raises StorageError when it fails; reading a damaged batch raises
-    KafkaError CORRUPT_MESSAGE, and what lies before and behind it can be read.
+    Disk operations raise StorageError on failure. Reading a damaged batch raises KafkaError
+    CORRUPT_MESSAGE; the batches before and after it stay readable.
     """
 
     def __init__(
@@ -119,15 +119,15 @@ class PartitionLog:
         self.log_start_offset = log_start_offset
         self.log_end_offset = segments.active.next_offset
         self.checkpointed_high_watermark = 0
-        """For whoever replicates: read at start, written with the other checkpoints."""
+        """For replication: read at start, written with the other checkpoints."""
         self.cleaned_to = 0
         """Exclusive: what lies below was compacted; kept in `cleaner-offset-checkpoint`."""
         self.before_truncation: Callable[[], None] = _nothing
         """Set by the log directory: makes recovery point and log start durable before a cut."""
         self.before_removal: Callable[[], None] = _nothing
-        """Set by the log directory: hears before files of the log go away or get shorter."""
+        """Set by the log directory: called before the log's files are removed or truncated."""
         self.is_closed = False
-        """Closed or deleted: whoever still holds the log hears so instead of touching its files."""
+        """Closed or deleted: further use raises instead of touching the files."""
         self.last_used_ms = now_ms
         """When the last record came, or the log was opened."""
         self.environment = environment
@@ -150,7 +150,7 @@ class PartitionLog:
     def first_unstable_offset(self) -> int | None:
         """Where the oldest transaction starts that is open, or whose marker is not committed.
 
-        Not before the log's start: what was deleted is not waited for. None: there is none.
+        Never below the log start offset. None if there is no such transaction.
         """
         first = self.producers.transactions.first_unstable_offset
         return None if first is None else max(first, self.log_start_offset)
@@ -165,7 +165,7 @@ class PartitionLog:
 
     @property
     def has_files(self) -> bool:
-        """A log gets its folder with its first record."""
+        """Whether the log has a folder yet; it is created with the first record."""
         return self.segments.active.log.prepare is None
 
     @property
@@ -196,7 +196,7 @@ class PartitionLog:
             self.name,
             what,
         )
-        # A health of its own: the other logs go on, and appends need no further check.
+        # Use a separate health object: other logs stay online, and appends need no extra check.
         self._health = DirectoryHealth(self.directory, self.environment.files)
         self._health.failure = OSError(errno.ESTALE, what)
 
@@ -223,7 +223,7 @@ class PartitionLog:
         Raises:
             KafkaError: the batch is refused; nothing was written.
             TooLongHereError: its records have to be read by `conform` first.
-            StorageError: the disk refused or is full; nothing was appended.
+            StorageError: disk I/O failed or is full; nothing was appended.
         """
         if self.is_closed or self._health.failure is not None:
             self.check_open()
@@ -270,7 +270,7 @@ class PartitionLog:
         return tuple.__new__(AppendResult, fields)  # half the time of `AppendResult(...)`
 
     async def conform(self, batches: Buffer, *, now_ms: int) -> Buffer:
-        """Read a client's batch in a thread; what to append, checked and as the topic wants it.
+        """Validate and convert a client's batch in a thread; return the bytes to append.
 
         Raises:
             KafkaError: the batch is refused.
@@ -297,7 +297,7 @@ class PartitionLog:
         Raises:
             KafkaError: INVALID_PRODUCER_EPOCH or TRANSACTION_COORDINATOR_FENCED; nothing was
                 written.
-            StorageError: the disk refused; nothing was appended.
+            StorageError: disk I/O failed; nothing was appended.
         """
         self.producers.check_marker(
             producer_id,
@@ -321,7 +321,7 @@ class PartitionLog:
         Raises:
             KafkaError: CORRUPT_MESSAGE for a damaged batch or one that does not continue the log;
                 those before it were written.
-            StorageError: the disk refused.
+            StorageError: disk I/O failed.
         """
         self.check_open()
         self._health.check()
@@ -345,7 +345,7 @@ class PartitionLog:
         return AppendResult(base_offset, self.log_end_offset - 1, -1, self.log_start_offset, False)
 
     def _write_checked(self, checked: Sequence[_Checked], now_ms: int) -> None:
-        """Write a leader's batches: with one system call if the growing segment takes them all."""
+        """Write a leader's batches: with one system call if the active segment takes them all."""
         together = self._together(checked, now_ms) if len(checked) > 1 else None
         for batch, marker in checked:
             buffers: tuple[Buffer, ...] = ()
@@ -358,7 +358,7 @@ class PartitionLog:
                 self._note_producer(batch, marker, batch.base_offset, now_ms)
 
     def _together(self, checked: Sequence[_Checked], now_ms: int) -> memoryview | None:
-        """The bytes of all batches; None if the segment's size or age could end it between them."""
+        """The bytes of all batches; None if the segment might roll between them."""
         last, segment = checked[-1][0], self.segments.active
         size_bytes = last.position + last.size_bytes
         if not segment.size_bytes or must_roll(
@@ -384,7 +384,8 @@ class PartitionLog:
     ) -> None:
         """Put a batch at the end of the log, in a new segment if the old one is full.
 
-        `buffers` may go on with later batches. Those are then given without any: they are in the file.
+        `buffers` may also hold later batches. Those are then passed with no buffers, as they are
+        already in the file.
         """
         config = self.config
         size_bytes = batch.size_bytes
@@ -420,7 +421,7 @@ class PartitionLog:
             with suppress(OSError):  # The next append overwrites what this one left anyway.
                 segment.log.truncate(segment.size_bytes)
             if error.errno == errno.EFBIG and segment.size_bytes and not must_roll_now:
-                # No file may be as long as segment.bytes: `ulimit -f`, or the file system.
+                # `ulimit -f` or the file system limits files to less than segment.bytes.
                 self._write(batch, buffers, last_offset, leader_epoch, now_ms, must_roll_now=True)
                 return
             if self._free_space is not None and error.errno in NO_SPACE:
@@ -432,7 +433,7 @@ class PartitionLog:
         self.last_used_ms = segment.modified_ms = now_ms
 
     def roll(self) -> LogSegment:
-        """Seal the growing segment and start one at the log's end.
+        """Seal the active segment and start one at the log's end.
 
         Always at the very end, also where a follower's next batch has a later offset: recovery
         takes a gap between segments for lost records.
@@ -444,7 +445,7 @@ class PartitionLog:
         segment = LogSegment.create(self.directory, base_offset, self.environment)
         try:
             self.snapshots.write(base_offset, self.producers)
-            active.seal()  # Last: whatever fails before it leaves the old segment growing.
+            active.seal()  # Last, so that an earlier failure leaves the old segment active.
         except OSError:
             self._undo_roll(segment)
             raise
@@ -454,7 +455,7 @@ class PartitionLog:
         return segment
 
     def _undo_roll(self, segment: LogSegment) -> None:
-        """An empty segment left inside the log would hide what is appended before it ends."""
+        """Remove the new segment of a failed roll; it would hide later appends to the old one."""
         try:
             segment.remove()
         except OSError as error:
@@ -491,7 +492,7 @@ class PartitionLog:
             for entry in aborted_of(ended):
                 self.segments.active.transactions.add(entry)
 
-    # Truncating: records leave at the end
+    # Truncation
 
     def truncate_to(self, offset: int) -> int:
         """Remove every batch that reaches to `offset` or beyond; return the new log end offset.
@@ -500,7 +501,7 @@ class PartitionLog:
         """
         self.check_open()
         if offset >= self.log_end_offset:
-            self.epochs.truncate_from_end(self.log_end_offset)  # One that was led without records.
+            self.epochs.truncate_from_end(self.log_end_offset)  # Drops an epoch with no records.
             return self.log_end_offset
         if offset < self.segments[0].base_offset:
             return self.truncate_fully_and_start_at(offset)
@@ -511,9 +512,9 @@ class PartitionLog:
         return self.log_end_offset
 
     def cut_at_damage(self) -> int:
-        """Keep what lies before the first damaged record; return the new log end offset.
+        """Truncate at the first damaged record; return the new log end offset.
 
-        For one of several copies: the others give it the rest again.
+        For a replicated partition: this replica fetches the rest from the others.
         """
         self.check_open()
         damages = ((i, s.damaged[0]) for i, s in enumerate(self.segments) if s.damaged)
@@ -544,7 +545,7 @@ class PartitionLog:
     def take_back(self, offset: int) -> None:
         """Remove the batch at `offset`: the last one, of no producer, and never flushed.
 
-        Needs no room on the disk, unlike `truncate_to`: no checkpoint speaks of the batch yet. Works
+        Needs no room on the disk, unlike `truncate_to`: no checkpoint covers the batch yet. Works
         in a directory that went offline, too.
 
         Raises:
@@ -577,7 +578,7 @@ class PartitionLog:
         self._cut(index, position, end_offset)
 
     def _cut(self, index: int, position: int, end_offset: int) -> None:
-        """End the log at a position of one of its segments, in an order that a crash may interrupt."""
+        """Truncate the log at a position in one of its segments, in a crash-safe order."""
         segment = self.segments[index]
         if segment.transactions.has_any:
             self.reader.transaction_index(segment)  # In memory while the segment grows.
@@ -589,10 +590,10 @@ class PartitionLog:
         self._after_cut(end_offset)
 
     def _announce_cut(self, end_offset: int, *, log_start_offset: int) -> None:
-        """Before a cut the disk must know that less is flushed, and that the log may start earlier.
+        """Before truncating, persist the lower recovery point and log start offset.
 
-        Else a crash behind the cut would let recovery trust new bytes, or take the log for one
-        that ends before it starts.
+        Otherwise, after a crash, recovery would trust unflushed bytes or find a log that ends
+        before it starts.
         """
         self.flusher.lower(end_offset)
         self.cleaned_to = min(self.cleaned_to, end_offset)
@@ -601,7 +602,7 @@ class PartitionLog:
         self.before_truncation()
 
     def _after_cut(self, end_offset: int) -> None:
-        """Bring what is derived from the log in step with its new end; all of it to the disk."""
+        """Update derived state to the log's new end, and sync it."""
         self.log_end_offset = end_offset
         self._clean_end_offset = NEVER_CLEAN
         self.epochs.truncate_from_end(end_offset)
@@ -614,13 +615,13 @@ class PartitionLog:
         epochs_path = f"{self.directory}/{EPOCH_CHECKPOINT}"
         replace_file(self.environment.files, epochs_path, encode_epochs(self.epochs.entries))
 
-    # Deleting: records leave at the start, or are written anew
+    # Deletion and segment replacement
 
     def delete_records_before(self, offset: int) -> int:
         """Move the log start up to `offset` (DeleteRecords); return the log start offset.
 
-        Whole segments below it go with the next `apply_retention`, and what is known of leader
-        epochs with them. Until the start is in a checkpoint a crash may bring the old one back.
+        The next `apply_retention` deletes whole segments below it, and their leader epochs. Until
+        the new start is checkpointed, a crash may restore the old one.
 
         Raises:
             KafkaError: OFFSET_OUT_OF_RANGE beyond the log's end.
@@ -635,7 +636,7 @@ class PartitionLog:
     def apply_retention(self, now_ms: int, high_watermark: int) -> int:
         """Delete the oldest segments that are too old, too many bytes, or below the log start.
 
-        Returns how many went. Nothing at or above the high watermark goes.
+        Returns the number deleted. Nothing at or above the high watermark is deleted.
         """
         if self.is_closed or self._health.failure is not None:
             return 0
@@ -656,7 +657,7 @@ class PartitionLog:
         return len(reasons)
 
     def _report_deleted(self, reasons: Sequence[Reason], start_offset: int) -> None:
-        """Offsets are counted: a compacted log has fewer records."""
+        """Log the deletion. It counts offsets, so a compacted log had fewer records."""
         end_offset = self.segments[0].base_offset
         logger.info(
             "retention: %s: deleted %d segment(s) with %d record(s), up to offset %d: %s",
@@ -680,12 +681,12 @@ class PartitionLog:
         self.epochs.truncate_from_start(self.segments[0].base_offset)
 
     def expire_producers(self, now_ms: int) -> int:
-        """Forget producers that were idle too long; how many."""
+        """Expire idle producers; return how many."""
         expiration_ms = self.config.producer_id_expiration_ms
         return self.producers.expire(now_ms=now_ms, expiration_ms=expiration_ms)
 
     def replace_segments(self, first: int, old: list[LogSegment], new: LogSegment) -> None:
-        """Put `new` in the place of the segments that it was made from; `first` is the index of `old[0]`."""
+        """Replace the segments `old` with `new`; `first` is the index of `old[0]`."""
         self.segments.replace(first, len(old), new)
         self.flusher.note_removed(old)
         self.snapshots.keep({segment.base_offset for segment in self.segments})
@@ -702,7 +703,7 @@ class PartitionLog:
         self.flusher.finish(job)
 
     def prepare_close(self) -> bool:
-        """Write what a clean start reads instead of scanning; whether a flush has to follow."""
+        """Write the indexes and snapshot for a clean start; return whether a flush must follow."""
         end_offset = self.log_end_offset
         if end_offset == self._clean_end_offset == self.recovery_point:
             return False
@@ -716,20 +717,20 @@ class PartitionLog:
         return True
 
     def close(self) -> None:
-        """Flush and let go of the files. The log cannot be used afterwards."""
+        """Flush and close the files. The log cannot be used afterwards."""
         if not self.is_closed and self.prepare_close():
             self.flush()
         self.drop_files()
 
     def drop_files(self) -> None:
-        """Let go of the files as they are. Closing twice is fine."""
+        """Close the files without flushing. Idempotent."""
         self.is_closed = True
         for segment in self.segments:
             segment.close()
 
     @property
     def closed_segments(self) -> str:
-        """What the files are after a clean stop, in a word; empty without files."""
+        """The segments encoded for the clean marker; empty if the log has no files."""
         if not self.has_files:
             return ""
         return encode_closed(
@@ -767,7 +768,7 @@ def new_log(
 
 
 def _compressed(batch: RecordBatchView, codec: Codec) -> RecordBatchView:
-    """A coordinator's batch, which it never compresses, as the topic wants it."""
+    """Compress a coordinator's batch, which arrives uncompressed, with the topic's codec."""
     assert batch.codec is Codec.NONE, batch.codec
     return recompressed(batch, codec, (batch.records_blob,), max_bytes=BATCH_BYTES_MAX)
 
@@ -795,4 +796,4 @@ def _facts(segment: LogSegment) -> SegmentFacts:
 
 
 def _nothing() -> None:
-    """No log directory to tell."""
+    """The default callback, for a log without a log directory."""

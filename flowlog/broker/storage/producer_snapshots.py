@@ -1,9 +1,9 @@
-"""Producer snapshots on disk: write one, find the newest good one, make state from it and the log.
+"""Producer snapshots: writing them, and rebuilding state from the newest valid one and the log.
 
-Where the log is damaged a marker may be lost. A damaged batch that is not as long as a marker was
-none, and open transactions go on behind it. Of one that is, what the producers wrote next tells
-most of the time. What stays in doubt counts as aborted: nobody reads records as committed that may
-not be, and no reader waits for a marker that will not come.
+Damage in the log may destroy a transaction marker. A damaged batch whose size differs from a
+marker's was not one, so open transactions continue past it. Otherwise the producers' next batches
+usually decide. Transactions still in doubt count as aborted, so that no consumer reads possibly
+uncommitted records as committed, or waits for a marker that will never come.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ HEADER: Final = Struct(">hIi")
 CRC_END: Final = 6
 ENTRY: Final = Struct(">qhiqiqiq")
 _NO_BATCH: Final = CachedBatch(NO_SEQUENCE, NO_SEQUENCE, -1, 0, -1)
-"""What stands for the batches of a producer that only a marker is known of."""
+"""Placeholder batch for a producer known only from a marker."""
 
 
 class CorruptSnapshotError(FlowlogError):
@@ -122,7 +122,7 @@ def _add_row(
 
 NO_BOUND: Final = 2**63 - 1
 MARKER_BYTES: Final = range(78, 88)
-"""The size of a marker's batch; its timestamp takes up to 9 bytes more once compaction was there."""
+"""The size of a marker's batch; its timestamp takes up to 9 bytes more after compaction."""
 OnAborted = Callable[[LogSegment, AbortedTransaction], None]
 
 logger = logging.getLogger(__name__)
@@ -156,7 +156,7 @@ class SnapshotStore:
         self._remove([o for o in self.offsets if o > offset])
 
     def remove_below(self, offset: int) -> None:
-        """All but the newest: that one is where a recovery starts."""
+        """Remove snapshots below `offset`, except the newest, from which recovery starts."""
         self._remove([o for o in self.offsets[:-1] if o < offset])
 
     def remove_all(self) -> None:
@@ -169,7 +169,7 @@ class SnapshotStore:
     def newest(self, now_ms: int, *, at_most: int = NO_BOUND) -> tuple[int, ProducerStateTable]:
         """The newest whole snapshot as of `at_most` or before; (-1, empty) if there is none.
 
-        Damaged ones go.
+        Corrupt snapshots are removed.
         """
         for offset in [o for o in reversed(self.offsets) if o <= at_most]:
             try:
@@ -194,10 +194,10 @@ def rebuild_producers(
     now_ms: int,
     on_aborted: OnAborted | None = None,
 ) -> ProducerStateTable:
-    """State as of the log's end: the newest snapshot, and the batches behind it once more.
+    """Rebuild producer state from the newest snapshot by replaying the batches after it.
 
-    Every snapshot in `store` must lie at or below the log's end. `on_aborted` hears of each
-    transaction whose abort was replayed, and of the segment that its marker lies in.
+    Every snapshot in `store` must lie at or below the log's end. `on_aborted` is called with each
+    transaction whose abort was replayed, and the segment that holds its marker.
     """
     snapshot_offset, table = store.newest(now_ms)
     for segment in segments:
@@ -233,11 +233,11 @@ def replay_segment(
     from_offset: int,
     now_ms: int,
 ) -> list[AbortedTransaction]:
-    """Take in the batches of one segment that lie at or behind `from_offset`; they count as new.
+    """Replay a segment's batches from `from_offset` on; their producers count as just used.
 
-    `segments` are all of the log: what follows damage tells what it did to open transactions.
+    `segments` is the whole log: batches after damage show its effect on open transactions.
 
-    Returns what its markers aborted, and what damage left without a marker.
+    Returns the transactions aborted by its markers, or because damage left them without one.
     """
     aborted: list[AbortedTransaction] = []
     first = find_batch(segment, from_offset) if from_offset > segment.base_offset else None
@@ -269,7 +269,7 @@ def _end_at_damage(
     start_offset: int,
     end_offset: int,
 ) -> list[AbortedTransaction]:
-    """What damage in `[start_offset, end_offset)` did to open transactions."""
+    """Abort transactions whose markers may be lost to damage in `[start_offset, end_offset)`."""
     aborted: list[AbortedTransaction] = []
     for damage in segment.damaged:
         if start_offset <= damage.start_offset < end_offset:
@@ -347,9 +347,9 @@ def _ended_by(
 ) -> list[int]:
     """The producer whose transaction ended with a lost batch, if that may have been a marker.
 
-    If its header does not tell, the first batch of each producer behind it does: a marker ends the
-    very transaction that was open, a hole of `lost_count` in the sequence shows that the lost batch
-    held records, and a new epoch that a transaction ended in between.
+    If its header is inconclusive, each producer's next batch decides. A marker means that the
+    transaction was still open; a sequence gap of `lost_count` means that the lost batch held
+    records; a new epoch means that a transaction ended in between.
     """
     writer = table.get(lost.producer_id)
     if not lost.has_producer_id or (
@@ -357,7 +357,7 @@ def _ended_by(
         and writer.batches
         and lost.base_sequence == add_to_sequence(writer.last_sequence, 1)
     ):
-        return []  # Its header is not damaged so far, and a marker's has no sequence.
+        return []  # The header shows a data batch: markers have no sequence.
     in_doubt = set(table.transactions.open)
     unseen = set(in_doubt)
     seen: set[int] = set()
@@ -384,7 +384,7 @@ def _ended_by(
 
 
 def aborted_of(ended: CompletedTransaction | None) -> tuple[AbortedTransaction, ...]:
-    """What the transaction index has to say of a transaction that ended: nothing, mostly."""
+    """The transaction index entry for a completed transaction; empty unless it aborted."""
     if ended is None or not ended.is_aborted:
         return ()
     return (

@@ -1,4 +1,4 @@
-"""What a partition remembers of each producer, so that a batch sent twice is written once.
+"""A partition's producer state, so that a retried batch is written only once.
 
 Per producer id: its epoch, its last five batches, and the first offset of its open transaction.
 Pure: the log asks `check` before it writes and calls `record` after, and again for each stored
@@ -38,7 +38,7 @@ class CompletedTransaction(NamedTuple):
     last_offset: int
     is_aborted: bool
     last_stable_offset: int
-    """Exclusive: up to where all was decided once the marker was written."""
+    """Exclusive: the last stable offset after the marker was written."""
 
 
 class UnstableTransactions:
@@ -72,7 +72,7 @@ class UnstableTransactions:
     def end(
         self, producer_id: int, marker_offset: int, *, is_aborted: bool
     ) -> CompletedTransaction | None:
-        """A marker was written; the transaction that it ended, if one was open."""
+        """Record a marker; return the transaction that it ended, if one was open."""
         first_offset = self._open.pop(producer_id, None)
         if first_offset is None:
             return None
@@ -89,8 +89,8 @@ class UnstableTransactions:
         self._find_first()
 
     def adopt_ended(self, others: UnstableTransactions, *, end_offset: int) -> None:
-        """The log was cut at `end_offset` and read again: of the markers before it, those that
-        `others` waited for are not committed, and all others are.
+        """After truncation to `end_offset` and replay, take the uncommitted markers below that
+        offset from `others`; all other markers count as committed.
         """
         self._ended = [ended for ended in others if ended.last_offset < end_offset]
         self._find_first()
@@ -101,7 +101,7 @@ class UnstableTransactions:
         self.first_unstable_offset = min(firsts, default=None)
 
     def __iter__(self) -> Iterator[CompletedTransaction]:
-        """Those that have ended, by their markers' offsets."""
+        """The ended transactions, in order of their markers' offsets."""
         return iter(self._ended)
 
 
@@ -112,7 +112,7 @@ NO_COORDINATOR_EPOCH: Final = -1
 
 
 class CachedBatch(NamedTuple):
-    """One batch that was written, by the numbers that a retry would carry again."""
+    """A written batch's sequences and offsets, kept to recognize a retry."""
 
     base_sequence: int
     last_sequence: int
@@ -145,7 +145,7 @@ class ProducerEntry:
         self.coordinator_epoch = NO_COORDINATOR_EPOCH
         self.transaction_first_offset = NO_OFFSET
         self.last_timestamp_ms = -1
-        """Of its last batch or marker, as DescribeProducers shows it."""
+        """The timestamp of its last batch or marker, as DescribeProducers shows it."""
         self.last_used_ms = -1
         """By the broker's clock, not the records': old event times must not expire a producer."""
 
@@ -187,14 +187,14 @@ class ProducerStateTable:
         return self._entries.get(producer_id)
 
     def put(self, entry: ProducerEntry) -> None:
-        """Take in an entry as a snapshot has it."""
+        """Add an entry loaded from a snapshot."""
         self._entries[entry.producer_id] = entry
         first_offset = entry.transaction_first_offset
         if first_offset != NO_OFFSET and entry.producer_id not in self.transactions.open:
             self.transactions.begin(entry.producer_id, first_offset)
 
     def has_open_transaction(self, producer_id: int, producer_epoch: int) -> bool:
-        """Whether this very epoch of the producer has records here that no marker ended."""
+        """Whether the producer has an open transaction here in exactly this epoch."""
         entry = self._entries.get(producer_id)
         return (
             entry is not None
@@ -203,7 +203,7 @@ class ProducerStateTable:
         )
 
     def check(self, batch: RecordBatchView) -> CachedBatch | None:
-        """Decide whether a client's batch may be written; the earlier one if it is a duplicate.
+        """Validate a client's batch; if it is a duplicate, return the original.
 
         Raises:
             KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER or, for a plain batch
@@ -214,7 +214,7 @@ class ProducerStateTable:
             return None
         epoch, base_sequence = batch.producer_epoch, batch.base_sequence
         if base_sequence == NO_SEQUENCE and epoch >= entry.epoch:
-            pass  # A coordinator writes for a producer (its offsets) and does not count.
+            pass  # A coordinator writes a producer's offsets without sequence numbers.
         elif epoch == entry.epoch:
             duplicate = entry.find_duplicate(base_sequence, batch.last_sequence)
             if duplicate is not None:
@@ -271,7 +271,7 @@ class ProducerStateTable:
         """Decide whether a coordinator's marker may be written; unknown producers may have one.
 
         Under transaction version 2 (KIP-890) the coordinator raises the epoch before it ends a
-        transaction: a marker of the epoch that wrote the records is a late one. That of the
+        transaction: a marker of the epoch that wrote the records is a late one. A marker of the
         newest epoch with nothing left to end is a retry, and written once more.
 
         Raises:
@@ -295,7 +295,7 @@ class ProducerStateTable:
     def record_marker(
         self, batch: RecordBatchView, marker: EndTransactionMarker, *, offset: int, now_ms: int
     ) -> CompletedTransaction | None:
-        """Note a marker written at `offset`; the transaction it ended, if one was open."""
+        """Note a marker written at `offset`; return the transaction it ended, if one was open."""
         entry = self._entries.get(batch.producer_id)
         if entry is None:
             entry = self._entries[batch.producer_id] = ProducerEntry(
@@ -312,10 +312,10 @@ class ProducerStateTable:
     def end_at_damage(
         self, damage: DamagedRange, producer_ids: Sequence[int]
     ) -> list[CompletedTransaction]:
-        """Markers of these producers may be lost there: their open transactions count as aborted.
+        """Abort these producers' open transactions, whose markers may be lost in `damage`.
 
-        So nobody reads records as committed that were not; the last of them stay open where the
-        lost offsets are too few for all.
+        This keeps uncommitted records from being read as committed. If there are fewer lost offsets
+        than producers, the last transactions stay open.
         """
         lost = damage.end_offset - damage.start_offset
         ended = []
@@ -326,7 +326,7 @@ class ProducerStateTable:
         return [transaction for transaction in ended if transaction is not None]
 
     def expire(self, *, now_ms: int, expiration_ms: int) -> int:
-        """Forget producers idle for `expiration_ms` that have no open transaction; how many."""
+        """Expire producers idle for `expiration_ms` with no open transaction; return how many."""
         expired = [
             entry.producer_id
             for entry in self._entries.values()

@@ -1,4 +1,4 @@
-"""Look into a batch, for its topic's rules or for a time: a small one at once, others in a thread.
+"""Decoding records for validation or timestamp lookup: small batches inline, others in a thread.
 
 Python runs one thread at a time, so a thread that reads records slows the event loop down; it does
 not stop it. `StorageEnvironment.record_threads` says how many may do so together.
@@ -36,9 +36,9 @@ from .log_config import LogConfig
 
 CHUNK_BYTES: Final = 64 * 1024
 WINDOW_MAX_BYTES: Final = 8 * 1024 * 1024
-"""Of zstd: what RFC 8878 asks of every reader, and what levels up to 19 need."""
+"""The zstd window that RFC 8878 asks every decoder to support, enough for levels up to 19."""
 WIDE_WINDOW_CONTENT_MAX_BYTES: Final = 16 * 1024 * 1024
-"""Content that is taken where the window is wider: the window fills up as the content comes."""
+"""The decompressed size limit for wider windows; a window fills only as content is decoded."""
 
 Chunks = Generator[bytes | bytearray, None, None]
 
@@ -51,7 +51,7 @@ _EXPAND_INTO: Final = {
 
 
 def expanded(codec: Codec, data: memoryview, *, max_bytes: int) -> Chunks:
-    """The content of `data`, in chunks. To be closed: a thread waits for whoever reads it.
+    """Decompress `data` in chunks. Close the generator: a writer thread waits on its reader.
 
     Raises:
         DecompressedTooLargeError: the content is larger than `max_bytes`.
@@ -87,7 +87,7 @@ def _through_pipe(codec: Codec, data: memoryview, max_bytes: int) -> Iterator[by
         if writer.ident is not None:
             writer.join()
     if errors:
-        raise errors.pop()  # Not to be kept by its own traceback, and the data with it.
+        raise errors.pop()  # Popped, to avoid a traceback cycle that keeps the data alive.
 
 
 def _open_pipe() -> tuple[int, cramjam.File]:
@@ -106,7 +106,7 @@ def _open_pipe() -> tuple[int, cramjam.File]:
 def _write_expanded(
     codec: Codec, data: memoryview, pipe: cramjam.File, errors: list[Exception]
 ) -> None:
-    # A reader that has enough closes the pipe; where SIGPIPE is not ignored, that ends programs.
+    # The reader may close the pipe early, and SIGPIPE kills a process that does not ignore it.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGPIPE})
     try:
         _EXPAND_INTO[codec](data, pipe)
@@ -115,7 +115,7 @@ def _write_expanded(
 
 
 def _widest_window(data: bytes) -> int:
-    """Of the zstd frames in `data`: how much of the content a reader must keep, in bytes.
+    """The largest window size of the zstd frames in `data`, in bytes.
 
     Frames are found by their magic number. One that only looks like a frame does no harm.
     Source: RFC 8878, 3.1.1.1.
@@ -140,10 +140,10 @@ T = TypeVar("T")
 
 RECORDS_HERE_MAX: Final = 1000
 BYTES_HERE_MAX: Final = 64 * 1024
-"""Expanded. Both bounds stand for about a millisecond."""
+"""Decompressed size. Both bounds correspond to about a millisecond."""
 
 TIMESTAMP_MAX: Final = 2**63 - 1
-"""A base and a delta that a client made up may add up to more."""
+"""A client's base timestamp plus delta may exceed this."""
 
 
 class TooLongHereError(Exception):
@@ -163,10 +163,10 @@ class TimestampOffset(NamedTuple):
 
 
 async def in_thread(work: Callable[[], T], environment: StorageEnvironment) -> T:
-    """Have `work` done in one of the threads that read records.
+    """Run `work` in one of the threads that read records.
 
     An error comes back as a value. Raised through the thread's future it would be in a reference
-    cycle, and keep the client's bytes until the collector comes, which is rarely.
+    cycle, and keep the client's bytes until the garbage collector runs, which is rare.
     """
     result = await to_thread.run_sync(_caught, work, limiter=environment.record_threads)
     if isinstance(result, Exception):
@@ -188,7 +188,7 @@ def conform_here(batch: RecordBatchView, config: LogConfig, now_ms: int) -> Reco
     """`conversion.conform` for a small batch.
 
     Raises:
-        TooLongHereError: it is no small one.
+        TooLongHereError: the batch is not small.
         KafkaError: as `conversion.conform`.
     """
     try:
@@ -201,7 +201,7 @@ def conform_here(batch: RecordBatchView, config: LogConfig, now_ms: int) -> Reco
 
 
 def conform_in_thread(batches: Buffer, config: LogConfig, now_ms: int) -> Buffer:
-    """`conversion.conform` for a batch of any size, in little memory. Waits: not for the loop."""
+    """`conversion.conform` for a batch of any size, in little memory. Blocking."""
     batch = RecordBatchView(batches)
     with ExitStack() as opened:
 
@@ -221,12 +221,12 @@ def find_here(
     *,
     max_decompressed_bytes: int,
 ) -> TimestampOffset | None:
-    """The batch's first record from `start_offset` on that is as late as `timestamp_ms`, or later.
+    """The batch's first record from `start_offset` on with a timestamp >= `timestamp_ms`.
 
-    For None the latest of them.
+    If `timestamp_ms` is None, the one with the largest timestamp.
 
     Raises:
-        TooLongHereError: it is no small batch.
+        TooLongHereError: the batch is not small.
         CorruptBatchError, DecompressedTooLargeError: its records cannot be read.
     """
     records = _records_here(batch, max_decompressed_bytes)
@@ -240,14 +240,14 @@ def find_in_thread(
     *,
     max_decompressed_bytes: int,
 ) -> TimestampOffset | None:
-    """`find_here` for a batch of any size, in little memory. Waits: not for the loop."""
+    """`find_here` for a batch of any size, in little memory. Blocking."""
     chunks = expanded(batch.codec, batch.records_blob, max_bytes=max_decompressed_bytes)
     with closing(chunks):
         return _find(batch, chunks, timestamp_ms, start_offset)
 
 
 def check_in_thread(batches: Buffer, *, max_decompressed_bytes: int) -> None:
-    """Read all records of the first batch, as far as they expand. Waits: not for the loop.
+    """Decode the first batch's records, up to the decompression limit. Blocking.
 
     Raises:
         CorruptBatchError: they are unreadable; the message says how to get past them.

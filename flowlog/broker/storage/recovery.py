@@ -1,14 +1,14 @@
-"""Opening a partition log: as it was left after a clean stop, or as far as it is good after a crash.
+"""Opening a partition log after a clean stop, or recovering it after a crash.
 
 After a clean stop nothing is scanned: names and sizes, the last segment's indexes and the newest
 producer snapshot suffice. After a crash everything from the recovery point on is read again, batch
-by batch with checksums, and indexes, leader epochs and producer state are made from what is good.
+by batch with checksums, and indexes, leader epochs and producer state are rebuilt from the valid
+batches.
 
-A torn end, behind which nothing good follows, is cut away if it was not flushed. All other damage
-stays where it is: its offsets are refused to readers, what lies before and behind is served, and
-new records go on behind the old end. Above the recovery point offsets have no gaps, so what is
-missing is noticed: whoever leaves gaps there (compaction) has to flush and write the recovery point
-first.
+A torn tail with no valid batch after it is truncated if it was not flushed. All other damage stays
+in place: reads of its offsets fail, the batches around it are served, and appends continue after
+the old end. Above the recovery point offsets have no gaps, so missing records are detected.
+Anything that leaves gaps (compaction) must first flush and checkpoint the recovery point.
 
 Source: LogLoader and LogSegment.recover in apache/kafka.
 """
@@ -87,8 +87,8 @@ class LogRecovery:
     ) -> None:
         """`closed`: the segments as a clean stop left them (`encode_closed`), if that is known.
 
-        `written`: after a stop that was not clean, what the log had. `reads_all`: what was flushed is
-        read again, too.
+        `written`: the log's last recorded state, after an unclean stop. `reads_all`: also rescan
+        flushed data.
         """
         self._directory = directory
         self._environment = environment
@@ -96,28 +96,28 @@ class LogRecovery:
         self._checkpointed = checkpointed
         self._is_clean = self._was_closed = is_clean
         self._flushed_to = checkpointed.recovery_point
-        """Exclusive: what lies below was on the disk; if it is not, nothing is cut away."""
+        """Exclusive: offsets below were flushed, so damage there is never truncated."""
         self._closed_at = checkpointed.recovery_point if is_clean else 0
         """A clean stop flushed everything: the log ends there. 0: not known."""
         self._now_ms = now_ms
         self._epochs = LeaderEpochCache()
         self._closed = closed or written.segments
         self._written_to = max(written.end_offset, checkpointed.recovery_point)
-        """Exclusive: what lies below was there when the broker stopped, on the disk or not yet."""
+        """Exclusive: offsets below were written before the broker stopped, flushed or not."""
         self._reads_all = reads_all
         self._lost = LostSegments()
         self._put_back: int | None = None
         """Base offset of a segment that was missing at the last start; the one before it says so."""
         self._is_new = False
         self._rescanned: list[LogSegment] = []
-        """Their transaction indexes are made anew, as their other indexes were."""
+        """Rescanned segments, whose transaction indexes are rebuilt like their other indexes."""
 
     def open(self, identity: PartitionMetadata) -> PartitionLog:
-        """What a crash may have damaged has been cut away afterwards.
+        """Open the log, truncating any tail that a crash left torn.
 
         Raises:
             DamagedLogError: there is other damage; the log is left as it is.
-            OSError: the disk refused.
+            OSError: disk I/O failed.
         """
         names = {entry.name: entry for entry in self._list_files() if not entry.is_directory}
         self._check_foreign(names)
@@ -168,7 +168,7 @@ class LogRecovery:
         return log
 
     def _check_end(self, end_offset: int, log_start_offset: int) -> None:
-        """Raises DamagedLogError where the log does not end behind all that was flushed."""
+        """Raise DamagedLogError if the log's end contradicts what was written or flushed."""
         had = max(self._written_to, self._closed_at)
         if end_offset < had > log_start_offset:
             raise self._damaged(_is_too_short(end_offset, had))
@@ -176,7 +176,7 @@ class LogRecovery:
             raise self._damaged(f"the log ends at {end_offset}, it was closed at {self._closed_at}")
 
     def _list_files(self) -> list[DirEntry]:
-        """What is there once the swaps that compaction began are complete."""
+        """Complete interrupted compaction swaps, then list the directory."""
         entries = self._environment.files.list_dir(self._directory)
         try:
             if not complete_swaps(self._environment, self._directory, entries):
@@ -186,7 +186,7 @@ class LogRecovery:
         return self._environment.files.list_dir(self._directory)
 
     def _check_foreign(self, names: dict[str, DirEntry]) -> None:
-        """Raises DamagedLogError if older copies of segments leave a gap that looks like compaction."""
+        """Raise DamagedLogError if stale segment copies leave a gap that looks like compaction."""
         try:
             found = list(
                 find_foreign(self._environment.files, self._directory, names, self._closed)
@@ -209,7 +209,7 @@ class LogRecovery:
                 )
 
     def _check_closed(self, names: dict[str, DirEntry]) -> None:
-        """Do not believe in a clean stop after which the log went on."""
+        """Treat the stop as unclean if the log has grown since the clean marker was written."""
         try:
             if not (self._is_clean and self._closed and has_grown(names, self._closed)):
                 return
@@ -285,7 +285,7 @@ class LogRecovery:
         return SegmentList(segments)
 
     def _report_lost(self, segment: LogSegment) -> None:
-        """What is missing of a segment is damaged: read what there is, and say so."""
+        """Rescan a segment that lost bytes, mark its missing offsets as damaged, and log it."""
         had_bytes = self._lost.size_bytes.get(segment.base_offset, 0)
         if had_bytes <= segment.size_bytes:
             return
@@ -314,7 +314,7 @@ class LogRecovery:
         )
 
     def _load_last(self, segments: Sequence[LogSegment]) -> bool:
-        """Take the growing segment as a clean stop left it; False if something is not right."""
+        """Take the active segment as a clean stop left it; False if something is not right."""
         segment = segments[-1]
         try:
             segment.next_offset += RELATIVE_OFFSET_MAX  # Not known yet; index entries lie below it.
@@ -357,10 +357,11 @@ class LogRecovery:
         return True
 
     def _recover(self, segments: list[LogSegment]) -> list[LogSegment]:
-        """Scan what may not be on the disk as it should; cut a torn end, keep all other damage."""
+        """Scan segments that may be unflushed; truncate a torn tail, keep all other damage."""
         # An empty last segment may come from a roll that failed: the one before it may be longer.
         spare = segments.pop() if len(segments) > 1 and not segments[-1].size_bytes else None
-        # One that ends at the very recovery point may have been sealed after the last flush.
+        # A segment that ends exactly at the recovery point may have been sealed after the last
+        # flush.
         good_to = min(self._checkpointed.recovery_point, self._put_back or 2**63)
         if self._reads_all:
             good_to = 0
@@ -409,9 +410,9 @@ class LogRecovery:
         )
 
     def _join(self, scan: SegmentScan, end_offset: int) -> None:
-        """The next segment starts at `end_offset`: what is missing up to there was lost.
+        """Seal a segment whose successor starts at `end_offset`; a gap before that is a loss.
 
-        Only in what is flushed may it have been compacted away.
+        A gap may be due to compaction only in flushed data.
         """
         segment = scan.segment
         scan.forget_mark(end_offset)
@@ -424,10 +425,10 @@ class LogRecovery:
         self._seal(segment)
 
     def _end_log(self, scan: SegmentScan, spare: LogSegment | None) -> list[LogSegment]:
-        """The last segment with records, and an empty one behind it if it must not grow any more.
+        """Return the last segment with records, plus an empty one if it has to be sealed.
 
-        Its torn end is cut away, if that was not flushed. Where damage stays, offsets go on behind
-        all that the log had. `spare`: an empty segment that is there already.
+        An unflushed torn tail is truncated. If damage remains, new offsets continue after the log's
+        previous end. `spare`: an existing empty segment.
         """
         segment, end_offset = scan.segment, scan.segment.next_offset
         spare_offset = -1 if spare is None else spare.base_offset
@@ -484,7 +485,7 @@ class LogRecovery:
         segment.log.sync()  # What is cut must not come back with the next crash.
 
     def _keep_aside(self, segment: LogSegment, position: int, size_bytes: int) -> None:
-        """Copy what is to be cut away: there may be records in it.
+        """Save the bytes about to be truncated, since they may hold records.
 
         Raises DamagedLogError if there is no room for it.
         """
@@ -498,12 +499,12 @@ class LogRecovery:
         )
 
     def _check_flushed(self, end_offset: int, reason: object) -> None:
-        """Raises DamagedLogError if there was more, and it was not deleted."""
+        """Raise DamagedLogError if the log had undeleted records past `end_offset`."""
         if end_offset < self._written_to > self._checkpointed.log_start_offset:
             raise self._damaged(reason or _is_too_short(end_offset, self._written_to))
 
     def _start_over(self, segments: SegmentList, log_start_offset: int) -> SegmentList:
-        """The log ends before it starts: what is left of it was deleted already."""
+        """Reset a log that ends before its start offset; its records were already deleted."""
         for segment in reversed(list(segments)):
             segment.remove()
         self._is_clean = False
@@ -516,7 +517,7 @@ class LogRecovery:
     def _rebuild_producers(
         self, snapshots: SnapshotStore, segments: SegmentList
     ) -> ProducerStateTable:
-        """Raises StorageError: records that were on the disk are damaged; nothing is guessed."""
+        """Rebuild producer state. Raises StorageError if flushed records are damaged."""
         try:
             producers = rebuild_producers(
                 snapshots, segments, now_ms=self._now_ms, on_aborted=self._note_aborted
@@ -544,10 +545,10 @@ class LogRecovery:
     def _open_snapshots(
         self, names: dict[str, DirEntry], end_offset: int, recovery_point: int
     ) -> SnapshotStore:
-        """After a crash a snapshot above the recovery point may be of records that never were.
+        """Open the snapshots; after a crash, drop those above the recovery point.
 
-        One inside a segment that was scanned again does not help: its transaction index is made
-        from the segment's start on.
+        They may describe lost records. Snapshots inside a rescanned segment are dropped too,
+        because its transaction index is rebuilt from the segment's start.
         """
         snapshots = SnapshotStore.of(self._environment.files, self._directory, names)
         if self._rescanned:

@@ -1,4 +1,4 @@
-"""`Reserve`: room on the disk that the broker gives up when there is no other left.
+"""`Reserve`: disk space that the broker releases when the disk is full.
 
 Clients' records stop at a floor (`FreeSpace`), but other programs fill disks, too. Deleting a topic
 writes a few bytes before it frees many; without them nobody could make room, nor could the broker
@@ -15,7 +15,7 @@ from flowlog.broker.storage.files.file_system import FileSystem, write_file
 NAME: Final = "reserve"
 SIZE_BYTES: Final = 4 * 1024 * 1024
 FREE_BYTES_MIN: Final = 4 * SIZE_BYTES
-"""With less free the disk may be just being filled: what is left is not taken away."""
+"""With less free space the disk may be filling up, so the reserve is not created."""
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class Reserve:
                 raise
 
     def give_up(self) -> bool:
-        """Make room for the next writes; whether there was something to give up."""
+        """Release the reserve for the next writes; return whether there was one."""
         try:
             self._files.remove(self._path)
         except OSError:
@@ -54,6 +54,6 @@ class Reserve:
         return True
 
     def give_up_if_full(self) -> None:
-        """Before a start, which writes a little. Raises OSError."""
+        """Release the reserve if the disk is too full for startup's writes. Raises OSError."""
         if self._files.exists(self._path) and self._files.free_bytes(self._directory) < SIZE_BYTES:
             self.give_up()

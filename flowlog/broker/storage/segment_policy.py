@@ -1,4 +1,4 @@
-"""When a growing segment is full: by size, by age, by its indexes, by relative offsets. Pure."""
+"""When to roll the active segment: by size, age, index size or relative offsets. Pure."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def must_roll(
 ) -> bool:
     """Whether the batch has to go into a new segment. An empty segment takes any batch.
 
-    Age counts from the first batch's timestamp to that of the incoming one, so that old data
-    replayed is cut by its own time; without timestamps, to the broker's.
+    Age counts from the first batch's timestamp to that of the incoming one, so that replayed old
+    data rolls by its own timestamps; without timestamps, to the broker's.
 
     Source: LogSegment.shouldRoll in apache/kafka, storage.
     """
@@ -57,7 +57,7 @@ class SegmentFacts:
 
 
 class Reason(enum.Enum):
-    """Why a segment may go, for people."""
+    """Why a segment is deletable, for log messages."""
 
     LOG_START = "deleted by DeleteRecords"
     SIZE = "beyond retention.bytes"
@@ -74,7 +74,7 @@ def deletable(
 ) -> list[Reason]:
     """Why each segment is deletable, from the oldest on; it stops at the first that is not.
 
-    Nothing that ends above the high watermark goes. The last segment may be counted too if it
+    Nothing that ends above the high watermark is deleted. The last segment may be counted too if it
     holds anything: the log rolls first then.
 
     Source: UnifiedLog.deleteOldSegments in apache/kafka.

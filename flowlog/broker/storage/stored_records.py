@@ -44,7 +44,7 @@ class StoredRecords:
 
     @property
     def end_offset_bound(self) -> int:
-        """Exclusive: no record in here has that offset or a later one; the first such may be less."""
+        """An exclusive upper bound on these records' offsets; not necessarily tight."""
         return self._segment.offset_bound(self._position + self._size_bytes)
 
     def read(self, max_bytes: int) -> bytes:
@@ -66,7 +66,7 @@ class StoredRecords:
         return data
 
     def close(self) -> None:
-        """Let go of the file; closing twice is fine."""
+        """Release the file. Idempotent."""
         if self._file is not None:
             self._file = None
             self._segment.log.unpin()

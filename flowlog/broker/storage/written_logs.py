@@ -1,11 +1,11 @@
-"""What each log had when the broker last looked, second by second, so that a crash hides no loss.
+"""Records each log's extent every second, so that data loss is detected after a crash.
 
 A clean stop writes down which files there are, in `.kafka_cleanshutdown`. `written-logs` is for the
-stops that are not clean: after `kill -9` all that was written is still there, so what is missing at the
-next start was removed, or an older copy took its place. A loss of power takes what was not flushed,
-and this file is not believed after one; nothing of it is synced.
+stops that are not clean: after `kill -9` all that was written is still there, so what is missing at
+the next start was removed, or an older copy took its place. A loss of power takes what was not
+flushed, and this file is not trusted after one; nothing of it is synced.
 
-    boot id | number of the start | how often the file was begun anew       the first line
+    boot id | number of the start | how often the file was rewritten        the first line
     topic id | partition | end offset | segments, as `encode_closed` has them
     topic id | partition | end offset | + those from the last one on        it has grown, or there are more
     topic id | partition | end offset                                       the log has grown
@@ -34,13 +34,13 @@ WRITTEN_LOGS: Final = "written-logs"
 NOTHING: Final = "-"
 MORE: Final = "+"
 GROWTH_MIN_BYTES: Final = 64 * 1024
-"""The file is begun anew once it is so much more than twice as long as it was then."""
+"""The file is rewritten once it exceeds twice its initial size by this much."""
 
 logger = logging.getLogger(__name__)
 
 
 class WrittenLog(NamedTuple):
-    """What a log had at least."""
+    """A lower bound on a log's contents."""
 
     end_offset: int = 0
     segments: str = ""
@@ -50,7 +50,7 @@ NOT_KNOWN: Final = WrittenLog()
 
 
 class _Age(NamedTuple):
-    """Which of two copies of the file is the newer one."""
+    """Orders copies of the file by age; greater is newer."""
 
     start: int = 0
     beginning: int = 0
@@ -68,26 +68,26 @@ class WrittenLogs:
         copies: Iterable[str] = (),
         is_believed: bool = True,
     ) -> None:
-        """`copies`: where there may be one. `is_believed`: false where what is missing is given up."""
+        """`copies`: paths of possible copies. `is_believed`: False to accept any data loss."""
         self._files = files
         self._paths = [path]
         self._boot_id = files.boot_id()
         self._noted: dict[PartitionLog, tuple[int, int, str]] = {}
-        """End offset and base offset of the last segment, as the file has them, and how its lines begin."""
+        """Per log, as last written: end offset, last segment's base offset, and line prefix."""
         self._size_bytes = self._size_at_first = 0
         self._must_begin = False
-        """A write failed: there is no file until it can be begun anew."""
+        """A write failed: there is no file until it can be rewritten."""
         own_age, self.found = self._read(path)
         """What the logs must have; empty after a loss of power."""
         latest = own_age
         self.is_older_copy = False
-        """Whether the data directory is one: a broker served from a newer one since."""
+        """Whether this data directory is a stale copy: a newer one was served from since."""
         for copy in copies:
             age, rows = self._read(copy)
             if rows and age > latest:
                 latest, self.found, self.is_older_copy = age, rows, True
         self.given_up: dict[LogKey, WrittenLog] = {}
-        """What they had, where that is not asked for any more."""
+        """The logs' recorded state, when `is_believed` is False and it is not enforced."""
         if not is_believed:
             self.given_up, self.found, self.is_older_copy = self.found, {}, False
         self._start, self._beginning = latest.start + 1, 0
@@ -122,7 +122,7 @@ class WrittenLogs:
         self._paths.append(path)
 
     def begin(self, logs: Iterable[PartitionLog], *, missed_in: Container[LogKey] = ()) -> None:
-        """Write all of it anew. `missed_in`: logs that are offline; what they had stays known."""
+        """Rewrite the file. `missed_in`: offline logs, whose previous entries are kept."""
         self.found = {key: row for key, row in self.found.items() if key in missed_in}
         self._beginning += 1
         self._noted.clear()
@@ -139,7 +139,7 @@ class WrittenLogs:
         self._size_at_first = len(data)
 
     def note(self, logs: Iterable[PartitionLog]) -> None:
-        """Write down how far the logs have come."""
+        """Record the logs' current end offsets."""
         if self._must_begin or self._size_bytes > 2 * self._size_at_first + GROWTH_MIN_BYTES:
             self.begin(logs, missed_in=self.found)
             return
@@ -153,7 +153,7 @@ class WrittenLogs:
             self._write("".join(lines).encode())
 
     def forget(self, log: PartitionLog) -> None:
-        """Files of a log are about to go away, or to get shorter. Raises OSError."""
+        """Clear a log's entry before its files are removed or truncated. Raises OSError."""
         noted = self._noted.pop(log, None)
         if noted is not None:
             self._write(f"{noted[2]} 0 {NOTHING}\n".encode())
@@ -170,7 +170,7 @@ class WrittenLogs:
         return f"{start} {end_offset} {MORE}{_segments(log, before[1])}\n"
 
     def _write(self, data: bytes) -> None:
-        """Put `data` at the end. Where that fails the file goes: it must not say what is not so."""
+        """Append `data`. On failure remove the file, so that it is never out of date."""
         if self._must_begin:
             return
         for path in tuple(self._paths):
@@ -198,7 +198,7 @@ class WrittenLogs:
 
 
 def _segments(log: PartitionLog, from_offset: int) -> str:
-    """The growing segment has its index of aborted transactions in memory, not in a file."""
+    """Encode the segments; the active one's transaction index is in memory and counts as 0."""
     return encode_closed(
         ClosedSegment(s.base_offset, s.size_bytes, s.transactions.size_bytes if s.is_sealed else 0)
         for s in log.segments.from_offset(from_offset)

@@ -1,9 +1,9 @@
-"""What becomes of one batch in a cleaning: kept as it is, rewritten with fewer records, or gone.
+"""Cleaning one batch: it is kept as is, rewritten with fewer records, or dropped.
 
 Offsets never change: a rewritten batch keeps its base offset and last offset delta, a kept record
 its delta. Tombstones and markers that have no delete horizon get one in the base timestamp
-(KIP-534) and go with a cleaning after it.
-Source: LogCleaner and MemoryRecords.filterTo in apache/kafka.
+(KIP-534) and are removed by a cleaning after that time. Source: LogCleaner and
+MemoryRecords.filterTo in apache/kafka.
 """
 
 from __future__ import annotations
@@ -47,25 +47,25 @@ class AbortedData:
 
 
 class BatchCleaner:
-    """Goes through the batches of a log in their order, once."""
+    """Cleans the batches of a log in one pass, in offset order."""
 
     def __init__(self, job: CleaningJob, offsets: OffsetMap, aborted: AbortedData) -> None:
         self._job = job
         self._offsets = offsets
         self._aborted = aborted
         self._has_data: set[int] = set()
-        """Producers with records of the transaction whose marker comes next."""
+        """Producers whose current transaction has had data batches in this pass."""
 
     def last_of_segment(self, batch: RecordBatchView) -> Encoded:
-        """What stays of a new segment's last batch although `clean` left nothing of it.
+        """The bytes to keep when `clean` dropped the last batch of a new segment.
 
-        It keeps the log's offsets known: segments follow on one another without a gap, so that a
-        recovery without checkpoints takes none for a loss.
+        This keeps segments contiguous. Recovery without checkpoints would mistake a gap for data
+        loss.
         """
         return batch.encoded if batch.is_control else _without_records(batch)
 
     def clean(self, batch: RecordBatchView) -> Encoded | None:
-        """The batch's new bytes; None where nothing of it stays.
+        """The cleaned batch's bytes; None if it is dropped.
 
         Raises:
             CorruptBatchError, DecompressedTooLargeError: its records cannot be read.
@@ -88,7 +88,7 @@ class BatchCleaner:
         return self._clean_data(batch, survivors)
 
     def _clean_marker(self, batch: RecordBatchView) -> Encoded | None:
-        """A marker stays while records of its transaction were there, and then to its horizon."""
+        """Keep a marker while its transaction has records, then until its delete horizon."""
         had_data = batch.producer_id in self._has_data
         self._has_data.discard(batch.producer_id)
         if had_data or self._must_stay(batch):
@@ -126,8 +126,8 @@ class BatchCleaner:
         return self._rewritten(batch, records, kept, gets_horizon=gets_horizon)
 
     def _must_stay(self, batch: RecordBatchView) -> bool:
-        """The last batch of a producer that may go on keeps its sequence, and markers its epoch
-        where it wrote nothing else in it; the last of the cleaned range keeps its offsets known.
+        """Keep an active producer's last batch (for its sequence), its markers if they alone carry
+        its epoch, and the last batch of the cleaned range (for its offsets).
         """
         last_offset = batch.last_offset
         if last_offset + 1 == self._offsets.end_offset:
@@ -137,7 +137,7 @@ class BatchCleaner:
         return batch.has_producer_id and last_offset in self._job.last_offsets
 
     def _emptied(self, batch: RecordBatchView) -> Encoded | None:
-        """The header alone where it has to stay."""
+        """An empty batch with the same header if the batch must be kept, else None."""
         return _without_records(batch) if self._must_stay(batch) else None
 
     def _rewritten(
@@ -185,7 +185,7 @@ def _without_records(batch: RecordBatchView) -> bytes:
 
 
 def _append_shifted(body: bytearray, records: bytes, record: Walked, shift_ms: int) -> None:
-    """A record whose timestamp counts from another base."""
+    """Append a record with its timestamp delta adjusted to a new base timestamp."""
     start = bytearray(1)  # Attributes of a record: unused, zero.
     append_varint(start, record.timestamp_delta + shift_ms)
     rest = records[record.after_timestamp : record.end]

@@ -37,7 +37,7 @@ WRITE_BYTES: Final = 1024 * 1024
 
 
 class CleanedSegment:
-    """Batches go in, in the order of their offsets; `finish` makes them durable."""
+    """Writes a cleaned segment: append batches in offset order; `finish` makes them durable."""
 
     def __init__(
         self, files: FileSystem, directory: str, base_offset: int, *, index_interval_bytes: int
@@ -72,7 +72,7 @@ class CleanedSegment:
             self._write()
 
     def finish(self, aborted: Iterable[AbortedTransaction]) -> int:
-        """Have it all on the disk, with an index of the aborted transactions; how many there are."""
+        """Sync the segment and its indexes; return the number of aborted transactions."""
         assert self._log is not None, "finished already"
         self._write()
         self._log.sync()
@@ -88,7 +88,7 @@ class CleanedSegment:
         return len(self._aborted)
 
     def abandon(self) -> None:
-        """Give it up: what was written goes, for a full disk may be the reason."""
+        """Remove the files written so far, since the cause may be a full disk."""
         with suppress(OSError):
             self._close_log()
         for path in self._made:
@@ -124,7 +124,7 @@ class CleanedSegment:
 
 READ_BYTES: Final = 2 * 1024 * 1024
 GROUP_READ_BYTES: Final = 1024 * 1024 * 1024
-"""So much is read at most, or one segment, before what came of it is swapped in."""
+"""The most that is read for one group, unless `segment.bytes` is larger."""
 
 Pace = Callable[[int], None]
 
@@ -133,7 +133,7 @@ def clean(files: FileSystem, job: CleaningJob, pace: Pace) -> Iterator[CleanedGr
     """Clean the log group by group; each is to be swapped in before the next is asked for.
 
     Args:
-        pace: told of bytes read and written, may sleep.
+        pace: called with the bytes read or written; may sleep.
 
     Raises:
         OSError: a file cannot be read or written.
@@ -152,8 +152,8 @@ def _fits(
 ) -> bool:
     """Whether one more segment goes into the new one, by the limits on bytes, indexes and offsets.
 
-    What was cleaned counts with the bytes that are left of it, so that segments of which little is
-    left become one at once.
+    Segments already cleaned count at their cleaned size, so those that shrink a lot are merged in
+    the same pass.
     """
     together = cleaned_bytes + segment.size_bytes
     read_bytes = sum(before.size_bytes for before in group) + segment.size_bytes
@@ -198,7 +198,7 @@ def _clean_group(
     end_offset: int,
     pace: Pace,
 ) -> CleanedGroup:
-    """Write one new segment, of as many `inputs` as fit; they are taken out."""
+    """Pop as many `inputs` as fit and clean them into one new segment."""
     group: list[SegmentInput] = []
     cleaned = CleanedSegment(
         files,
@@ -242,7 +242,7 @@ def _clean_group(
 
 @contextmanager
 def _naming(batch: RecordBatchView) -> Iterator[None]:
-    """Say which batch it is that cannot be read."""
+    """Add the batch's offsets to a CorruptBatchError."""
     try:
         yield
     except CorruptBatchError as error:

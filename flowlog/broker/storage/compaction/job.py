@@ -1,4 +1,4 @@
-"""What one cleaning of one log is to do, and what comes of it: plain data, sent as JSON lines."""
+"""A cleaning job for one log and its results: plain data, sent as JSON lines."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import msgspec
 
 LEAST_KEYS: Final = 1
 ENTRY_BYTES: Final = 160
-"""What one key takes in the offset map: the bytes object, the number and their place in a dict."""
+"""Memory per key in the offset map: the bytes object, the integer and the dict slot."""
 
 
 class SegmentInput(msgspec.Struct, frozen=True):
-    """A sealed and flushed segment; offsets below `next_offset` are its own."""
+    """A sealed and flushed segment; `next_offset` is exclusive."""
 
     base_offset: int
     next_offset: int
@@ -23,11 +23,11 @@ class CleaningJob(msgspec.Struct, frozen=True):
     """One cleaning of one log, from its first segment to the end of the dirty range.
 
     Attributes:
-        first_dirty_offset: below it earlier cleanings have been.
+        first_dirty_offset: offsets below it were cleaned before.
         first_uncleanable_offset: exclusive end of the dirty range.
         aborted: producer id, first and last offset (the marker's) of each aborted transaction.
-        last_offsets: of each producer that may still write, its last record's offset.
-        markers_only: producer id and epoch of those that may still write and whose epoch is known
+        last_offsets: the last offset of each producer that may still write.
+        markers_only: producer id and epoch of active producers whose epoch is known
             from markers alone.
         bytes_per_second: of reading and writing together; 0 is unlimited.
     """
@@ -55,7 +55,7 @@ class CleaningJob(msgspec.Struct, frozen=True):
 
 
 class CleanedGroup(msgspec.Struct, frozen=True):
-    """Segments that became one: its `.cleaned` files are on the disk and wait for the swap."""
+    """Segments merged into one, whose `.cleaned` files are on disk and ready to swap in."""
 
     replaced: tuple[int, ...]
     """Base offsets; the first is the new segment's."""

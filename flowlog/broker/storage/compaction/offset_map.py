@@ -16,25 +16,25 @@ DIGEST_BYTES: Final = 16
 NULL_LENGTH: Final = 1  # -1, zigzag
 SHORT_KEY_LENGTH_MAX: Final = 2 * LONG_KEY_BYTES  # zigzag too
 _DELTA_SIZES: Final = ((0, 64, 2), (64, 8192, 3), (8192, 1 << 20, 4))
-"""Offset deltas from, up to (exclusive), and their bytes with the last one of the timestamp."""
+"""Offset delta ranges [from, to), and their varint size plus the timestamp's last byte."""
 
 
 class Walked(NamedTuple):
-    """One record: where it stands in its batch's records, and what compaction must know of it."""
+    """One record's position in its batch and the fields that compaction needs."""
 
     start: int
     end: int
     timestamp_delta: int
     after_timestamp: int
-    """Position behind the timestamp delta: from there on the bytes stay when it is rewritten."""
+    """Position after the timestamp delta; a rewrite copies the bytes from here unchanged."""
     offset_delta: int
     key: bytes | None
-    """As `map_key` has it."""
+    """As returned by `map_key`."""
     is_tombstone: bool
 
 
 def map_key(key: bytes) -> bytes:
-    """What stands for a key in the offset map: long ones by their digest, to bound the memory."""
+    """The key used in the offset map; long keys are hashed to bound memory."""
     if len(key) <= LONG_KEY_BYTES:
         return key
     return blake2b(key, digest_size=DIGEST_BYTES).digest() + b"\0" * (LONG_KEY_BYTES + 1)
@@ -50,7 +50,7 @@ def note_latest(
             them: then their offset deltas need not be read, which takes a third of the time.
 
     Raises:
-        CorruptBatchError: what stands there are no records.
+        CorruptBatchError: the records are malformed.
     """
     try:
         position = _note_dense(records, base_offset << 1, latest) if is_dense else 0
@@ -62,7 +62,7 @@ def note_latest(
 
 
 def _note_dense(records: bytes, base: int, latest: dict[bytes, int]) -> int:
-    """Note records as long as they have the usual shape; the position of the first that has not.
+    """Fast path for records of the usual shape; return the position of the first other one.
 
     Offset deltas up to 63 take one byte, up to 8,191 two, up to 1,048,575 three.
     """
@@ -74,7 +74,7 @@ def _note_dense(records: bytes, base: int, latest: dict[bytes, int]) -> int:
             size = records[position]
             if size < 0x80:
                 after = position + 1 + (size >> 1)
-                at = position + 2  # Behind the attributes.
+                at = position + 2  # After the attributes.
             else:
                 second = records[position + 1]
                 if second >= 0x80:
@@ -95,12 +95,12 @@ def _note_dense(records: bytes, base: int, latest: dict[bytes, int]) -> int:
 
 
 def walk_records(records: bytes, position: int = 0) -> Iterator[Walked]:
-    """Each record in `records` (uncompressed) from `position` on, the start of one.
+    """Yield each record in `records` (uncompressed), starting with the one at `position`.
 
-    Slower than `note_latest`: for what may be kept.
+    Slower than `note_latest`; used for records that may be kept.
 
     Raises:
-        CorruptBatchError: what stands there are no records.
+        CorruptBatchError: the records are malformed.
     """
     end = len(records)
     while position < end:
@@ -110,10 +110,10 @@ def walk_records(records: bytes, position: int = 0) -> Iterator[Walked]:
 
 
 def walk_chosen(records: bytes, chosen: Iterable[int]) -> Iterator[Walked]:
-    """The records at these places, ascending from 0; the others are passed over by their lengths.
+    """Yield the records at the `chosen` indexes (ascending, from 0); skip the others.
 
     Raises:
-        CorruptBatchError: what stands there are no records, or not so many.
+        CorruptBatchError: the records are malformed or too few.
     """
     position, at = 0, 0
     try:
@@ -151,14 +151,14 @@ NOT_THERE: Final = -1
 
 
 class OffsetMap:
-    """Built once, batch by batch in the order of the log; then asked.
+    """The latest offset of each key. Built once in log order, then queried.
 
     An entry is the offset times two, plus one where the record is a tombstone.
     """
 
     def __init__(self, first_offset: int, *, keys_max: int, max_decompressed_bytes: int) -> None:
         self.end_offset = first_offset
-        """Exclusive: what lies at it or behind it is not in the map."""
+        """Exclusive: records at or after this offset are not in the map."""
         self._latest: dict[bytes, int] = {}
         self._keys_max = keys_max
         self._max_decompressed_bytes = max_decompressed_bytes
@@ -172,18 +172,18 @@ class OffsetMap:
         return len(self._latest) >= self._keys_max
 
     def note(self, batch: RecordBatchView) -> None:
-        """Take in a batch of data."""
+        """Add the keys of a data batch."""
         records = plain_records(batch, self._max_decompressed_bytes)
         is_dense = batch.record_count == batch.last_offset_delta + 1
         note_latest(records, batch.base_offset, self._latest, is_dense=is_dense)
         self.end_offset = batch.next_offset
 
     def skip(self, batch: RecordBatchView) -> None:
-        """A batch whose records count for no key: a marker, or aborted."""
+        """Skip a marker or an aborted batch."""
         self.end_offset = batch.next_offset
 
     def finish(self) -> None:
-        """No more batches: now what survives can be asked by offset."""
+        """Finish building, so that surviving records can be looked up by offset."""
         self._survivors = sorted(self._latest.values())
 
     def survivors_in(self, batch: RecordBatchView) -> list[int]:
@@ -201,10 +201,10 @@ class OffsetMap:
 
 
 def plain_records(batch: RecordBatchView, max_decompressed_bytes: int) -> bytes:
-    """The records of a batch, expanded.
+    """The records of a batch, decompressed.
 
     Raises:
-        CorruptBatchError, DecompressedTooLargeError: it cannot be expanded.
+        CorruptBatchError, DecompressedTooLargeError: decompression failed.
     """
     expanded = decompress(batch.codec, batch.records_blob, max_bytes=max_decompressed_bytes)
     return bytes(expanded)

@@ -25,7 +25,7 @@ class DirtyRange:
     clean_bytes: int
     dirty_bytes: int
     is_overdue: bool
-    """Some of it waits longer than `max.compaction.lag.ms` allows."""
+    """Part of the range has been dirty for longer than `max.compaction.lag.ms`."""
 
     @property
     def ratio(self) -> float:
@@ -34,11 +34,11 @@ class DirtyRange:
 
 
 def find_dirty(log: PartitionLog, end_offset: int, now_ms: int) -> DirtyRange | None:
-    """What may be cleaned below `end_offset`, the last stable offset; None for nothing.
+    """The cleanable range below `end_offset`, the last stable offset; None if empty.
 
     Raises:
         KafkaError: CORRUPT_MESSAGE; a log with damage is not cleaned.
-        StorageError: the disk refused.
+        StorageError: disk I/O failed.
     """
     if log.is_closed or log.environment.health.failure is not None:
         return None
@@ -64,8 +64,8 @@ def is_due(dirty: DirtyRange, config: LogConfig) -> bool:
 def plan_cleaning(
     log: PartitionLog, dirty: DirtyRange, *, now_ms: int, map_bytes: int, bytes_per_second: int
 ) -> CleaningJob:
-    """What the cleaner is to do. Everything below the dirty range's end must be flushed, and the
-    recovery point be on the disk: recovery takes a gap above it for a loss.
+    """Build the cleaner's job. The log must be flushed to the end of the dirty range and the
+    recovery point checkpointed: recovery treats a gap above that point as data loss.
     """
     end_offset = dirty.first_uncleanable_offset
     assert log.recovery_point >= end_offset, (log, end_offset)
@@ -75,7 +75,7 @@ def plan_cleaning(
         for segment in log.segments.sealed()
         if segment.next_offset <= log.recovery_point
     )
-    # Of whole segments: what is beyond the dirty range is copied with its index entries.
+    # Cover whole segments: batches past the dirty range are copied with their index entries.
     copied_to = segments[-1].next_offset if segments else 0
     aborted = log.reader.aborted_transactions(log.segments[0].base_offset, copied_to)
     return CleaningJob(
@@ -133,10 +133,10 @@ def _dirty_range(
     config: LogConfig,
     now_ms: int,
 ) -> DirtyRange | None:
-    """What may be cleaned of the sealed segments; None where there is nothing.
+    """The cleanable range of the sealed segments; None if empty.
 
     Args:
-        cleaned_to: where the cleaning before ended; outside the log it counts for nothing.
+        cleaned_to: where the previous cleaning ended; ignored if outside the log.
         end_offset: exclusive; nothing that is not decided or not replicated is cleaned.
     """
     if not segments:
@@ -164,7 +164,7 @@ def _dirty_range(
 def _cleanable(
     segments: Sequence[SegmentFacts], end_offset: int, config: LogConfig, now_ms: int
 ) -> list[SegmentFacts]:
-    """Those before the first that is too young or undecided."""
+    """The leading segments that start below `end_offset` and are past the compaction lag."""
     cleanable = []
     for segment in segments:
         is_young = segment.largest_timestamp_ms > now_ms - config.min_compaction_lag_ms

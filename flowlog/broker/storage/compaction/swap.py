@@ -1,12 +1,11 @@
-"""Putting the segments that compaction wrote in the place of the old ones, crash or not.
+"""Crash-safe replacement of old segments by the ones that compaction wrote.
 
-A crash at any moment leaves the old segments or the new one: the rename of its `.log` to `.log.swap`
-is what decides. A `.log.swap` is whole: it was synced before it got that name. After a crash the next
-start completes the swaps that were decided. Segments that the new one was made of may still be there,
-all of them or some; they go, and with them the offset and time indexes of the one that it replaces.
-One whose records are all gone from the new segment may be taken for its follower and stay: what it
-holds is superseded, and the next cleaning finds that again.
-Source: Cleaner.cleanSegments and LogLoader.completeSwapOperations in apache/kafka.
+A crash at any moment leaves either the old segments or the new one. The commit point is the rename
+of the new `.log` to `.log.swap`; the file is synced first, so it is complete. After a crash,
+startup completes the committed swaps: it removes any source segments that remain, and the offset
+and time indexes of the replaced one. A source segment with no record left in the new one may be
+mistaken for its successor and stay. Its records are superseded, and the next cleaning detects that
+again. Source: Cleaner.cleanSegments and LogLoader.completeSwapOperations in apache/kafka.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ logger = logging.getLogger(__name__)
 
 
 def swap_in(log: PartitionLog, group: CleanedGroup) -> bool:
-    """Put a cleaned segment in the place of those it was made of; whether they were still there.
+    """Replace a group's source segments by the cleaned one; False if they are gone.
 
     Raises:
-        StorageError: the disk refused; the log directory is offline.
+        StorageError: disk I/O failed; the log directory is offline.
     """
     first = log.segments.index_of(group.replaced[0])
     old = [] if first is None else list(log.segments)[first : first + len(group.replaced)]
@@ -58,12 +57,12 @@ def swap_in(log: PartitionLog, group: CleanedGroup) -> bool:
 
 
 def _swap(log: PartitionLog, old: list[LogSegment], group: CleanedGroup) -> LogSegment:
-    """Exchange the files; the new segment."""
+    """Swap the files and return the new segment."""
     log.before_removal()
     files = log.environment.files
     path = old[0].path
     files.rename(path(LOG) + CLEANED, path(LOG) + SWAP)
-    files.sync_dir(log.directory)  # From here on the new segment is the truth.
+    files.sync_dir(log.directory)  # This commits the swap.
     for segment in reversed(old[1:]):
         segment.remove()
     old[0].give_up_files()
@@ -92,7 +91,7 @@ def _swap(log: PartitionLog, old: list[LogSegment], group: CleanedGroup) -> LogS
 
 
 def _discard(log: PartitionLog, group: CleanedGroup) -> None:
-    """The segments changed meanwhile: what was made of them is of no use."""
+    """Remove the cleaned files of a group whose source segments changed meanwhile."""
     for suffix in SEGMENT_SUFFIXES:
         name = file_name(group.replaced[0], suffix) + CLEANED
         with suppress(OSError):
@@ -102,10 +101,10 @@ def _discard(log: PartitionLog, group: CleanedGroup) -> None:
 def complete_swaps(
     environment: StorageEnvironment, directory: str, entries: Iterable[DirEntry]
 ) -> bool:
-    """Complete what is half done in a partition's directory; whether there was anything.
+    """Complete interrupted swaps in a partition's directory; return whether there were any.
 
     Raises:
-        OSError: the disk refused.
+        OSError: disk I/O failed.
         CorruptBatchError: a new segment is damaged, and some of the old ones may be gone.
     """
     names = {entry.name: entry for entry in entries}
@@ -144,7 +143,7 @@ def _complete(
         if base_offset < parsed[0] < next_offset or (parsed[0] == base_offset and is_old):
             with suppress(FileNotFoundError):
                 files.remove(f"{directory}/{name}")
-    # Nobody makes an index of aborted transactions where there is none; a wrong one is found out.
+    # A missing transaction index is never rebuilt, whereas a wrong one is detected.
     aborted_path = f"{directory}/{file_name(base_offset, TRANSACTION_INDEX)}"
     with suppress(FileNotFoundError):
         files.rename(aborted_path + CLEANED, aborted_path)

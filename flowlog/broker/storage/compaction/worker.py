@@ -1,8 +1,9 @@
 """The process that cleans: `python -m flowlog.broker.storage.compaction.worker`, started on demand.
 
-Python runs one thread at a time, so a copy in the broker's own process would take turns with its
+Python runs one thread at a time, so cleaning in the broker's own process would compete with its
 event loop. Jobs come as lines of JSON on standard input; each finished group is a line on standard
-output, and an empty line on standard input says that it was swapped in. It ends with its input.
+output, and an empty line on standard input says that it was swapped in. The process exits at end of
+input.
 """
 
 from __future__ import annotations
@@ -25,18 +26,18 @@ LONGEST_SLEEP_S: Final = 1.0
 
 
 class JobEnd(msgspec.Struct, frozen=True):
-    """The line behind the last group of a job; `error` is empty where all went well."""
+    """Sent after the last group of a job; `error` is empty on success."""
 
     error: str = ""
     is_end: bool = True
 
 
 class ParentGoneError(Exception):
-    """Nobody waits for the result any more."""
+    """The broker process is gone."""
 
 
 class Pacer:
-    """Keeps a job to its bytes per second, and notices when the broker is gone."""
+    """Throttles a job to its bytes per second, and detects when the broker is gone."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self._bytes_per_second = bytes_per_second

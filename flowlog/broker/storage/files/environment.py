@@ -17,9 +17,9 @@ from .file_pool import FilePool
 from .file_system import NO_DESCRIPTORS, FileSystem
 
 FLOOR_SHARE: Final = 100
-"""Unless set, the floor is this part of the file system ..."""
+"""The default free-space floor is the file system's size divided by this."""
 FLOOR_MAX_BYTES: Final = 64 * 1024 * 1024
-"""... and at most so much."""
+"""Upper bound on the default floor."""
 LOOK_INTERVAL_MS: Final = 1000
 LOOK_INTERVAL_WHILE_FULL_MS: Final = 100
 LOOK_INTERVAL_BYTES: Final = 4 * 1024 * 1024
@@ -28,8 +28,8 @@ logger = logging.getLogger(__name__)
 
 
 class FreeSpace:
-    """Asks the file system at most once a second and once every 4 MB appended, and keeps count
-    between; while it is full ten times a second, so that it heals at once when space returns.
+    """Tracks free space. Queries the file system once a second or every 4 MB appended and counts in
+    between; while full, ten times a second, so that writes resume promptly.
     """
 
     __slots__ = ("_files", "_floor_bytes", "_path", "_room_bytes", "_until_ms", "is_full")
@@ -52,12 +52,12 @@ class FreeSpace:
             StorageError: ENOSPC; what is left lies below the floor.
         """
         self._room_bytes -= size_bytes
-        # A clock that is set back must not stop the looking: then the count alone ends it.
+        # If the clock is set back, the byte count still triggers the next check.
         if self._room_bytes < 0 or now_ms >= self._until_ms:
             self._look(size_bytes, now_ms)
 
     def ran_out(self) -> None:
-        """A write found no room, whatever was counted: look before the next one."""
+        """A write ran out of space despite the count; check again before the next one."""
         self._become(is_full=True)
         self._room_bytes, self._until_ms = -1, 0
 
@@ -91,18 +91,18 @@ class FreeSpace:
 LOADED_INDEXES_MAX: Final = 256
 """Sealed segments whose indexes are in memory at once; 5 MB each at the very most."""
 RECORD_THREADS_MAX: Final = 2
-"""That read records at once: each takes turns with the event loop, and has some memory."""
+"""Threads that decode records at once; each competes with the event loop and uses memory."""
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 TEMPORARY: Final = (*NO_SPACE, *NO_DESCRIPTORS)
-"""What heals, and proves nothing of what was written before."""
+"""Transient errors, which cast no doubt on earlier writes."""
 DISK_ERRORS: Final = (OSError, CorruptBatchError, DecompressedTooLargeError)
-"""What can come up from a log's segments; `LogErrors` turns it into what callers hear."""
+"""Errors that segments may raise; `LogErrors` translates them for callers."""
 DAMAGES_REPORTED_MAX: Final = 100
-"""Damaged places of a log that get a line each; those who read them again and again add none."""
+"""How many distinct corruptions are logged per log; repeated reads do not log again."""
 
 
 class DirectoryHealth:
-    """Whether a data directory can still be trusted; once it cannot, it stays so."""
+    """Whether a data directory is online; once offline, it stays offline."""
 
     __slots__ = ("_files", "_removed", "directory", "failure")
 
@@ -113,7 +113,7 @@ class DirectoryHealth:
         self._removed: set[str] = set()
 
     def is_one_removed(self, error: OSError) -> bool:
-        """Whether somebody removed a file or a partition's folder: that says nothing of the disk."""
+        """Whether a file or partition folder was removed externally, which is no disk fault."""
         if error.errno != errno.ENOENT or not self._files.exists(self.directory):
             return False
         path = error.filename
@@ -142,8 +142,8 @@ class DirectoryHealth:
             raise StorageError(self.failure.errno, f"log directory is offline: {self.failure}")
 
     def storage_error(self, action: str, error: OSError) -> StorageError:
-        """The error to raise for `error`, which takes the directory offline unless the disk is
-        just full, or the process has too many files open: that heals, anything else does not.
+        """The error to raise for `error`, which takes the directory offline unless the disk is just
+        full, or the process has too many files open: only those are transient.
         """
         if isinstance(error, StorageError):
             return error
@@ -153,7 +153,7 @@ class DirectoryHealth:
 
 
 class LogErrors:
-    """What callers of one log hear when the disk refuses, or gives back other bytes."""
+    """Translates one log's I/O errors and corruption into errors for its callers."""
 
     __slots__ = ("_health", "_log_name", "_reported")
 
@@ -200,7 +200,7 @@ class LoadedIndexes:
 
 
 class StorageEnvironment:
-    """One per data directory."""
+    """Resources shared by the logs of one data directory."""
 
     __slots__ = ("files", "free_space", "health", "indexes", "pool", "record_threads")
 

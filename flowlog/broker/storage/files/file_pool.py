@@ -1,4 +1,4 @@
-"""Log files opened when used and closed when many others are: a bound on descriptors.
+"""A pool that opens log files on demand and bounds the number of open descriptors.
 
 2,000 partitions of several segments do not fit in a process's descriptor limit. A `PooledFile`
 stands for a path; its descriptor comes and goes. Reads, writes and evictions happen on the event
@@ -32,7 +32,7 @@ class FilePool:
 
     @property
     def has_room_for_pins(self) -> bool:
-        """Whether files may be kept open for clients that take their time."""
+        """Whether files may be kept open for slow clients."""
         return self.pinned_count < self._max_open // 2
 
     def file(self, path: str) -> PooledFile:
@@ -40,7 +40,7 @@ class FilePool:
         return PooledFile(self, path)
 
     def create_later(self, path: str, prepare: Callable[[], None]) -> PooledFile:
-        """A file that is made at its first use, after `prepare` made what it lies in."""
+        """A file that is created on first use, after `prepare` has created its directory."""
         pooled = PooledFile(self, path)
         pooled.prepare = prepare
         return pooled
@@ -61,7 +61,7 @@ class FilePool:
         return file
 
     def admit(self, pooled: PooledFile, file: File) -> None:
-        """Take in an open file; close the one that was not used for longest, roughly.
+        """Add an open file, evicting roughly the least recently used one.
 
         Second chance: a file used since it was last looked at goes to the back of the queue.
         """
@@ -114,7 +114,7 @@ class PooledFile:
             self.prepare = None
 
     def ensure_made(self) -> None:
-        """Make the file now if it was to be made later."""
+        """Create the file now if its creation was deferred."""
         if self.prepare is not None:
             self._use()
 
@@ -155,7 +155,7 @@ class PooledFile:
                 self.close()
 
     def close(self) -> None:
-        """Give up the descriptor, now or when the last pin goes; a later use opens it again."""
+        """Close the descriptor, now or on the last unpin; a later use reopens it."""
         if self.descriptor is None:
             return
         self._is_closing = bool(self.pins)

@@ -50,7 +50,7 @@ class File(Protocol):
         ...
 
     def pwritev(self, buffers: Sequence[Buffer], position: int) -> None:
-        """Write the buffers one after the other, as `pwrite` of their sum."""
+        """Write the buffers one after the other, as `pwrite` of their concatenation."""
         ...
 
     def truncate(self, size_bytes: int) -> None: ...
@@ -79,7 +79,7 @@ class FileSystem(Protocol):
 
     @property
     def is_short_of_descriptors(self) -> bool:
-        """The process may not open more files: whoever can do without some of its own closes them."""
+        """Whether the process is out of descriptors; callers should close any they can spare."""
         ...
 
     def open(self, path: str, *, create: bool = False) -> File:
@@ -113,7 +113,7 @@ class FileSystem(Protocol):
         ...
 
     def boot_id(self) -> str:
-        """Another one since the machine's last start, when writes may have been lost; "" if unknown."""
+        """An id that changes on reboot, when writes may have been lost; "" if unknown."""
         ...
 
     def rename(self, old: str, new: str) -> None:
@@ -131,7 +131,7 @@ class FileSystem(Protocol):
     def sync_dir(self, path: str) -> None: ...
 
     def free_bytes(self, path: str) -> int:
-        """What may still be written to the file system that holds `path`."""
+        """Bytes available on the file system that holds `path`."""
         ...
 
     def total_bytes(self, path: str) -> int:
@@ -177,7 +177,7 @@ def replace_file(files: FileSystem, path: str, data: bytes) -> None:
 
 
 def copy_bytes(files: FileSystem, source: Readable, path: str, position: int, end: int) -> None:
-    """Put `[position, end)` of a file into a new one at `path`, durably but for its name."""
+    """Copy `[position, end)` to a new file at `path`; sync the file but not its directory."""
     target = files.open(path, create=True)
     try:
         target.truncate(0)

@@ -12,23 +12,23 @@ TIME_INDEX: Final = ".timeindex"
 TRANSACTION_INDEX: Final = ".txnindex"
 PRODUCER_SNAPSHOT: Final = ".snapshot"
 LOST: Final = ".lost"
-"""How long the segment's `.log` was before it lost something; see `lost_segments.py`."""
+"""Records the size of the segment's `.log` before it lost data; see `lost_segments.py`."""
 SEGMENT_SUFFIXES: Final = (LOG, OFFSET_INDEX, TIME_INDEX, TRANSACTION_INDEX, LOST)
 EPOCH_CHECKPOINT: Final = "leader-epoch-checkpoint"
 PARTITION_METADATA: Final = "partition.metadata"
 CLUSTER_ID: Final = "cluster.id"
-"""Beside the metadata log: whose it is."""
+"""Stored next to the metadata log: the cluster it belongs to."""
 QUORUM_STATE: Final = "quorum-state"
 METADATA_SNAPSHOT: Final = ".checkpoint"
-"""Behind an offset and an epoch: the metadata as records, in place of the log up to there."""
+"""Follows an offset and an epoch: metadata records that replace the log up to that offset."""
 CLEANED: Final = ".cleaned"
-"""Behind the name of a file that compaction is writing."""
+"""Suffix of a file that compaction is writing."""
 SWAP: Final = ".swap"
-"""Behind `.log`: a finished file of compaction that takes the place of the segments it was made of."""
+"""Follows `.log`: a finished compaction output that is to replace its source segments."""
 CUT: Final = ".cut"
-"""Behind the name and a position: what recovery cut off there, and may hold records."""
+"""Follows a name and a position: bytes that recovery truncated there, which may hold records."""
 LEFTOVER_SUFFIXES: Final = (".tmp", ".deleted", CLEANED)
-"""Files that a stopped process left half way; nothing refers to them."""
+"""Unfinished files left by a stopped process; nothing refers to them."""
 
 _SEGMENT_FILE: Final = re.compile(r"([0-9]{20})(\.[a-z]+)")
 
@@ -77,7 +77,7 @@ def is_deleted_name(name: str) -> bool:
 
 
 def stray_name(name: str, attempt: int) -> str:
-    """What the directory of a log is called whose topic nobody knows. Kafka has the same suffix."""
+    """The directory name for a log of an unknown topic. Kafka uses the same suffix."""
     return f"{name}.{attempt}{STRAY_SUFFIX}"
 
 

@@ -26,7 +26,7 @@ def hold_if_large(path: str) -> int | None:
     """A descriptor that keeps the bytes of the file at `path`; None if it is small or not there."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
-    except OSError:  # Whoever removes it says what is wrong with it.
+    except OSError:  # The caller's removal reports the error.
         return None
     if os.fstat(fd).st_size >= LARGE_BYTES:
         return fd
@@ -72,7 +72,7 @@ class OsFile:
         return self._pread_rest(data, size, position)
 
     def _pread_rest(self, data: bytes, size: int, position: int) -> bytes:
-        """The system returns less than asked at the end of the file, but is free to elsewhere."""
+        """Finish a short read, which the OS may return even before the end of the file."""
         parts = [data]
         done = len(data)
         while done < size:
@@ -113,9 +113,9 @@ class OsFile:
 
 
 class SpareDescriptors:
-    """Descriptors held back for when the process has no other left, for instance to connections.
+    """Descriptors reserved for when the process runs out, for instance through connections.
 
-    What storage begins it must be able to finish: a rename that cannot be synced is half a change.
+    Storage must be able to finish an operation: a rename that cannot be synced is half done.
     """
 
     def __init__(self) -> None:
@@ -128,7 +128,7 @@ class SpareDescriptors:
         return len(self._fds) < self._wanted
 
     def hold(self) -> None:
-        """`release` must follow, once for each time."""
+        """Reserve the descriptors; pair each call with a `release`."""
         self._holders += 1
         self._wanted = SPARE_DESCRIPTORS
         self.refill()
@@ -147,7 +147,7 @@ class SpareDescriptors:
             pass
 
     def give_up_one(self) -> bool:
-        """Whether there was one."""
+        """Close one spare descriptor; return whether there was one."""
         try:
             os.close(self._fds.pop())
         except IndexError:
@@ -156,8 +156,8 @@ class SpareDescriptors:
 
 
 class OsLock:
-    """Advisory locks on a file and, where the system can, on the directory that it lies in: so the
-    lock holds though somebody removes the file.
+    """Advisory locks on a file and, if supported, on its directory, so that the lock holds even if
+    the file is removed.
 
     The system drops them when the process ends, however it ends.
     """
@@ -296,7 +296,7 @@ def _maybe_lock_directory(fd: int) -> None:
 
 @contextlib.contextmanager
 def _freed_in_background(path: str) -> Iterator[None]:
-    """The file whose name goes in the block gives its bytes back without the caller waiting."""
+    """Free the space of a file unlinked in this block without blocking the caller."""
     held = hold_if_large(path)
     try:
         yield

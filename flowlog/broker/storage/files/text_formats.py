@@ -28,7 +28,7 @@ LINES_MAX: Final = 10_000_000
 
 
 class CorruptCheckpointError(FlowlogError):
-    """A checkpoint file that is not whole or not one."""
+    """A checkpoint file is incomplete or malformed."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CORRUPT_CHECKPOINT")
@@ -36,13 +36,13 @@ class CorruptCheckpointError(FlowlogError):
 
 @dataclass(frozen=True, slots=True)
 class PartitionMetadata:
-    """Whose log a directory holds. The name and number are for people; the id decides."""
+    """The partition that a directory holds. Name and number are informational; the id decides."""
 
     topic_id: uuid.UUID
     topic: str
     partition: int
     log_id: str = ""
-    """Drawn when the log was made: another log of the same partition has another one. "": not known."""
+    """A random id, set at creation, that tells logs of one partition apart; "" if unknown."""
 
 
 def encode_checkpoint(rows: Iterable[Iterable[object]]) -> bytes:
@@ -101,7 +101,7 @@ def decode_epochs(data: bytes) -> list[tuple[int, int]]:
 
 
 def encode_topic_id(topic_id: uuid.UUID) -> str:
-    """Kafka's spelling of an id: 22 characters of URL-safe base64."""
+    """Kafka's encoding of an id: 22 characters of URL-safe base64."""
     return base64.urlsafe_b64encode(topic_id.bytes).decode().rstrip("=")
 
 
@@ -141,7 +141,7 @@ def encode_properties(properties: Mapping[str, str]) -> bytes:
 
 
 def decode_properties(data: bytes) -> dict[str, str]:
-    """`key=value` lines; `#` starts a comment line. A file without a checksum is believed.
+    """`key=value` lines; `#` starts a comment line. A file without a checksum is accepted.
 
     Raises:
         CorruptCheckpointError: a line of another shape, or a checksum mismatch.

@@ -1,5 +1,5 @@
-"""Looking into log files from outside: for people, after the fact, or beside a running broker.
+"""Read-only inspection of log files by operators, offline or beside a running broker.
 
-Nothing here writes, takes a lock or repairs; nothing here is used by the broker. Damage is a value
-that is handed out, and reading goes on behind it where that is possible.
+Nothing here writes, takes a lock or repairs; nothing here is used by the broker. Corruption is
+returned as a value, and reading continues past it where possible.
 """

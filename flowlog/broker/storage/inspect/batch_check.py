@@ -1,4 +1,4 @@
-"""What is checked of batches as they come by: checksum, offsets, leader epochs, records."""
+"""Checks on each scanned batch: checksum, offsets, leader epochs, records."""
 
 from __future__ import annotations
 
@@ -53,17 +53,17 @@ def _check_records(file: ReadableFile, batch: ScannedBatch) -> str:
 
 
 class OffsetCheck:
-    """Offsets of a partition are dense over batches and segments; compacted, they only ascend."""
+    """Checks that a partition's offsets are contiguous, or just ascending if it is compacted."""
 
     def __init__(self, *, is_compacted: bool) -> None:
         self.next_offset: int | None = None
-        """Exclusive end of what came by; None before the first segment."""
+        """Exclusive end of the offsets seen so far; None before the first segment."""
         self._alternative: int | None = None
         self._is_unsure = False
         self._is_compacted = is_compacted
 
     def start_segment(self, base_offset: int) -> str:
-        """What is wrong with a segment's place; "" if nothing is."""
+        """What is wrong with a segment's base offset; "" if nothing is."""
         expected, self.next_offset = self.next_offset, base_offset
         is_expected = self._is_unsure or base_offset == self._alternative
         self._alternative, self._is_unsure = None, False
@@ -76,11 +76,11 @@ class OffsetCheck:
         return f"offsets {expected} to {base_offset - 1} are missing before the segment"
 
     def forget(self) -> None:
-        """A segment went away: the next one follows on nothing."""
+        """A segment disappeared: accept any base offset for the next one."""
         self.next_offset = self._alternative = None
 
     def on_damage(self, header: RecordBatchView | None) -> None:
-        """What was there cannot be believed, so what comes next need not follow on it."""
+        """Corrupt data cannot be trusted, so allow a gap before the next batch."""
         if header is not None:
             assert self.next_offset is not None, "start_segment comes first"
             self.next_offset = max(self.next_offset, header.base_offset)
@@ -92,14 +92,14 @@ class OffsetCheck:
         assert expected is not None, "start_segment comes first"
         self.next_offset = header.next_offset
         wrong_base = self._is_wrong(header.base_offset, expected)
-        # After a wrong base offset the batches behind it may count on as if it were right.
+        # After a wrong base offset, later batches may continue from the correct one.
         self._alternative = expected + header.last_offset_delta + 1 if wrong_base else None
         self._is_unsure = False
         if wrong_base:
             return f"base offset {header.base_offset} where {expected} was expected"
         if header.last_offset - segment_base > RELATIVE_OFFSET_MAX:
             return f"offset {header.last_offset} is too far from the segment's {segment_base}"
-        # With neither records nor a time it stands for what was given up in a salvage.
+        # A batch without records or timestamp is a placeholder for offsets lost in a salvage.
         was_salvaged = not header.record_count and header.max_timestamp_ms == NO_TIMESTAMP
         is_dense = header.record_count > header.last_offset_delta
         if not (is_dense or was_salvaged or self._is_compacted):
@@ -116,7 +116,7 @@ class OffsetCheck:
 
 
 class EpochCheck:
-    """Leader epochs do not go back, and are those that the checkpoint gives for their offsets."""
+    """Checks that leader epochs never decrease and match the checkpoint."""
 
     def __init__(
         self, checkpoint: list[tuple[int, int]] | None, circumstances: Circumstances
@@ -133,7 +133,7 @@ class EpochCheck:
         self._said: tuple[int, int] | None = None
 
     def on_batch(self, header: RecordBatchView) -> str:
-        """What is wrong with a batch's leader epoch; "" if nothing is, or it was said just before."""
+        """What is wrong with a batch's leader epoch; "" if nothing, or if just reported."""
         epoch, latest = header.leader_epoch, self._latest
         self._first_offsets.setdefault(epoch, header.base_offset)
         self._latest = max(epoch, latest)
@@ -150,7 +150,7 @@ class EpochCheck:
         return ""
 
     def finish(self, log_end_offset: int) -> Iterator[str]:
-        """What is wrong with the checkpoint, now that every batch came by."""
+        """Yield the checkpoint's problems, after all batches were seen."""
         if self._is_in_use:
             return
         for i, (epoch, start_offset) in enumerate(self._entries):
@@ -181,7 +181,7 @@ class EpochCheck:
 
 
 class Abort(NamedTuple):
-    """An abort marker in the log. Offsets inclusive, but for the last stable one.
+    """An abort marker in the log. Offsets inclusive, except `last_stable_offset`.
 
     `first_offset` is None where no record of the transaction is there.
     """
@@ -210,12 +210,12 @@ class TransactionCheck:
         self._is_first = False
 
     def on_damage(self) -> None:
-        """What stands here cannot be believed."""
+        """Record that part of the segment is corrupt."""
         self._segment_is_whole = False
         self._is_partial = True
 
     def on_batch(self, file: ReadableFile, batch: ScannedBatch) -> None:
-        """Take in a batch whose checksum is right."""
+        """Process a batch with a valid checksum."""
         header = batch.header
         if not header.is_transactional or not header.has_producer_id:
             return
@@ -235,7 +235,7 @@ class TransactionCheck:
             self._aborts.append(Abort(header.producer_id, first_offset, header.last_offset, stable))
 
     def finish_segment(self, path: str, data: bytes) -> Iterator[Finding]:
-        """Hold the segment's index, b"" where there is none, against its markers."""
+        """Compare the segment's transaction index (b"" if it has none) with its markers."""
         entries = {entry.last_offset: entry for entry in aborted_entries(data)}
         for abort in self._aborts:
             entry = entries.get(abort.last_offset)
@@ -253,7 +253,7 @@ class TransactionCheck:
             yield Finding(path, entry.at, f"aborted transaction: {what}")
 
     def _may_be(self, entry: AbortedEntry, abort: Abort) -> bool:
-        """Whether the entry can be about this marker: not if all is known and it ended nothing."""
+        """Whether the entry can match this marker; not if it is known to have aborted nothing."""
         is_known = abort.first_offset is not None or self._is_partial
         return is_known and entry.producer_id == abort.producer_id
 

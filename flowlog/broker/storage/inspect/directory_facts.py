@@ -38,11 +38,11 @@ class DirectoryFacts:
     """Where each log's first file began at the clean stop."""
 
     def offset(self, name: str, key: df.LogKey) -> int | None:
-        """What a checkpoint says of a partition; None if it is unreadable or says nothing."""
+        """A partition's checkpointed offset; None if unreadable or absent."""
         return self.offsets.get(name, {}).get(key)
 
     def log_start_offset(self, key: df.LogKey) -> int | None:
-        """Known at rest alone; a log that the checkpoint does not name starts with its first file."""
+        """Known only after a clean stop; defaults to the first segment's base offset."""
         if not self.is_at_rest or df.LOG_STARTS not in self.offsets:
             return None
         return self.offsets[df.LOG_STARTS].get(key, self.first_offsets.get(key, 0))
@@ -53,7 +53,7 @@ def is_data_directory(files: ReadableFiles, path: str) -> bool:
 
 
 def read_facts(files: ReadableFiles, directory: str) -> DirectoryFacts:
-    """Read marker and checkpoints. The marker goes first: a broker that starts takes it away."""
+    """Read the clean marker and checkpoints; the marker first, as a starting broker removes it."""
     facts = DirectoryFacts(files.exists(f"{directory}/{df.CLEAN_MARKER}"))
     if facts.is_at_rest:
         facts.first_offsets = _first_offsets(files, directory)
@@ -78,7 +78,7 @@ def read_facts(files: ReadableFiles, directory: str) -> DirectoryFacts:
 
 
 def _first_offsets(files: ReadableFiles, directory: str) -> Offsets:
-    """What the marker of a clean stop says of each log's first segment; nothing if it is damaged."""
+    """Each log's first base offset from the clean marker; empty if the marker is damaged."""
     offsets: Offsets = {}
     with suppress(OSError, CorruptCheckpointError, ValueError):
         rows = decode_checkpoint(read_whole(files, f"{directory}/{df.CLEAN_MARKER}"), fields=3)
@@ -105,7 +105,7 @@ def _decode(data: bytes) -> Offsets:
 
 
 def _topic_id(text: str) -> uuid.UUID:
-    """Raises ValueError, also for bits that the spelling leaves over."""
+    """Raises ValueError, also for a non-canonical encoding."""
     try:
         topic_id = decode_topic_id(text)
     except binascii.Error as error:

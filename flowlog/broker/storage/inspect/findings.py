@@ -1,4 +1,4 @@
-"""What a check says, and what it has to know about the place it looks at."""
+"""The findings that checks report, and the context that checks need."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from uuid import UUID
 
 
 class Finding(NamedTuple):
-    """Something that is not as it should be. `position` is in bytes; None: the file as a whole."""
+    """A problem found by a check. `position` is in bytes; None: the file as a whole."""
 
     path: str
     position: int | None
@@ -37,7 +37,7 @@ class TopicFacts(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """How much was looked at."""
+    """Counts of what was checked."""
 
     partition_count: int = 0
     segment_count: int = 0
@@ -47,17 +47,16 @@ class Tally:
 
 
 def _do_nothing() -> None:
-    """Look again at once."""
+    """Retry without waiting."""
 
 
 @dataclass(frozen=True, slots=True)
 class Circumstances:
     """What is known of a partition from outside its folder. All but `is_in_use` may be unknown.
 
-    While a broker runs, and after it ended without a clean stop, the end of the log is ahead of
-    what describes it: the growing segment has no indexes on the disk, leader epochs and snapshots
-    are written with the next flush. All of that is made anew from the log at the next start, so
-    it is no damage.
+    While a broker runs, or after an unclean stop, the log is ahead of its auxiliary files: the
+    active segment has no indexes on disk, and leader epochs and snapshots are written with the next
+    flush. The next start rebuilds them from the log, so this is not damage.
     """
 
     is_in_use: bool = False

@@ -1,4 +1,4 @@
-"""One partition's folder: every file in it, each alone and against the others."""
+"""Checks every file in a partition's folder, on its own and against the others."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class PartitionCheck:
         yield from self._check_end(bases)
 
     def segment_findings(self, base_offset: int) -> Iterator[Finding]:
-        """Of one segment alone, and of what comes before it no more than where it must begin."""
+        """Check one segment, and that the next one starts where it ends."""
         names = {entry.name: entry for entry in self._files.list_dir(self._directory)}
         bases = _bases(names)
         for _ in self._read_epochs(names, bases):
@@ -77,7 +77,7 @@ class PartitionCheck:
             yield Finding(path, None, f"the next one does not follow on it: {what}")
 
     def small_findings(self, name: str) -> Iterator[Finding]:
-        """Of one snapshot or transaction index alone."""
+        """Check one snapshot or transaction index."""
         yield from self._check_small(name)
 
     def _check_names(self, names: dict[str, DirEntry], bases: set[int]) -> Iterator[Finding]:
@@ -96,9 +96,9 @@ class PartitionCheck:
                 if parsed[0] not in bases and not self._known.is_in_use:
                     yield Finding(path, None, "belongs to no segment")
             elif name.endswith(CUT):
-                continue  # Kept for whoever wants to look into it.
+                continue  # Kept for manual inspection.
             elif name.endswith(METADATA_SNAPSHOT):
-                continue  # Of the metadata log.
+                continue  # Belongs to the metadata log.
             elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID, QUORUM_STATE) and (
                 parsed is None or parsed[1] not in PARTITION_SUFFIXES
             ):
@@ -156,7 +156,7 @@ class PartitionCheck:
             yield Finding(path, None, f"offsets {start} to {bases[0] - 1} are missing before it")
 
     def _check_small(self, name: str) -> Iterator[Finding]:
-        """A snapshot or transaction index; the other files had their turn."""
+        """Check a snapshot or transaction index; other files are checked elsewhere."""
         parsed = parse(name)
         if parsed is None or parsed[1] not in (PRODUCER_SNAPSHOT, TRANSACTION_INDEX):
             return

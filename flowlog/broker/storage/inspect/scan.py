@@ -92,12 +92,12 @@ class ScannedBatch(NamedTuple):
 
     @property
     def end(self) -> int:
-        """Position of the byte behind the batch."""
+        """Position of the byte after the batch."""
         return self.position + self.header.size_bytes
 
 
 class Unreadable(NamedTuple):
-    """From `position` on nothing can be told any more; the last thing that a scan yields."""
+    """The file cannot be parsed from `position` on; always the last item of a scan."""
 
     position: int
     what: str
@@ -124,7 +124,7 @@ class _Chunks:
         while position < end:
             part = self.view(position, min(CHUNK_BYTES, end - position))
             if not part:
-                break  # The file got shorter meanwhile; the checksum says it.
+                break  # The file shrank meanwhile; the checksum will not match.
             crc = crc32c(part, crc)
             position += len(part)
         return crc

@@ -1,4 +1,4 @@
-"""One segment: its `.log` file with its indexes, in one pass."""
+"""Checks a segment's `.log` file with its indexes, in one pass."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class OffsetIndexCheck:
                 )
 
     def finish(self, *, is_whole: bool) -> Iterator[Finding]:
-        """The log file is over; not `is_whole`: it could not be read to its end."""
+        """Run the final checks. `is_whole`: the log file could be read to its end."""
         for entry in self._open if is_whole else ():
             yield self._finding(entry, f"position {entry.position} is past the log file's end")
         for before, entry in zip(self._in_order, self._in_order[1:], strict=False):
@@ -98,8 +98,8 @@ class OffsetIndexCheck:
 
 
 class TimeIndexCheck:
-    """A `.timeindex` file: at each entry's offset ends the first batch with the largest timestamp
-    so far, and the entry says that timestamp. The last entry has the segment's largest.
+    """Checks a `.timeindex` file: each entry holds the largest timestamp so far and the last offset
+    of the first batch with it. The last entry has the segment's largest.
     """
 
     def __init__(self, path: str, data: bytes, base_offset: int) -> None:
@@ -126,7 +126,7 @@ class TimeIndexCheck:
                 )
 
     def finish(self, *, is_whole: bool) -> Iterator[Finding]:
-        """The log file is over; not `is_whole`: it could not be read to its end."""
+        """Run the final checks. `is_whole`: the log file could be read to its end."""
         for entry in self._open if is_whole else ():
             yield self._finding(entry, f"offset {entry.last_offset} is past the segment's end")
         for before, entry in zip(self._in_order, self._in_order[1:], strict=False):
@@ -174,7 +174,7 @@ class SegmentCheck:
         self.offsets = OffsetCheck(is_compacted=circumstances.is_compacted)
         self._transactions = TransactionCheck(is_compacted=circumstances.is_compacted)
         self.has_unknown = False
-        """There were batches whose headers cannot be believed."""
+        """There were batches whose headers cannot be trusted."""
 
     def check(self, base_offset: int, *, is_growing: bool) -> Iterator[Finding]:
         """Findings in the segment's files. `is_growing`: the last of a log in use."""
@@ -205,7 +205,7 @@ class SegmentCheck:
         size_bytes = file.size_bytes()
         self._known.tally.segment_count += 1
         self._known.tally.size_bytes += size_bytes
-        # The growing segment's indexes on the disk are old ones, which nobody reads.
+        # The active segment's on-disk indexes are stale and never read.
         indexes: list[IndexCheck] = []
         if not is_growing:
             yield from self._open_indexes(indexes, base_offset, is_empty=not size_bytes)
@@ -253,14 +253,14 @@ class SegmentCheck:
             return
         self._transactions.on_batch(file, batch)
         what = self.offsets.on_batch(batch.header, base_offset)
-        what = what or self.epochs.on_batch(batch.header)  # Asked for at the right offset only.
+        what = what or self.epochs.on_batch(batch.header)  # Only if the offset is valid.
         if what:
             yield Finding(path, batch.position, what)
 
     def _scan(
         self, file: ReadableFile, size_bytes: int, is_growing: bool, position: int
     ) -> Iterator[ScannedBatch | Unreadable]:
-        """The file's batches from `position` on; a growing file's end gets a few looks until what is there is whole."""
+        """Yield batches from `position` on; retry a growing file's partial tail a few times."""
         looks = TAIL_LOOKS if is_growing else 1
         for look in range(looks):
             for item in scan(file, size_bytes, start=position):
@@ -298,7 +298,7 @@ class SegmentCheck:
     def _check_transactions(self, base_offset: int) -> Iterator[Finding]:
         path = self._path(base_offset, TRANSACTION_INDEX)
         data = b""  # Where nothing was aborted there is no file.
-        with suppress(OSError):  # What cannot be read, its own turn tells.
+        with suppress(OSError):  # Read errors are reported by the file's own check.
             data = read_whole(self._files, path)
         yield from self._transactions.finish_segment(path, data)
 
@@ -307,7 +307,7 @@ class SegmentCheck:
 
 
 def _next_good(file: ReadableFile, size_bytes: int, damaged: int, next_offset: int) -> int | None:
-    """Where batches go on behind what cannot be read; None if they do not."""
+    """The position of the next valid batch after the damage; None if there is none."""
     following = NextBatch(file, size_bytes, next_offset=next_offset, bound_offset=OFFSET_MAX)
     try:
         return following.find(damaged).position

@@ -1,7 +1,7 @@
 """The small files beside the segments: snapshots, checkpoints, `partition.metadata`.
 
-Text files carry no checksum. What can be held against them is that they are exactly what flowlog
-(or Kafka) would write for what they say, and that it fits the log.
+Text files carry no checksum. The check is that they are exactly what flowlog (or Kafka) would write
+for their content, and that it fits the log.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def aborted_entries(data: bytes) -> list[AbortedEntry]:
 
 
 def check_snapshot(path: str, data: bytes, *, end_offset: int) -> Iterator[Finding]:
-    """A producer snapshot as of `end_offset`: whole, and about batches before it."""
+    """Check that a producer snapshot is complete and covers only batches below `end_offset`."""
     if len(data) < HEADER.size:
         yield Finding(path, 0, f"{len(data)} bytes are less than a snapshot's header")
         return
@@ -119,7 +119,7 @@ def check_epochs(path: str, data: bytes) -> tuple[list[tuple[int, int]] | None, 
 def check_partition_metadata(
     path: str, data: bytes
 ) -> tuple[PartitionMetadata | None, list[Finding]]:
-    """Whose log it is (None if it does not say), and findings."""
+    """The decoded `partition.metadata` (None if it cannot be decoded), and findings."""
     try:
         metadata = decode_partition_metadata(data)
     except CorruptCheckpointError:

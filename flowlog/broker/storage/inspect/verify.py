@@ -56,7 +56,7 @@ METADATA_FACTS: Final = TopicFacts("__cluster_metadata")
 def circumstances_of(
     facts: DirectoryFacts, key: df.LogKey, topics: Topics | None, common: Circumstances
 ) -> Circumstances:
-    """What is known of one partition; `common` goes on where its directory says nothing."""
+    """One partition's context, from its directory's files with `common` as the default."""
     default = METADATA_FACTS if key[0] == METADATA_TOPIC_ID else None
     topic = (topics or {}).get(key[0], default)
     return replace(
@@ -210,7 +210,7 @@ def verify_path(
     topics: Topics | None = None,
     common: Circumstances | None = None,
 ) -> Iterator[Finding]:
-    """Findings at an absolute path; of one file, what its partition's other files say of it too.
+    """Check an absolute path; a single file is also checked against its partition's others.
 
     `topics` is what the metadata log of the data directory says, if there is one.
     Raises OSError when the place cannot be listed.
@@ -233,7 +233,7 @@ def verify_path(
 
 
 def _findings_of_file(partition: PartitionCheck, name: str) -> Iterator[Finding]:
-    """Findings of the least that has to be read to judge one file, others of its folder too."""
+    """Run the smallest check that covers one file; findings may include other files."""
     match parse(name):
         case base_offset, ".log" | ".index" | ".timeindex":
             return partition.segment_findings(base_offset)

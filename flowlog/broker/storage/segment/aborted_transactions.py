@@ -3,9 +3,9 @@
 34 bytes an entry: version i16 = 0, producer id i64, first offset i64, last offset i64 (the
 marker's), last stable offset i64 (exclusive: what was decided once the marker was written).
 
-A reader of committed records is told the entries that overlap what it reads, and leaves those
+A read_committed consumer receives the entries that overlap what it reads, and leaves those
 producers' records out from the first offset to the marker. The format has no checksum: `decode`
-holds the entries to all that is true of any honest index, and the rest is left to `log verify`.
+checks the invariants of a valid index, and the rest is left to `log verify`.
 
 Source: TransactionIndex and AbortedTxn in apache/kafka, storage.
 """
@@ -28,7 +28,7 @@ _last_offset: Final = attrgetter("last_offset")
 
 
 class AbortedTransaction(NamedTuple):
-    """Offsets inclusive but for the last stable one; the last is the marker's own."""
+    """Offsets are inclusive except `last_stable_offset`; `last_offset` is the marker's."""
 
     producer_id: int
     first_offset: int
@@ -57,7 +57,7 @@ class TransactionIndex:
     def overlapping(
         self, start_offset: int, end_offset: int
     ) -> tuple[list[AbortedTransaction], bool]:
-        """What was aborted of [start, end), and whether no later marker can add to it."""
+        """The aborted transactions that overlap [start, end), and whether the list is complete."""
         found = []
         first = bisect_left(self._entries, start_offset, key=_last_offset)
         for entry in self._entries[first:]:
@@ -68,7 +68,7 @@ class TransactionIndex:
         return found, False
 
     def truncate(self, next_offset: int) -> None:
-        """Forget markers at `next_offset` and behind it."""
+        """Drop entries whose markers are at or after `next_offset`."""
         del self._entries[bisect_left(self._entries, next_offset, key=_last_offset) :]
 
     def encode(self) -> bytes:
@@ -101,7 +101,7 @@ class TransactionIndex:
 
 
 class SegmentTransactions:
-    """What was aborted by markers in one segment."""
+    """The transactions aborted by markers in one segment."""
 
     __slots__ = ("_files", "has_any", "index", "path")
 
@@ -122,10 +122,10 @@ class SegmentTransactions:
         try:
             return len(read_file(self._files, self.path))
         except FileNotFoundError:
-            return ENTRY.size  # Somebody took it away: the next start misses it.
+            return ENTRY.size  # It was removed; a nonzero size lets the next start detect that.
 
     def add(self, entry: AbortedTransaction) -> None:
-        """A marker that aborts was written to the segment, which grows."""
+        """Record an abort marker appended to the active segment."""
         if self.index is None:
             assert not self.has_any, "a growing segment has its transaction index in memory"
             self.index = TransactionIndex()
@@ -133,7 +133,7 @@ class SegmentTransactions:
         self.has_any = True
 
     def read(self, *, base_offset: int, next_offset: int) -> TransactionIndex:
-        """What the file says. Raises CorruptIndexError; changes nothing."""
+        """Decode the index file. Raises CorruptIndexError; changes nothing."""
         try:
             data = read_file(self._files, self.path)
         except FileNotFoundError:
@@ -143,7 +143,7 @@ class SegmentTransactions:
         return TransactionIndex.decode(data, base_offset=base_offset, next_offset=next_offset)
 
     def write(self) -> None:
-        """Have the file say what memory says; not synced."""
+        """Write the in-memory index to the file; not synced."""
         if self.index is not None:
             write_file(self._files, self.path, self.index.encode())
 
@@ -156,7 +156,7 @@ class SegmentTransactions:
             self.clear()
 
     def truncate(self, next_offset: int) -> None:
-        """The segment was cut and grows again."""
+        """Drop entries from `next_offset` on, after the segment was truncated."""
         if self.has_any:
             assert self.index is not None, "loaded before the cut"
             self.index.truncate(next_offset)
@@ -164,7 +164,7 @@ class SegmentTransactions:
                 self.clear()
 
     def clear(self) -> None:
-        """Nothing of what the file says counts."""
+        """Discard the index and remove its file."""
         self.index = None
         if self.has_any:
             self.has_any = False
@@ -174,5 +174,5 @@ class SegmentTransactions:
                 return
 
     def unload(self) -> None:
-        """Give the memory back; the file has it all."""
+        """Free the in-memory index; it can be reloaded from the file."""
         self.index = None

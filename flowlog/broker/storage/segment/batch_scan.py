@@ -1,7 +1,7 @@
 """Walk over the batches of a log file, by their headers alone or with their checksums.
 
-The file is read in chunks; a batch larger than a chunk is never held whole. What a header claims
-is believed only as far as the file reaches.
+The file is read in chunks; a batch larger than a chunk is never held whole. A header's length is
+trusted only up to the end of the file.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class _Window:
         self.chunk = b""
 
     def move_to(self, position: int, size: int) -> int:
-        """Have `size` bytes from `position` in the chunk, if they fit; where they start in it."""
+        """Load `size` bytes from `position` if they fit; return where they start in the chunk."""
         at = position - self.start
         if not 0 <= at <= len(self.chunk) - size:
             self.start = position
@@ -55,7 +55,7 @@ class _Window:
         return at
 
     def located(self, position: int) -> Located:
-        """Raises CorruptBatchError unless a batch that ends in time can start here."""
+        """The batch at `position`. Raises CorruptBatchError if it is invalid or cut short."""
         at = self.move_to(position, HEADER_BYTES)
         header = RecordBatchView(self.chunk, at)
         if header.magic != MAGIC or header.batch_length < BATCH_LENGTH_MIN:
@@ -70,7 +70,7 @@ def walk_headers(file: Readable, position: int, end: int) -> Iterator[Located]:
     """Every batch from `position` (a batch's start) to `end` (exclusive), headers only.
 
     Raises:
-        CorruptBatchError: what stands at a position cannot be a batch that ends by `end`.
+        CorruptBatchError: the bytes at a position cannot be a batch that ends by `end`.
     """
     window = _Window(file, end, SEEK_CHUNK_BYTES)
     while position < end:
@@ -101,7 +101,7 @@ def scan_batches(file: Readable, end: int, position: int = 0) -> Iterator[Locate
 
 
 def crc_of_file(file: Readable, position: int, end: int, crc: int = 0) -> int:
-    """Of the bytes in `[position, end)`, held a chunk at a time; `crc` is that of those before."""
+    """The CRC of `[position, end)`, read in chunks; `crc` is that of the preceding bytes."""
     while position < end:
         part = file.pread(min(SCAN_CHUNK_BYTES, end - position), position)
         if not part:

@@ -1,4 +1,4 @@
-"""Damage in a partition log: stretches that cannot be read, and the error of a log that is offline."""
+"""Damage in a partition log: unreadable ranges, and the error for an offline log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flowlog.records.batch import CorruptBatchError
 class DamagedRange(NamedTuple):
     """Bytes `[position, end)` of a log file and the offsets that were in them; ends are exclusive.
 
-    There may be no bytes: then the file ends before the offsets that it had.
+    The byte range is empty if the file ends before those offsets.
     """
 
     position: int
@@ -28,7 +28,7 @@ class DamagedRange(NamedTuple):
 
 
 class DamagedOffsetsError(CorruptBatchError):
-    """A reader asked for an offset in a damaged range; what lies before and behind can be read."""
+    """A read hit a damaged range; offsets before and after it are readable."""
 
     def __init__(self, damage: DamagedRange) -> None:
         super().__init__(
@@ -38,7 +38,7 @@ class DamagedOffsetsError(CorruptBatchError):
 
 
 class DamagedLogError(StorageError):
-    """Records that were on the disk are not there any more: one log is offline, no other."""
+    """Stored records are missing or damaged; only this log goes offline."""
 
     def __init__(self, directory: str, reason: object) -> None:
         super().__init__(errno.EIO, f"{directory}: {reason}")

@@ -14,10 +14,10 @@ RECENT_MAX: Final = 512
 
 
 class RecentBatches:
-    """Where the last batches of a growing file end; 512 to 1,024 of them once there were so many.
+    """The end offsets and positions of the active segment's last 512 to 1,024 batches, at most.
 
-    `ends[i]` is the offset behind batch i, `positions[i]` and `positions[i + 1]` are its first
-    byte and the one behind its last.
+    `ends[i]` is the offset after batch i, `positions[i]` and `positions[i + 1]` are its first
+    byte and the one after its last.
     """
 
     __slots__ = ("ends", "positions", "start_offset")
@@ -41,7 +41,7 @@ class RecentBatches:
         """First and exclusive last position of the whole batches to read.
 
         `start_offset` must not lie before `self.start_offset`; batches that reach past
-        `end_offset` are left out. None if nothing was written at or behind `start_offset`; an
+        `end_offset` are left out. None if nothing was written at or after `start_offset`; an
         empty extent if a limit leaves nothing.
         """
         assert start_offset >= self.start_offset, (start_offset, self.start_offset)
@@ -65,9 +65,9 @@ class RecentBatches:
 
 
 class CheckedExtents:
-    """Disjoint stretches `[start, end)` in order, each with the offset that its last batch ends at.
+    """Disjoint ranges `[start, end)` in order, each with the offset that its last batch ends at.
 
-    Consumers read on, so stretches touch and become one: there are rarely more than a few.
+    Consumers read sequentially, so ranges merge and there are rarely more than a few.
     """
 
     __slots__ = ("_ends", "_next_offsets", "_starts", "generation")
@@ -77,13 +77,13 @@ class CheckedExtents:
         self._ends: list[int] = []
         self._next_offsets: list[int] = []
         self.generation = 0
-        """Counts how often all was forgotten."""
+        """Incremented by each `clear`."""
 
     def __len__(self) -> int:
         return len(self._starts)
 
     def known_from(self, position: int) -> tuple[int, int] | None:
-        """If the byte at `position` was checked: where its stretch ends, and at which offset."""
+        """If the byte at `position` was checked: where its range ends, and at which offset."""
         i = bisect_right(self._starts, position) - 1
         if i < 0 or self._ends[i] <= position:
             return None
@@ -109,7 +109,7 @@ class CheckedExtents:
         self._next_offsets[first:behind] = [next_offset]
 
     def clear(self) -> None:
-        """The file was cut or written anew: nothing is known of it."""
+        """Forget all checked ranges, after the file was truncated or rewritten."""
         self.generation += 1
         self._starts.clear()
         self._ends.clear()

@@ -3,9 +3,9 @@
 `.index`, 8 bytes an entry:      relative offset i32, position i32
 `.timeindex`, 12 bytes an entry: timestamp i64, relative offset i32
 
-Offsets are relative to the segment's base. An entry of the first says: the batch at `position`
-ends with that offset. One of the second: up to that offset the largest timestamp is this one.
-The files carry no checksum; they are rebuilt from the log whenever in doubt.
+Offsets are relative to the segment's base. An offset index entry says: the batch at `position` ends
+with that offset. A time index entry says: up to that offset the largest timestamp is this one. The
+files carry no checksum; they are rebuilt from the log whenever in doubt.
 
 Source: OffsetIndex and TimeIndex in apache/kafka, storage.
 """
@@ -29,14 +29,14 @@ RELATIVE_OFFSET_MAX: Final = 2**31 - 1
 
 
 class CorruptIndexError(FlowlogError):
-    """An index file that cannot be one; the segment has to be scanned."""
+    """An index file is corrupt; the segment has to be scanned."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="CORRUPT_INDEX")
 
 
 class OffsetIndex:
-    """Where some of a segment's batches start."""
+    """A sparse index from offsets to batch positions in a segment."""
 
     __slots__ = ("base_offset", "offsets", "positions")
 
@@ -76,7 +76,7 @@ class OffsetIndex:
         return min(offset - self.base_offset, RELATIVE_OFFSET_MAX)
 
     def truncate(self, size_bytes: int) -> None:
-        """Forget batches that start at `size_bytes` or behind it."""
+        """Forget batches that start at `size_bytes` or later."""
         keep = bisect_right(self.positions, size_bytes - 1)
         del self.offsets[keep:], self.positions[keep:]
 

@@ -1,7 +1,7 @@
 """Find bytes in a segment: by offset, by limit and by timestamp, through its sparse indexes.
 
-Nothing that stands on a disk is believed: headers have to fit their neighbours and the indexes,
-and what is to be served has its checksums verified, once for each stretch of a file.
+Nothing on disk is trusted: headers must agree with their neighbours and the indexes, and checksums
+are verified before serving, once for each range of a file.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _START: Final = Struct(">qi4xbI2xi")
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """How far a check came: the position behind a batch, and the offset that it ends at."""
+    """A check's progress: the position and offset just after the last verified batch."""
 
     end: int
     next_offset: int
@@ -62,13 +62,13 @@ def check_range(file: Readable, start: int, end: int, *, next_offset: int) -> Ch
 
 
 def check_ahead(file: Readable, checked: Checked, end: int) -> Checked:
-    """Go on from `checked` as far as all is well, to `end` at most: it will be read next."""
+    """Verify ahead from `checked`, up to `end` or the first error: it will be read next."""
     while checked.end < end:
         data = file.pread(min(CHUNK_BYTES, end - checked.end), checked.end)
         try:
             size, next_offset = _check_batches(data, checked.end, 1 << 62, checked.next_offset)
         except CorruptBatchError:
-            break  # Whoever wants these bytes will be told.
+            break  # Reported when these bytes are read.
         if not size:
             break
         checked = Checked(checked.end + size, next_offset)
@@ -76,7 +76,7 @@ def check_ahead(file: Readable, checked: Checked, end: int) -> Checked:
 
 
 def _check_batches(data: bytes, at: int, end: int, next_offset: int) -> tuple[int, int]:
-    """Check the batches that are whole in `data`: the size of them, and where the last one ends.
+    """Check the complete batches in `data`; return their total size and the next offset.
 
     `data` starts at position `at` of its file; no batch may reach beyond `end`.
     """
@@ -103,7 +103,7 @@ def _check_batches(data: bytes, at: int, end: int, next_offset: int) -> tuple[in
 
 
 def _check_large(file: Readable, data: bytes, position: int, next_offset: int) -> tuple[int, int]:
-    """The batch at `position`, of which `data` holds no more than a part: its size and end."""
+    """Check the batch at `position`, only partly in `data`; return its size and next offset."""
     if len(data) < HEADER_BYTES:
         raise CorruptBatchError(f"the file ends at position {position + len(data)}")
     base_offset, length, _, crc, last_offset_delta = _START.unpack_from(data)
@@ -114,15 +114,15 @@ def _check_large(file: Readable, data: bytes, position: int, next_offset: int) -
 
 
 AHEAD_BYTES: Final = 8 * 1024 * 1024
-"""How much more is checked in a thread: whoever reads here reads on, and a thread costs a wait."""
+"""How far a thread verifies ahead: reads are sequential, and each thread handoff adds latency."""
 
 
 @dataclass(slots=True)
 class RangeCheck:
-    """Made and finished on the loop; `run` touches nothing but the file.
+    """Verifies a byte range. Created and finished on the loop; `run` touches only the file.
 
-    The end of the file, and the offset that follows it, are those of when the check was made:
-    what is cut or replaced meanwhile is not marked.
+    The file's size and end offset are captured at creation. If the file is truncated or replaced
+    meanwhile, nothing is marked as checked.
     """
 
     segment: LogSegment
@@ -132,14 +132,14 @@ class RangeCheck:
     """Where the batch before `start` ends."""
     _size_bytes: int
     _bound_offset: int
-    """Exclusive: what follows on the segment begins there."""
+    """The segment's end offset, exclusive."""
     _generation: int
     _is_in_doubt: bool = False
     """The indexes contradict the bytes: the whole segment has to be surveyed."""
 
     @classmethod
     def of(cls, segment: LogSegment, start: int, end: int, next_offset: int) -> Self:
-        """What is not checked yet of `[start, end)`, whole batches; some of it must be."""
+        """A check of the unchecked part of `[start, end)`: whole batches, and not empty."""
         while (known := segment.checked.known_from(start)) is not None:
             start, next_offset = known
         assert start < end, (start, end, segment)
@@ -155,7 +155,7 @@ class RangeCheck:
 
     @classmethod
     def in_doubt(cls, segment: LogSegment) -> Self:
-        """The whole segment, which is known to be wrong somewhere."""
+        """A check of a whole segment that is known to be inconsistent."""
         size_bytes, next_offset = segment.size_bytes, segment.next_offset
         return cls(
             segment,
@@ -177,7 +177,7 @@ class RangeCheck:
         self.finish(self.run(self.segment.log, ahead_bytes=0))
 
     def run(self, file: Readable, *, ahead_bytes: int = AHEAD_BYTES) -> Checked:
-        """Check the stretch, and then as far ahead as all is well; any thread.
+        """Check the range, then ahead until the first error; on any thread.
 
         Raises:
             CorruptBatchError: a batch is not as it was appended.
@@ -198,7 +198,7 @@ class RangeCheck:
         return checked
 
     def run_or_survey(self, file: Readable, survey: SegmentSurvey) -> Checked | None:
-        """As `run`; but where a batch is not as it was appended, run `survey`: then None."""
+        """As `run`, but on a corrupt batch run `survey` and return None."""
         try:
             return self.run(file)
         except CorruptBatchError:
@@ -230,11 +230,11 @@ class FileSlice(NamedTuple):
     position: int
     size_bytes: int
     check: RangeCheck | None = None
-    """What has to pass before the bytes may be served."""
+    """The check that has to pass before the bytes may be served."""
 
     @classmethod
     def in_doubt(cls, segment: LogSegment) -> FileSlice:
-        """A segment of which nothing can be told before it was surveyed."""
+        """A slice of a whole segment that must be surveyed before it can be read."""
         return cls(segment, 0, segment.size_bytes, RangeCheck.in_doubt(segment))
 
     def read(self) -> bytes:
@@ -254,8 +254,8 @@ def slice_batches(
 ) -> FileSlice | None:
     """The whole batches from the one that holds `start_offset` up to the limits.
 
-    None when the segment has nothing at or behind `start_offset`; an empty slice when a limit
-    leaves nothing of what it has. It ends where damage begins that is known.
+    None when the segment has nothing at or after `start_offset`; an empty slice when a limit leaves
+    nothing of what it has. The slice stops at known damage.
 
     Raises:
         DamagedOffsetsError: `start_offset` is known to be damaged.
@@ -279,7 +279,7 @@ def slice_batches(
 def find_batch(segment: LogSegment, offset: int) -> Located | None:
     """The first good batch whose last offset is `offset` or more.
 
-    Raises CorruptBatchError if nothing can be told of the segment.
+    Raises CorruptBatchError if the segment is still inconsistent after a rescan.
     """
     try:
         found = _seek(segment, offset)
@@ -292,7 +292,7 @@ def find_batch(segment: LogSegment, offset: int) -> Located | None:
 def verified_batches(segment: LogSegment, position: int) -> Iterator[Located]:
     """Every good batch from `position` on; what was not checked before has its checksum verified.
 
-    Raises CorruptBatchError if nothing can be told of the segment.
+    Raises CorruptBatchError if the segment is still inconsistent after a rescan.
     """
     if not segment.checked.covers(position, segment.size_bytes):
         try:
@@ -356,7 +356,7 @@ def _check_gap(segment: LogSegment, start_offset: int, end: int) -> None:
 def _end_by_index(
     segment: LogSegment, first: Located, end_offset: int, max_bytes: int, min_one_batch: bool
 ) -> int:
-    """Where the batches end that the limits allow, `first` being the first."""
+    """The end position of the batches from `first` on that fit within the limits."""
     if first.header.last_offset >= end_offset:
         return first.position
     end = segment.good_until(first.position)

@@ -77,11 +77,11 @@ class LogSegment:
         self.is_sealed = is_sealed
         self.modified_ms = modified_ms
         self.surveyed_bytes = -1
-        """How long the file was when all of it was read and its indexes made anew."""
+        """The file's size at the last full scan, which rebuilt its indexes."""
         self.checked = CheckedExtents()
-        """What was read back from the disk and is good, or known to be damaged."""
+        """Byte ranges that were verified or are known to be damaged."""
         self.damaged: list[DamagedRange] = []
-        """In order; found by a scan of the whole segment, so empty says nothing before one."""
+        """Damaged ranges in order; only a full scan finds them, so empty may mean unknown."""
         self.lost_bytes = 0
         """How much of the end of the file is missing; its offsets are damaged."""
         self.log = log
@@ -97,7 +97,7 @@ class LogSegment:
     def create(
         cls, directory: str, base_offset: int, environment: StorageEnvironment
     ) -> LogSegment:
-        """An empty segment that grows; makes its `.log` file."""
+        """Create an empty active segment and its `.log` file."""
         log = environment.pool.create(f"{directory}/{file_name(base_offset, LOG)}")
         return cls._empty(directory, base_offset, environment, log)
 
@@ -131,7 +131,7 @@ class LogSegment:
 
     @property
     def is_rebuilt(self) -> bool:
-        """All of it was scanned; if its indexes are wrong again, nothing can be told."""
+        """Whether the whole file was scanned, so that another index rebuild would not help."""
         return self.surveyed_bytes == self.size_bytes
 
     def path(self, suffix: str) -> str:
@@ -156,7 +156,7 @@ class LogSegment:
         Without buffers it was written with the batch before it, and is only noted.
 
         Raises:
-            OSError: nothing was appended; what may stand behind the end is overwritten next time.
+            OSError: nothing was appended; any bytes past the end are overwritten next time.
         """
         assert last_offset >= self.next_offset, (last_offset, self)
         assert not self.is_sealed, self
@@ -195,13 +195,13 @@ class LogSegment:
         return None
 
     def good_until(self, position: int) -> int:
-        """Where the next damage behind `position` starts; the end of the file if none is known."""
+        """Where the next damage after `position` starts; the end of the file if none is known."""
         return next((d.position for d in self.damaged if d.position > position), self.size_bytes)
 
     def headers(self, position: int, end: int | None = None) -> Iterator[Located]:
         """Every batch in `[position, end)`, headers only, stepping over damage that is known.
 
-        Raises CorruptBatchError at damage that is not.
+        Raises CorruptBatchError at damage that was not known.
         """
         end = self.size_bytes if end is None else end
         for damage in self.damaged:
@@ -212,7 +212,7 @@ class LogSegment:
         yield from walk_headers(self.log, position, end)
 
     def offset_bound(self, position: int) -> int:
-        """An offset (exclusive) that no batch before `position` reaches; rarely the least such."""
+        """An exclusive upper bound, rarely tight, on the offsets of batches before `position`."""
         index = self.indexes()[0]
         behind = bisect_left(index.positions, position)
         if behind == len(index):
@@ -222,7 +222,7 @@ class LogSegment:
     # Indexes
 
     def indexes(self) -> tuple[OffsetIndex, TimeIndex]:
-        """The indexes, loaded if need be. A file that is missing or damaged is made anew."""
+        """The indexes, loaded if need be. A file that is missing or damaged is rebuilt."""
         if self.is_sealed:
             self._environment.indexes.touch(self)
         if self._indexes is None:
@@ -249,7 +249,7 @@ class LogSegment:
         return offset_index, time_index
 
     def rebuild_wrong_indexes(self) -> None:
-        """Scan a segment that contradicts its indexes or checksums: make them anew, find damage.
+        """Scan an inconsistent segment to rebuild its indexes and locate damage.
 
         Raises CorruptBatchError if it was done before.
         """
@@ -258,7 +258,7 @@ class LogSegment:
         self.rebuild_indexes()
 
     def rebuild_indexes(self, *, index_interval_bytes: int = 4096) -> None:
-        """Make the indexes from the good batches, note what is damaged; write them if sealed."""
+        """Rebuild the indexes from valid batches and record damage; write them if sealed."""
         survey = SegmentSurvey(self, index_interval_bytes=index_interval_bytes)
         survey.run(self.log)
         survey.finish()
@@ -310,14 +310,14 @@ class LogSegment:
         """Largest timestamp of the first batch: the segment's age is counted from it."""
         if self.first_timestamp_ms is None and self.size_bytes:
             self.first_timestamp_ms = NO_TIMESTAMP
-            with suppress(CorruptBatchError):  # Then the broker's clock has to do.
+            with suppress(CorruptBatchError):  # Fall back on the broker's clock.
                 for first in self.headers(0):
                     self.first_timestamp_ms = first.header.max_timestamp_ms
                     break
         return self.first_timestamp_ms
 
     def adopt_indexes(self, offset_index: OffsetIndex, time_index: TimeIndex) -> None:
-        """Take indexes over that are known to fit, and continue them."""
+        """Adopt indexes that are known to be valid, and continue appending to them."""
         self._indexes = offset_index, time_index
         self._largest = time_index.last()
         if len(offset_index):
@@ -328,7 +328,7 @@ class LogSegment:
     # Scanning: what a file turns out to hold
 
     def note_scanned(self, located: Located, *, index_interval_bytes: int) -> None:
-        """Take in a batch that stands in the file already, as `append` would have."""
+        """Account for a batch that is already in the file, as `append` would."""
         header = located.header
         if self._bytes_since_index > index_interval_bytes:
             self._add_index_entry(header.last_offset, header.max_timestamp_ms, located.position)
@@ -341,7 +341,7 @@ class LogSegment:
             self.first_timestamp_ms = header.max_timestamp_ms
 
     def start_scan(self) -> None:
-        """Forget all that is known of the content; `note_scanned` says it anew, batch by batch."""
+        """Reset the segment's state; `note_scanned` rebuilds it batch by batch."""
         self.next_offset, self.size_bytes = self.base_offset, 0
         self.checked.clear()
         self.damaged = []
@@ -367,7 +367,7 @@ class LogSegment:
         return copy
 
     def adopt_survey(self, found: LogSegment, *, index_interval_bytes: int) -> None:
-        """Take over what a scan of the file found; it may have grown meanwhile."""
+        """Adopt the results of a scan; the file may have grown meanwhile."""
         for located in walk_headers(self.log, found.size_bytes, self.size_bytes):
             found.note_scanned(located, index_interval_bytes=index_interval_bytes)
         self._indexes, self._largest = found._indexes, found._largest
@@ -379,7 +379,7 @@ class LogSegment:
         if self.is_sealed:
             self.write_indexes()
 
-    # Life
+    # Lifecycle
 
     def seal(self) -> None:
         """No more appends: write the indexes. The `.log` still has to be synced."""
@@ -389,7 +389,7 @@ class LogSegment:
         self._environment.indexes.touch(self)
 
     def truncate(self, position: int, next_offset: int) -> None:
-        """Cut the file at `position`, the start of a batch or the end; the segment grows again."""
+        """Truncate at `position`, a batch boundary; the segment becomes active again."""
         offset_index, time_index = self.indexes()
         self._environment.indexes.forget(self)
         self.is_sealed = False
@@ -424,7 +424,7 @@ class LogSegment:
         self.log.close()
 
     def give_up_files(self) -> None:
-        """Let go of descriptor and indexes; a reader that holds the descriptor may finish."""
+        """Release the descriptor and indexes; a reader that holds the descriptor may finish."""
         self._environment.indexes.forget(self)
         self.log.close()
 

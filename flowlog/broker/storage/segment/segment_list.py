@@ -1,4 +1,4 @@
-"""The segments of one log in order of their offsets; the last one grows."""
+"""The segments of one log in order of their offsets; the last one is active."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class SegmentList:
         return self._segments[i]
 
     def sealed(self) -> list[LogSegment]:
-        """All but the one that grows."""
+        """All segments except the active one."""
         return self._segments[:-1]
 
     @property
@@ -36,7 +36,7 @@ class SegmentList:
         return sum(segment.size_bytes for segment in self._segments)
 
     def size_between(self, start_offset: int, end_offset: int) -> int:
-        """Bytes of the batches from `start_offset` to `end_offset`, roughly where they are old."""
+        """Bytes of the batches from `start_offset` to `end_offset`, approximate unless recent."""
         recent = self.active.recent
         if start_offset >= recent.start_offset:
             return recent.position_of(end_offset) - recent.position_of(start_offset)
@@ -58,7 +58,7 @@ class SegmentList:
         return max(0, bisect_right(self._bases, offset) - 1)
 
     def from_offset(self, offset: int) -> Iterator[LogSegment]:
-        """The segment that `offset` falls in, and those behind it."""
+        """The segment that `offset` falls in, and those after it."""
         return iter(self._segments[self.floor_index(offset) :])
 
     def append(self, segment: LogSegment) -> None:
@@ -96,7 +96,7 @@ class SegmentList:
         self._bases[first : first + count] = [segment.base_offset]
 
     def replace_all(self, segment: LogSegment) -> list[LogSegment]:
-        """Start over with one segment; the old ones."""
+        """Start over with one segment; return the old ones."""
         removed, self._segments = self._segments, [segment]
         self._bases = [segment.base_offset]
         self.active = segment

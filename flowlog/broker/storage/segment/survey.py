@@ -1,9 +1,10 @@
-"""Reading a whole segment again: what is good in it, and which stretches are damaged.
+"""Rescanning a whole segment to find its valid batches and damaged ranges.
 
-A checksum covers neither the base offset nor the leader epoch of its batch. Offsets that go back tell
-of a wrong one: where the batch before left a gap, and this one would follow on without it, it is that
-one. Gaps alone prove nothing, compaction leaves them; but one right before damage, in what was not
-flushed, is taken for damage too. A leader epoch counts once the next batch agrees with it.
+A checksum covers neither the base offset nor the leader epoch of its batch. Offsets that go
+backwards reveal a corrupt base offset. The previous batch is the corrupt one if it left a gap and
+the current batch would be contiguous without that gap. Gaps alone prove nothing, since compaction
+leaves them, but an unflushed gap right before damage counts as damage too. A leader epoch is
+accepted once the next batch agrees with it.
 """
 
 from __future__ import annotations
@@ -44,9 +45,9 @@ class ScannedEpochs:
 
 
 class SegmentScan:
-    """Takes a segment's batches in one after the other; used once.
+    """Scans a segment's batches in order; used once.
 
-    A batch is taken in when the next one, or the end, says nothing against it.
+    A batch is accepted once the next batch, or the segment's end, is consistent with it.
     """
 
     def __init__(
@@ -72,9 +73,9 @@ class SegmentScan:
         self._epochs = epochs
         self._held: Located | None = None
         self._damaged_from: int | None = None
-        """Where the damage starts behind which no good batch was taken in yet."""
+        """The start of the current damage, while no valid batch has been accepted after it."""
         self.reason: CorruptBatchError | None = None
-        """What was wrong first."""
+        """The first error found."""
         self.may_be_more = False
         """The end of the file is damaged, and something in it looks like a batch."""
 
@@ -84,10 +85,10 @@ class SegmentScan:
         return self._damaged_from is not None
 
     def run(self) -> None:
-        """Have the segment know its good batches and what is damaged between them.
+        """Record the segment's valid batches and the damage between them.
 
-        It ends behind the last good batch; `keep_tail` has it reach to the end of the file. The
-        file is left as it is.
+        The segment then ends after the last valid batch; `keep_tail` extends it to the end of the
+        file. The file is not modified.
         """
         self.segment.start_scan()
         position: int | None = 0
@@ -98,7 +99,7 @@ class SegmentScan:
         self.segment.checked.add(0, self.segment.size_bytes, self.segment.next_offset)
 
     def mark_end(self) -> None:
-        """The file ends before the offsets that it had: a byte that is no batch keeps that known.
+        """Append an invalid byte to record that the file's last offsets are missing.
 
         Else the gap would pass for one that compaction left.
         """
@@ -116,7 +117,7 @@ class SegmentScan:
             self.size_bytes -= 1
 
     def keep_tail(self, end_offset: int) -> None:
-        """The segment's offsets reach to `end_offset`: what is missing up to there is damaged."""
+        """Extend the segment to `end_offset`, marking the missing offsets as damaged."""
         segment = self.segment
         if segment.next_offset < end_offset:
             segment.damaged.append(
@@ -127,7 +128,7 @@ class SegmentScan:
         segment.checked.add(0, segment.size_bytes, end_offset)
 
     def _take_from(self, position: int) -> int | None:
-        """Take in what is good from `position` on; where to go on behind damage, if anywhere."""
+        """Accept valid batches from `position`; return where to resume after damage, or None."""
         try:
             for located in scan_batches(self._file, self.size_bytes, position):
                 self._check(located)
@@ -175,7 +176,7 @@ class SegmentScan:
             raise CorruptBatchError(f"offset {header.last_offset} does not belong here")
 
     def _maybe_drop_held(self, *, at_least: int) -> None:
-        """Leave the batch before out too if it left a gap and starts at that offset or behind."""
+        """Also reject the previous batch if it left a gap and starts at or after `at_least`."""
         if self._held is not None:
             base_offset = self._held.header.base_offset
             if base_offset > self.segment.next_offset and base_offset >= at_least:
@@ -210,7 +211,7 @@ class SegmentScan:
 
 
 class SegmentSurvey:
-    """Reads a segment again whose bytes contradict its indexes or their checksums.
+    """Rescans a segment whose bytes contradict its indexes or their checksums.
 
     Made and finished on the loop; `run` touches nothing but the file.
     """
@@ -222,7 +223,7 @@ class SegmentSurvey:
         self._found = segment.unread_copy()
 
     def run(self, file: Readable) -> None:
-        """Any thread. Raises OSError."""
+        """Scan the file, on any thread. Raises OSError."""
         end_offset = self._found.next_offset
         scan = SegmentScan(
             self._found,
@@ -237,6 +238,6 @@ class SegmentSurvey:
         self._found.next_offset = end_offset  # Compaction may have left a gap at the end.
 
     def finish(self) -> None:
-        """Have the segment know what was found, unless it was cut or replaced meanwhile."""
+        """Apply the results to the segment, unless it was truncated or replaced meanwhile."""
         if self._segment.checked.generation == self._generation:
             self._segment.adopt_survey(self._found, index_interval_bytes=self._index_interval_bytes)
