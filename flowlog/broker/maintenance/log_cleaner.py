@@ -1,8 +1,8 @@
 """`LogCleaner`: finds the log that needs compaction most, and has it cleaned.
 
 `CleanerProcess` does the cleaning in a separate process. This module chooses the log, flushes it
-first, and swaps in each cleaned group, which takes a few renames and two directory syncs. Source:
-LogCleaner and LogCleanerManager in apache/kafka.
+first, and swaps in each cleaned group, which takes a few renames and two directory syncs.
+Source: LogCleaner and LogCleanerManager in apache/kafka.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 Offsets never change: a rewritten batch keeps its base offset and last offset delta, a kept record
 its delta. Tombstones and markers that have no delete horizon get one in the base timestamp
-(KIP-534) and are removed by a cleaning after that time. Source: LogCleaner and
-MemoryRecords.filterTo in apache/kafka.
+(KIP-534) and are removed by a cleaning after that time.
+Source: LogCleaner and MemoryRecords.filterTo in apache/kafka.
 """
 
 from __future__ import annotations

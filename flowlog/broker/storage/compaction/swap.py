@@ -5,7 +5,8 @@ of the new `.log` to `.log.swap`; the file is synced first, so it is complete. A
 startup completes the committed swaps: it removes any source segments that remain, and the offset
 and time indexes of the replaced one. A source segment with no record left in the new one may be
 mistaken for its successor and stay. Its records are superseded, and the next cleaning detects that
-again. Source: Cleaner.cleanSegments and LogLoader.completeSwapOperations in apache/kafka.
+again.
+Source: Cleaner.cleanSegments and LogLoader.completeSwapOperations in apache/kafka.
 """
 
 from __future__ import annotations
