@@ -1,4 +1,4 @@
-"""`RaftMachine`: who leads the metadata quorum, who may vote for whom, and what is committed. Pure.
+"""`RaftMachine`: leader election and commit rules of the metadata quorum. Pure.
 
 Its shell calls it with requests, answers and the time. After each call, and before anything leaves
 the node, the shell makes `state` durable if it has changed; then it sends what is in `outbox`.
@@ -7,8 +7,9 @@ the node, the shell makes `state` durable if it has changed; then it sends what 
          ▲                       │ refused                           │ refused             │ cut off
          └───────────────────────┴─────────── higher epoch ──────────┴──────── resigned ◄──┘
 
-Who votes is said by the last record in the log that names voters, committed or not, or by a fixed list
-(`set_voters`). Voters come and go one at a time, so that the majorities of two lists always meet.
+The voter set comes from the last voters record in the log, committed or not, or from a static list
+(`set_voters`). Voters are added and removed one at a time, so that the majorities of consecutive
+sets always overlap.
 
 Source: kraft.md of the protocol's description; KafkaRaftClient and QuorumState in apache/kafka; KIP-853.
 """
@@ -33,9 +34,9 @@ LOST: Final = UUID(int=2)
 
 
 class Key(NamedTuple):
-    """A node as the quorum knows it: an id with another data folder is another voter.
+    """A node's identity in the quorum: the same id with another directory is another voter.
 
-    Fixed lists of voters do not name folders: theirs is None.
+    Static voter lists name no directories, so their `directory_id` is None.
     """
 
     node_id: int
@@ -43,31 +44,32 @@ class Key(NamedTuple):
 
 
 class VoterList(NamedTuple):
-    """Who votes, as a record of the log says, or a fixed list."""
+    """The voter set, from a voters record or a static list."""
 
     keys: tuple[Key, ...]
     end_offset: int = 0
-    """Behind the record; 0 for a fixed list."""
+    """The offset after the record; 0 for a static list."""
     former: tuple[Key, ...] = ()
-    """Who voted before: until the record is committed one of them may be needed as leader."""
+    """The previous voters: until the record is committed, one of them may be needed as leader."""
 
 
 class State(NamedTuple):
-    """What must survive a crash: whoever votes twice in an epoch makes two leaders."""
+    """State that must survive a crash: voting twice in an epoch could elect two leaders."""
 
     epoch: int = NO_EPOCH
     leader_id: int = NO_NODE
     voted: Key | None = None
     is_new: bool = False
-    """There was nothing to read: the node may have lost its folder, and with it votes and records.
+    """No stored state was found: the node may have lost its folder, with its votes and records.
 
-    It counts for nothing until every other voter has said in which epoch it is, and the leader of the
-    newest has given it all that is committed. In a new cluster there is none: then all logs are empty.
+    It does not count towards a majority until every other voter has reported its epoch and it has
+    fetched all committed records from the newest epoch's leader. A new cluster has no such leader,
+    and all its logs are empty.
     """
 
 
 class Position(NamedTuple):
-    """The end of a log: the epoch of its last record, and the offset behind it."""
+    """The end of a log: the epoch of its last record, and the log end offset."""
 
     epoch: int
     offset: int
@@ -84,12 +86,12 @@ class Timeouts(NamedTuple):
 
     @property
     def check_quorum_ms(self) -> int:
-        """So long a leader stays one without hearing from a majority."""
+        """How long a leader keeps leading without hearing from a majority."""
         return self.fetch_ms * 3 // 2
 
     @property
     def begin_epoch_ms(self) -> int:
-        """So often a leader announces itself to voters that do not fetch."""
+        """How often a leader announces itself to voters that do not fetch."""
         return self.fetch_ms // 2
 
 
@@ -97,7 +99,7 @@ class RaftLog(Protocol):
     """The log's end, for the machine. The shell reads and writes it."""
 
     def end(self) -> Position:
-        """Of all records that were appended; for a voter they are on the disk."""
+        """The end of all appended records; on a voter they are on disk."""
         ...
 
     def end_offset_for(self, epoch: int) -> Position:
@@ -106,7 +108,7 @@ class RaftLog(Protocol):
 
 
 class Role(enum.Enum):
-    """What a node is to the quorum in its epoch."""
+    """A node's role in the current epoch."""
 
     UNATTACHED = "unattached"
     FOLLOWER = "follower"
@@ -117,19 +119,19 @@ class Role(enum.Enum):
 
 
 SEEKING: Final = (Role.UNATTACHED, Role.PROSPECTIVE, Role.CANDIDATE)
-"""Roles that end when a leader of the same epoch is heard of."""
+"""Roles that end when the node discovers a leader of the same epoch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """Asks for a vote; a pre-vote asks whether there would be one, and changes nothing."""
+    """A vote request. A pre-vote only asks whether it would be granted, and changes nothing."""
 
     candidate: Key
     epoch: int
     log_end: Position
     is_pre_vote: bool
     voter: Key | None = None
-    """Whom it is meant for: another node may be at that address by now."""
+    """The intended recipient: another node may be at that address by now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +144,7 @@ class BeginEpoch:
 
 @dataclass(frozen=True, slots=True)
 class EndEpoch:
-    """A leader gives up; the first of `successors` should stand at once, the others later."""
+    """A leader resigns. The first of `successors` should start an election now, the rest later."""
 
     leader_id: int
     epoch: int
@@ -153,7 +155,7 @@ Message = Vote | BeginEpoch | EndEpoch
 
 
 class Answer(NamedTuple):
-    """To any of them: the epoch and leader that the answering node knows."""
+    """The response to any `Message`, with the epoch and leader that the responder knows."""
 
     error: ErrorCode
     epoch: int
@@ -162,7 +164,7 @@ class Answer(NamedTuple):
 
 
 class FetchAnswer(NamedTuple):
-    """What a leader says to a replica that fetches: an error, a divergence, or read on."""
+    """The leader's verdict on a fetch: an error, a diverging epoch, or success."""
 
     error: ErrorCode
     diverging: Position | None = None
@@ -173,7 +175,7 @@ class Progress:
     """What a leader knows of another replica."""
 
     directory_id: UUID | None = None
-    """The folder that it fetches into."""
+    """The replica's log directory."""
     offset: int = -1
     fetched_ms: float = NEVER
     caught_up_ms: float = NEVER
@@ -194,19 +196,19 @@ class RaftMachine:
         draw: Callable[[int, int], int],
         timeouts: Timeouts | None = None,
     ) -> None:
-        """`draw` gives a random number between two, both inclusive."""
+        """`draw` returns a random integer between two inclusive bounds."""
         self._me = me
         self.voter_list = voters
         self.voters = {voter.node_id: voter for voter in voters.keys}
         self.state = state
         self.role = Role.UNATTACHED
         self.high_watermark = -1
-        """Exclusive; -1 until a leader has told it. Never goes back."""
+        """Exclusive; -1 until a leader reports it. Never decreases."""
         self._first_high_watermark: int | None = None
-        """What a leader said first since this node started."""
+        """The first high watermark received from a leader since this node started."""
         self.outbox: list[tuple[int, Message]] = []
         self.epoch_start_offset = 0
-        """Of a leader: where its own records begin. What is older counts only with one of them."""
+        """Leader only: its epoch's first offset. Older records commit only with a newer one."""
         self.progress: dict[Key, Progress] = {}
         self._log = log
         self._draw = draw
@@ -215,14 +217,14 @@ class RaftMachine:
         self._refusals: set[int] = set()
         self._has_fetched = False
         self._heard: set[int] = set()
-        """Of a new node: who has said in which epoch it is. This one's is not older."""
+        """New node only: voters that reported their epoch, none of them newer than this node's."""
         self._asked_ms = NEVER
         self._since_ms = now_ms
         self._begin(now_ms)
 
     def _begin(self, now_ms: float) -> None:
         if self.state.leader_id == self.me.node_id:
-            self._enter(Role.RESIGNED, now_ms)  # Nobody knows what became of its last records.
+            self._enter(Role.RESIGNED, now_ms)  # The fate of its last records is unknown.
         elif self.state.leader_id != NO_NODE:
             self._enter(Role.FOLLOWER, now_ms)
         elif self.state.voted == self.me and self._may_stand:
@@ -233,7 +235,7 @@ class RaftMachine:
         if self.is_alone:
             self._stand(now_ms)
 
-    # What others may look at
+    # Public state
 
     @property
     def epoch(self) -> int:
@@ -241,16 +243,16 @@ class RaftMachine:
 
     @property
     def leader_id(self) -> int:
-        """-1: nobody that this node knows of."""
+        """-1 if this node knows of no leader."""
         return self.state.leader_id
 
     @property
     def me(self) -> Key:
-        """This node as the voters know it."""
+        """This node's key as it appears in the voter set."""
         return self.as_listed(self._me)
 
     def as_listed(self, replica: Key) -> Key:
-        """A node as the voters know it; one that has lost its folder is not the voter that it was."""
+        """A replica's key as in the voter set; one that lost its folder no longer matches."""
         listed = Key(replica.node_id)
         is_voter = self.voters.get(replica.node_id) == listed and replica.directory_id != LOST
         return listed if is_voter else replica
@@ -265,7 +267,7 @@ class RaftMachine:
 
     @property
     def is_alone(self) -> bool:
-        """A quorum of one need not wait for anybody."""
+        """Whether this node is the only voter, and so need not wait for others."""
         return self.is_voter and len(self.voters) == 1
 
     @property
@@ -275,7 +277,8 @@ class RaftMachine:
     def has_caught_up(self, applied: Position) -> bool:
         """Whether the log up to `applied` has all that was committed before this node started.
 
-        That takes a leader's high watermark, and a record of its epoch: a new leader may know an old one.
+        This needs a leader's high watermark and a record of its epoch, because a new leader's high
+        watermark may be stale.
         """
         target = 0 if self.is_leader else self._first_high_watermark
         return target is not None and applied.epoch == self.epoch and applied.offset >= target
@@ -321,13 +324,13 @@ class RaftMachine:
         self.state = state._replace(is_new=self.state.is_new)
 
     def _take_part(self) -> None:
-        """This node has forgotten nothing that matters, and counts from now on."""
+        """Clear `is_new`: this node has lost nothing that matters, and counts from now on."""
         if self.state.is_new:
             self.state = self.state._replace(is_new=False)
 
     def _follow(self, epoch: int, leader_id: int, now_ms: float) -> None:
-        """A newer epoch, or the leader of this one, was heard of."""
-        if leader_id == self.me.node_id:  # Of an earlier life: nobody leads.
+        """Handle the discovery of a newer epoch, or of the current epoch's leader."""
+        if leader_id == self.me.node_id:  # An earlier incarnation: there is no leader.
             leader_id = NO_NODE
         if epoch > self.epoch:
             self._change(State(epoch, leader_id))
@@ -339,7 +342,7 @@ class RaftMachine:
     # Elections
 
     def _look_for_votes(self, now_ms: float) -> None:
-        """Ask whether there would be votes, so that nobody who cannot win disturbs the others."""
+        """Start a pre-vote, so that a node that cannot win does not disrupt the quorum."""
         self._enter(Role.PROSPECTIVE, now_ms)
         self._votes = {self.me.node_id}
         self._ask_for_votes(is_pre_vote=True)
@@ -357,9 +360,9 @@ class RaftMachine:
 
     @property
     def _needed_to_stand(self) -> int:
-        """Without any records all others must have none either: then this is a new cluster.
+        """Pre-votes needed to become a candidate. An empty log needs all: the cluster is new.
 
-        Who has lost its records could help one that never had any to win over those who have them.
+        Otherwise a node that lost its records could help an empty node beat those that have them.
         """
         if self._log.end() == EMPTY:
             return len(self.voters)
@@ -381,7 +384,7 @@ class RaftMachine:
         return [key for key in self.voters.values() if key != me]
 
     def on_vote(self, vote: Vote, now_ms: float) -> Answer:
-        """Another node asks for this one's vote; whether it is a voter the candidate may know better."""
+        """Handle a vote request, even as a non-voter: the candidate's voter set may be newer."""
         if vote.voter is not None and vote.voter not in (self._me, Key(self._me.node_id)):
             return self._answer(ErrorCode.invalid_voter_key)
         if vote.epoch < self.epoch:
@@ -396,7 +399,7 @@ class RaftMachine:
             is_granted = False
         if vote.is_pre_vote and vote.log_end < end and self._is_leaderless():
             self._deadline_ms = (
-                now_ms  # The other has lost the leader too, and would vote for this one.
+                now_ms  # The sender has lost the leader too, and would vote for this node.
             )
         if is_granted and not vote.is_pre_vote:
             self._take_part()
@@ -418,7 +421,7 @@ class RaftMachine:
         return self.state.voted in (None, candidate)
 
     def on_vote_answer(self, node_id: int, vote: Vote, answer: Answer, now_ms: float) -> None:
-        """A voter has answered; whatever was asked in another role or epoch counts no more."""
+        """Handle a vote response; votes requested in another role or epoch do not count."""
         if answer.epoch > self.epoch:
             self._follow(answer.epoch, answer.leader_id, now_ms)
             return
@@ -451,7 +454,7 @@ class RaftMachine:
         self._announce(now_ms)
 
     def _cut_off_ms(self) -> float:
-        """When this leader has to give up, unless a majority fetches until then."""
+        """When this leader must resign, unless a majority fetches before then."""
         heard = sorted(
             (
                 max(self._since_ms, self._progress_of(key).fetched_ms)
@@ -468,19 +471,19 @@ class RaftMachine:
         return self.progress.setdefault(key, Progress())
 
     def _announce(self, now_ms: float) -> None:
-        """Say who leads to voters that have not fetched for a while."""
+        """Send BeginEpoch to voters that have not fetched for a while."""
         for key in self._other_voters():
             if now_ms >= self._silent_until_ms(key):
                 self._progress_of(key).told_ms = now_ms
                 self.outbox.append((key.node_id, BeginEpoch(self.me.node_id, self.epoch)))
 
     def _silent_until_ms(self, key: Key) -> float:
-        """Who fetches knows who leads."""
+        """When the voter's next BeginEpoch is due; one that fetches already knows the leader."""
         progress = self._progress_of(key)
         return max(progress.told_ms, progress.fetched_ms) + self._timeouts.begin_epoch_ms
 
     def resign(self, now_ms: float) -> None:
-        """Give up, before a shutdown."""
+        """Resign as leader before a shutdown."""
         if self.role is Role.LEADER:
             self._resign(now_ms)
 
@@ -499,7 +502,7 @@ class RaftMachine:
         return self._answer(ErrorCode.none)
 
     def on_end_epoch(self, end: EndEpoch, now_ms: float) -> Answer:
-        """The leader has given up: stand soon, the best successor first."""
+        """The leader has resigned: start an election soon, the best successor first."""
         if end.epoch < self.epoch:
             return self._answer(ErrorCode.fenced_leader_epoch)
         self._follow(end.epoch, end.leader_id, now_ms)
@@ -512,7 +515,7 @@ class RaftMachine:
         return self._answer(ErrorCode.none)
 
     def on_answer(self, answer: Answer, now_ms: float) -> None:
-        """To an announcement or a resignation."""
+        """Handle the response to a BeginEpoch or EndEpoch."""
         if answer.epoch > self.epoch:
             self._follow(answer.epoch, answer.leader_id, now_ms)
 
@@ -522,7 +525,7 @@ class RaftMachine:
     # Replication
 
     def on_fetch(self, replica: Key, epoch: int, position: Position, now_ms: float) -> FetchAnswer:
-        """A replica asks the leader for records behind its `position`: it has all before."""
+        """Handle a replica's fetch from `position`, which acknowledges all earlier records."""
         if epoch < self.epoch:
             return FetchAnswer(ErrorCode.fenced_leader_epoch)
         if epoch > self.epoch:
@@ -542,11 +545,11 @@ class RaftMachine:
         return FetchAnswer(ErrorCode.none)
 
     def hear(self, replica: Key, now_ms: float) -> None:
-        """A replica asks the leader for a snapshot: it follows, and has nothing yet."""
+        """Note a snapshot fetch: the replica is alive, but has no records yet."""
         self._progress_of(self.as_listed(replica)).fetched_ms = now_ms
 
     def advance(self) -> None:
-        """Of a leader: move the high watermark to what a majority has on its disks.
+        """Leader only: advance the high watermark to the offset that a majority has on disk.
 
         Records of earlier epochs count only together with one of this epoch: another leader might
         still overwrite them.
@@ -561,7 +564,7 @@ class RaftMachine:
             self.high_watermark = offset
 
     def on_fetched(self, answer: Answer, now_ms: float) -> bool:
-        """An answer to this node's fetch; whether what it says of the log is to be followed."""
+        """Handle a fetch response; return whether to apply it to the log."""
         is_news = (answer.epoch, answer.leader_id) != (self.epoch, self.leader_id)
         if answer.error is not ErrorCode.none and not is_news:
             return False  # No sign that the leader still leads: an election goes on.
@@ -576,23 +579,23 @@ class RaftMachine:
         self._deadline_ms = now_ms + self._timeouts.fetch_ms + self._stagger_ms()
         if self.state.is_new and now_ms >= self._asked_ms + self._timeouts.election_ms:
             self._asked_ms = now_ms
-            self._ask_for_votes(is_pre_vote=True)  # For their epochs.
+            self._ask_for_votes(is_pre_vote=True)  # To learn the voters' epochs.
         return True
 
     def on_leader_gone(self, node_id: int, now_ms: float) -> None:
-        """Nobody listens any more where the leader was: stand soon, and let others stand."""
+        """The leader refuses connections: start an election soon, and grant others' pre-votes."""
         if self.role is Role.FOLLOWER and self.leader_id == node_id:
             self._has_fetched = False
             soon_ms = now_ms + self._stagger_ms()
             self._deadline_ms = min(self._deadline_ms, soon_ms)
 
     def _stagger_ms(self) -> int:
-        """Followers lose their leader at the same moment. Standing together would split the vote."""
+        """An election delay by rank: followers that time out together would split the vote."""
         rank = sum(self.leader_id != node_id < self._me.node_id for node_id in self.voters)
         return rank * self._timeouts.election_ms // 5
 
     def learn_high_watermark(self, high_watermark: int) -> None:
-        """The leader's, once this follower has appended what came with it."""
+        """Adopt the leader's high watermark, after appending the records that came with it."""
         if self._first_high_watermark is None:
             self._first_high_watermark = high_watermark
         end = self._log.end()
@@ -607,10 +610,10 @@ class RaftMachine:
         if high_watermark > self.high_watermark:
             self.high_watermark = high_watermark
 
-    # Voters that come and go
+    # Voter changes
 
     def set_voters(self, voters: VoterList) -> None:
-        """A record that names the voters was appended, or cut away so that another one counts."""
+        """Update the voter set after a voters record was appended or truncated."""
         former, self.voters = self.voters, {voter.node_id: voter for voter in voters.keys}
         self.voter_list = voters
         for key in self.voters.values():
@@ -620,10 +623,10 @@ class RaftMachine:
         self.advance()
 
     def with_voter(self, added: Key, now_ms: float) -> list[Key]:
-        """The voters and one more, for a record that names them.
+        """The voter set plus `added`, for a new voters record.
 
         Raises:
-            KafkaError: it is one already, or is not there, or the voters cannot be changed now.
+            KafkaError: it is already a voter, is offline or lagging, or voters cannot change now.
         """
         if added.node_id in self.voters:
             raise KafkaError(ErrorCode.duplicate_voter, f"node {added.node_id} votes already")
@@ -638,7 +641,7 @@ class RaftMachine:
         return self._checked([*voters, added], now_ms)
 
     def without_voter(self, removed: Key, now_ms: float) -> list[Key]:
-        """The voters but one, for a record that names them. Raises KafkaError as `with_voter`."""
+        """The voter set minus `removed`, for a new record. Raises KafkaError as `with_voter`."""
         listed = self.as_listed(removed)
         if self.voters.get(removed.node_id) != listed:
             message = f"no voter has the number {removed.node_id} and that data folder"
@@ -649,11 +652,11 @@ class RaftMachine:
         return self._checked(others, now_ms)
 
     def same_voters(self, now_ms: float) -> list[Key]:
-        """The voters as they are, for a record that names them. Raises KafkaError as `with_voter`."""
+        """The unchanged voter set, for a new record. Raises KafkaError as `with_voter`."""
         return self._checked([self._named(key, now_ms) for key in self.voters.values()], now_ms)
 
     def _named(self, key: Key, now_ms: float) -> Key:
-        """A voter with its folder. Raises KafkaError: it is of a fixed list, and away."""
+        """A voter's key with its directory id. Raises KafkaError for an offline static voter."""
         if key == self.me:
             return self._me
         if key.directory_id is not None:
@@ -666,10 +669,11 @@ class RaftMachine:
         return Key(key.node_id, progress.directory_id)
 
     def _checked(self, voters: list[Key], now_ms: float) -> list[Key]:
-        """Voters that may take the place of those before.
+        """Check that `voters` may replace the current voter set.
 
-        Two changes at once, or one by a leader whose own records do not count yet, could leave two
-        majorities that do not meet. A list without a majority would never be committed, and stop all.
+        Two changes at once, or one by a leader that has committed nothing in its epoch, could leave
+        two disjoint majorities. A set without a live majority would never commit, and would stall
+        the quorum.
         """
         if self.role is not Role.LEADER:
             raise KafkaError(ErrorCode.not_leader_or_follower)
@@ -690,7 +694,7 @@ class RaftMachine:
 
     @property
     def may_change_voters(self) -> bool:
-        """Whether the change before is committed, and something of this leader's own."""
+        """Whether the previous change and a record of this leader's epoch are both committed."""
         return self.high_watermark > self.epoch_start_offset and self._is_list_committed
 
     @property
@@ -699,12 +703,12 @@ class RaftMachine:
 
     @property
     def _is_dismissed(self) -> bool:
-        """This leader has led until the record was committed that makes it a voter no more."""
+        """Whether the record that removes this leader from the voter set is committed."""
         return not self.is_voter and self._is_list_committed
 
     @property
     def _may_stand(self) -> bool:
-        """A voter may; and who was one, if nobody else has the record that says otherwise."""
+        """Whether this node may run for leader: a voter, or one whose removal is uncommitted."""
         if self.is_voter or self._is_list_committed:
             return self.is_voter
         return self._me in self.voter_list.former or Key(self._me.node_id) in self.voter_list.former

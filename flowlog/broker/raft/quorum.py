@@ -1,7 +1,7 @@
-"""`Quorum`: this node's part in keeping the cluster's metadata, with its disk, its clock and its peers.
+"""`Quorum`: this node's member of the metadata quorum, with disk, clock and network.
 
-`RaftMachine` decides; here its state is made durable before anything is said, its messages are sent,
-and committed records are handed on, on leaders and followers alike. All of it runs on one event loop.
+`RaftMachine` decides. This module persists its state before sending its messages, and applies
+committed records, on leaders and followers alike. All of it runs on one event loop.
 """
 
 from __future__ import annotations
@@ -78,13 +78,13 @@ LISTENER: Final = "CONTROLLER"
 """Apache Kafka's brokers look for the voters' listener by this name."""
 EVERYTHING: Final = 2**63 - 1
 FORGOTTEN_MS: Final = 300_000
-"""A broker that reads the metadata and has been silent for so long is gone."""
+"""An observer that has not fetched for this long is considered gone."""
 
 logger = logging.getLogger(__name__)
 
 
 class ReplicaProgress(NamedTuple):
-    """How far a node has the metadata; -1 for what is not known. Times of the wall clock."""
+    """A node's progress in replicating the metadata; -1 if unknown. Times are wall-clock."""
 
     node_id: int
     is_voter: bool
@@ -95,18 +95,18 @@ class ReplicaProgress(NamedTuple):
 
 
 class Follower(Protocol):
-    """Makes an image of what the quorum has committed."""
+    """Builds a metadata image from the records that the quorum has committed."""
 
     async def apply(self, batches: Sequence[RecordBatchView]) -> None:
-        """Take in the next batches."""
+        """Apply the next batches."""
         ...
 
     async def load(self, snapshot: Snapshot) -> None:
-        """Become what a snapshot says, which stands for all records before its end."""
+        """Replace the state with a snapshot, which covers all records before its end offset."""
         ...
 
     def snapshot(self, snapshot_id: SnapshotId) -> Snapshot | None:
-        """What was applied so far; None in the middle of a transaction."""
+        """A snapshot of the applied records; None in the middle of a transaction."""
         ...
 
 
@@ -122,7 +122,7 @@ class _Log:
         return Position(self.epoch_before(offset), offset)
 
     def epoch_before(self, offset: int) -> int:
-        """Of the record before an offset; where the log begins there its snapshot says it."""
+        """The epoch of the record before `offset`; at the log start, taken from the snapshot."""
         epoch = self._log.epochs.epoch_for_offset(offset - 1)
         return epoch if epoch > 0 else self._snapshots.epoch_before(offset)
 
@@ -152,21 +152,21 @@ class Quorum:
         clock: Clock,
         remember_voters: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """`voters`: the fixed list, which counts until the log names others.
+        """`voters` is the static list, used until the log has a voters record.
 
-        `snapshot_bytes`: after so many of new records a snapshot takes the place of older ones.
-        `remember_voters` hears of voters that the log names, as a fixed list has them.
+        After `snapshot_bytes` of new records, a snapshot replaces older ones. `remember_voters` is
+        called with the voters from the log, formatted as a static list.
         """
         self.node_id = node_id = me.node_id
         self.address: Address | None = None
         """Where this node is reached, once it listens."""
         self._fixed = dict(voters)
         self._named: dict[int, Address] = {}
-        """Where leaders are, as they or others have said; the list of voters may be behind."""
+        """Leader addresses as reported by other nodes; the voter set may be stale."""
         self._remember_voters = remember_voters
         self.cluster_id = cluster_id
         self.applied = 0
-        """Exclusive: committed records below it were handed on."""
+        """Exclusive: committed records below this offset have been applied."""
         self.log = log
         self.snapshots = snapshots
         self._snapshot_bytes = snapshot_bytes
@@ -181,7 +181,7 @@ class Quorum:
         self._stored = states.read()
         latest_epoch = self._end.epoch_before(log.log_end_offset)
         if len(keys) == 1 and self._stored.epoch < latest_epoch:
-            self._stored = State(latest_epoch)  # Who was alone kept no such file.
+            self._stored = State(latest_epoch)  # A standalone broker keeps no state file.
         self._group_commit = group_commit
         self._clock = clock
         self._peers = Peers(f"raft-client-{node_id}")
@@ -204,7 +204,7 @@ class Quorum:
             draw=random.randint,
         )
 
-    # What others may know
+    # Public state
 
     @property
     def leader_epoch(self) -> int:
@@ -212,7 +212,7 @@ class Quorum:
 
     @property
     def leader_id(self) -> int:
-        """-1 while there is none that this node knows of."""
+        """-1 while this node knows of no leader."""
         return self.machine.leader_id
 
     @property
@@ -232,12 +232,12 @@ class Quorum:
 
     @property
     def voters(self) -> tuple[Voter, ...]:
-        """Those that the log names, with folders and addresses; none while the fixed list counts."""
+        """The voters in the log, with directories and addresses; empty under the static list."""
         return self._voters.voters
 
     @property
     def addresses(self) -> dict[int, Address]:
-        """Where the voters are."""
+        """The voters' addresses, by node id."""
         if not self.voters:
             found = dict(self._fixed)
         else:
@@ -264,7 +264,7 @@ class Quorum:
         return self._named.get(self.leader_id) or listed
 
     def progress(self) -> list[ReplicaProgress]:
-        """Of all voters, and of the brokers that only read; a follower knows nothing of others."""
+        """The progress of all voters and observers; a follower knows nothing about other nodes."""
         machine, now_ms = self.machine, self._clock.now_ms()
         ahead_ms = now_ms - self._now_ms()
         voters = {
@@ -300,7 +300,7 @@ class Quorum:
             await self._changed.wait()
 
     def _note_change(self) -> None:
-        """Wake who waits, if there is something new: else two parked fetches wake each other for ever."""
+        """Wake waiters only on a real change, or two parked fetches wake each other forever."""
         machine = self.machine
         seen = (
             machine.state,
@@ -348,7 +348,7 @@ class Quorum:
                 self._settle()
 
     def _settle(self) -> None:
-        """After each call of the machine: its state to the disk first, then what it has to say."""
+        """After each call to the machine, persist its state and then send its messages."""
         machine = self.machine
         if machine.state != self._stored:
             self._states.write(machine.state, kraft_version=1 if self.voters else 0)
@@ -370,7 +370,7 @@ class Quorum:
         self._note_change()
 
     def _write_leader_change(self) -> None:
-        """The first record of every epoch; with it all of earlier ones are committed."""
+        """Write the epoch's first record; committing it commits those of all earlier epochs."""
         voters = tuple(self.machine.voters)
         change = LeaderChange(self.node_id, voters, voters)
         self._write(control_batch([change], timestamp_ms=self._clock.now_ms()))
@@ -378,7 +378,7 @@ class Quorum:
             self._tasks.start_soon(self._flush)
 
     def _write(self, batch: bytes) -> int:
-        """Append a batch of this leader; return the offset behind it."""
+        """Append a batch as leader; return the offset after it."""
         result = self.log.append_as_leader(
             batch,
             leader_epoch=self.machine.epoch,
@@ -409,7 +409,7 @@ class Quorum:
 
     async def _send(self, node_id: int, message: Message) -> None:
         address = self.addresses.get(node_id)
-        if address is None or node_id == self.node_id:  # Its number, with a folder that is gone.
+        if address is None or node_id == self.node_id:  # Our own id, with a lost directory.
             return
         try:
             answer = await self._ask(self._peers.at(address), node_id, message)
@@ -442,7 +442,7 @@ class Quorum:
         return answer
 
     def on_begin_epoch(self, begin: BeginEpoch, leader: Address | None = None) -> Answer:
-        """`leader`: where it says that it is."""
+        """Handle BeginEpoch; `leader` is the address that the leader advertises."""
         if leader is not None and begin.epoch >= self.machine.epoch:
             self._named[begin.leader_id] = leader
         answer = self.machine.on_begin_epoch(begin, self._now_ms())
@@ -457,7 +457,7 @@ class Quorum:
     # Following
 
     async def _follow(self) -> None:
-        """Fetch from the leader, or from anybody who may know it, for as long as there is another."""
+        """While not the leader, fetch from the leader or from any node that may know it."""
         silent: Address | None = None
         while True:
             others = self._others()
@@ -485,7 +485,7 @@ class Quorum:
         return [address for node_id, address in known if node_id != self.node_id]
 
     async def _fetch(self, peer: Peer) -> bool:
-        """One fetch; whether to go on at once."""
+        """Fetch once; return whether to fetch again immediately."""
         log, epoch = self.log, self.machine.epoch
         m = messages.fetch.request
         position = Position(self._end.epoch_before(log.log_end_offset), log.log_end_offset)
@@ -553,7 +553,7 @@ class Quorum:
         return True
 
     async def _fetch_snapshot(self, peer: Peer, snapshot_id: SnapshotId, answer: Answer) -> bool:
-        """The leader's log begins later than this one ends: begin where its snapshot does."""
+        """Fetch the leader's snapshot, because its log starts after the end of this one."""
         if snapshot_id.end_offset < self.applied:
             raise StorageError(
                 f"node {answer.leader_id} has a snapshot of the metadata up to {snapshot_id.end_offset}, "
@@ -581,15 +581,15 @@ class Quorum:
         self._note_change()
         return True
 
-    # Who votes
+    # Voters
 
     @property
     def _directory_id(self) -> UUID | None:
-        """As which folder this node fetches: one that may have forgotten something does not count."""
+        """The directory id to fetch with: `LOST`, which does not count, while the node is new."""
         return LOST if self.machine.state.is_new else self.me.directory_id
 
     def _read_voters(self) -> VoterHistory:
-        """What the newest snapshot and the log behind it say. Raises StorageError."""
+        """Read the voters from the newest snapshot and the log after it. Raises StorageError."""
         history, newest = VoterHistory(map(Key, self._fixed)), self.snapshots.newest
         start_offset = 0
         if newest is not None:
@@ -599,7 +599,7 @@ class Quorum:
         return history
 
     def _note_voters(self, history: VoterHistory, batches: Iterable[RecordBatchView]) -> bool:
-        """Whether one of the batches names voters."""
+        """Add the batches' voters records to `history`; return whether there were any."""
         has_any = False
         for batch in batches:
             for record in read_control_batch(batch) if batch.is_control else ():
@@ -609,7 +609,7 @@ class Quorum:
         return has_any
 
     def _heed_voters(self) -> None:
-        """The log has been opened, or names others than before, or none any more."""
+        """Apply the latest voter set, after the log was opened or its voters records changed."""
         self.machine.set_voters(self._voters.latest)
         if self.voters:
             addresses = self.addresses
@@ -620,10 +620,10 @@ class Quorum:
         self._settle()
 
     async def write_voters(self, voters: Sequence[Voter]) -> None:
-        """Have others vote from now on; return once that is committed.
+        """Write a new voter set; return once it is committed.
 
         Raises:
-            KafkaError: NOT_CONTROLLER: another node leads, and what became of it shows there.
+            KafkaError: NOT_CONTROLLER: another node leads, and its log shows the outcome.
             StorageError: the disk refused it.
         """
         records: list[ControlRecord] = [KRaftVoters(tuple(voters))]
@@ -642,7 +642,7 @@ class Quorum:
     # Leading
 
     async def on_fetch(self, request: FetchRequest, wanted: FetchPartition) -> FetchPartitionResult:
-        """A replica of the metadata log, or a broker that only reads it, asks for more."""
+        """Handle a metadata fetch from a voter or an observer."""
         deadline_ms = self._now_ms() + min(request.max_wait_ms, FETCH_WAIT_MS)
         position = Position(wanted.last_fetched_epoch, wanted.fetch_offset)
         replica = Key(request.replica_id, wanted.replica_directory_id)
@@ -678,7 +678,7 @@ class Quorum:
             await self.wait_changed(left_ms / 1000)
 
     def _lacks(self, position: Position) -> bool:
-        """Whether a follower needs the snapshot: this leader has no record that fits behind its last."""
+        """Whether a follower needs the snapshot: this log cannot continue from its position."""
         start = Position(
             self._end.epoch_before(self.log.log_start_offset), self.log.log_start_offset
         )
@@ -691,7 +691,7 @@ class Quorum:
         )
 
     async def append(self, records: Sequence[MetadataRecord]) -> None:
-        """Write records; return once they are committed and were handed on.
+        """Write records; return once they are committed and applied.
 
         Raises:
             KafkaError: NOT_CONTROLLER: another node leads. What became of the records shows in what is
@@ -711,7 +711,7 @@ class Quorum:
             await self.wait_changed(1)
 
     async def _apply(self, follower: Follower) -> None:
-        """Hand on what is committed."""
+        """Pass committed batches to `follower`."""
         while True:
             if self.applied < self.log.log_start_offset:
                 await self._load_snapshot(follower)
@@ -740,7 +740,7 @@ class Quorum:
         self._note_change()
 
     async def _take_snapshot(self, follower: Follower) -> None:
-        """Write down what was applied, and let go of the records before the last snapshot but one."""
+        """Snapshot the applied state, and delete the records before the previous snapshot."""
         snapshot_id = SnapshotId(self.applied, self._end.epoch_before(self.applied))
         snapshot = follower.snapshot(snapshot_id)
         if snapshot is None:
@@ -757,7 +757,7 @@ class Quorum:
 
 
 def _snapshot_request(quorum: Quorum, snapshot_id: SnapshotId, epoch: int, position: int) -> Any:
-    """For the next piece of a snapshot."""
+    """Build the request for the next chunk of a snapshot."""
     m = messages.fetch_snapshot.request
     partition = m.PartitionSnapshot(
         partition=0,

@@ -1,7 +1,8 @@
 """The file `quorum-state`: the epoch, its leader and this node's vote, which no crash may undo.
 
-One line of JSON in the metadata log's folder, in the two layouts of Kafka: with the directory id of who
-was voted for, or, as long as `kraft.version` is 0, without. Source: FileQuorumStateStore in apache/kafka.
+One line of JSON in the metadata log's folder, in either of Kafka's two layouts: with the voted
+candidate's directory id, or without it while `kraft.version` is 0. Source: FileQuorumStateStore in
+apache/kafka.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ def encode_state(state: State, kraft_version: int) -> bytes:
     else:
         document |= {"clusterId": "", "appliedOffset": 0, "currentVoters": [], "data_version": 0}
     if state.is_new:
-        document["isNew"] = True  # Kafka does not know it, and reads over it.
+        document["isNew"] = True  # Kafka ignores this unknown field.
     return json.dumps(document, separators=(",", ":")).encode()
 
 
 def decode_state(content: bytes) -> State:
-    """What `encode_state` wrote, or a Kafka.
+    """Decode a file written by `encode_state` or by Kafka.
 
     Raises:
         StorageError: it is neither.
@@ -65,7 +66,7 @@ class StateFile:
         self._path = f"{directory}/{NAME}"
 
     def read(self) -> State:
-        """The state of the last life; that of a new node where there is none, or a damaged one."""
+        """The stored state, or that of a new node if the file is missing or damaged."""
         try:
             return decode_state(read_file(self._files, self._path))
         except FileNotFoundError:
@@ -75,5 +76,5 @@ class StateFile:
             return State(is_new=True)
 
     def write(self, state: State, kraft_version: int) -> None:
-        """Return when no crash can lose it. Raises OSError."""
+        """Write the state durably. Raises OSError."""
         replace_file(self._files, self._path, encode_state(state, kraft_version))

@@ -1,7 +1,7 @@
-"""`VoterHistory`: who votes on the metadata, as the records of its log say. Pure.
+"""`VoterHistory`: the voter sets recorded in the metadata log. Pure.
 
-A record that names the voters counts from its append on; when it is cut away again, the one before it
-counts. A log without any has a fixed list, that of the settings. Source: KIP-853; VoterSetHistory in
+A voters record takes effect when it is appended; if it is truncated, the previous one applies
+again. A log without any uses the static list from the settings. Source: KIP-853; VoterSetHistory in
 apache/kafka.
 """
 
@@ -16,7 +16,7 @@ from .machine import Key, VoterList
 
 
 class VotersRecord(NamedTuple):
-    """What a record of the log says; `end_offset` is the one behind it."""
+    """A voters record in the log; `end_offset` is the offset after it."""
 
     end_offset: int
     voters: tuple[Voter, ...]
@@ -35,12 +35,12 @@ class VoterHistory:
 
     @property
     def voters(self) -> tuple[Voter, ...]:
-        """Those that the last record names; none while the fixed list counts."""
+        """The voters in the last record; empty while the static list applies."""
         return self._records[-1].voters if self._records else ()
 
     @property
     def latest(self) -> VoterList:
-        """Who votes, for the machine."""
+        """The current voter set, for `RaftMachine`."""
         if not self._records:
             return VoterList(self._fixed)
         former = self._records[-2].keys if len(self._records) > 1 else self._fixed
@@ -52,7 +52,7 @@ class VoterHistory:
         return known[-1] if known else ()
 
     def begin(self, end_offset: int, voters: Sequence[Voter]) -> None:
-        """A snapshot says who votes; it is committed, so nobody from before is needed any more."""
+        """Reset to a snapshot's voters; it is committed, so earlier voters are not needed."""
         self._records = [VotersRecord(end_offset, tuple(voters))] if voters else []
         if voters:
             self._fixed = ()
@@ -68,6 +68,6 @@ class VoterHistory:
             self._records.pop()
 
     def forget_before(self, start_offset: int) -> None:
-        """The log begins later now: of older records the last one still counts."""
+        """Drop the records before the new log start, except the last, which still applies."""
         while len(self._records) > 1 and self._records[1].end_offset <= start_offset:
             del self._records[0]
