@@ -1,1 +1,1 @@
-"""This broker as one of several: how it joins, stays, asks the active controller, and leaves."""
+"""This broker in a cluster: joining, heartbeats, requests to the active controller, leaving."""

@@ -1,6 +1,6 @@
-"""`ActiveController`: asks whichever node leads the metadata quorum, wherever that is.
+"""`ActiveController`: sends requests to whichever node leads the metadata quorum.
 
-Also where it is this very node: then the request goes over its own socket, so that there is one way.
+If that is this node, the request still goes over its socket, so that there is one code path.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ CALL_S: Final = 5.0
 
 
 class ActiveController:
-    """One connection for each kind of request, so that a heartbeat waits for no topic."""
+    """One connection per kind of request, so that a heartbeat never waits for a topic request."""
 
     def __init__(self, quorum: Quorum, purpose: str) -> None:
         self._quorum = quorum
@@ -39,7 +39,7 @@ class ActiveController:
         timeout_s: float,
         error_of: Callable[[Any], int] = lambda response: int(response.error_code),
     ) -> Any:
-        """The answer of the active controller; it is looked for again while there is none.
+        """Send a request to the active controller, retrying while there is none.
 
         Raises:
             KafkaError: REQUEST_TIMED_OUT: there was none in time.

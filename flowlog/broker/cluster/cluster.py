@@ -1,7 +1,7 @@
-"""`Cluster`: all that a broker does because there are others.
+"""`Cluster`: the work that a broker does only as a member of a cluster.
 
-It takes part in the metadata quorum, follows what is committed, keeps its place among the brokers,
-copies partitions, and, while it is the active controller, looks after the brokers.
+It takes part in the metadata quorum, applies committed records, stays registered, replicates
+partitions, and monitors the brokers while it is the active controller.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ ENVELOPE, ENVELOPE_VERSION = 58, 0
 LOOK_S: Final = 0.1
 PROBE_S: Final = 0.2
 QUIET_MS: Final = 1_500
-"""A heartbeat has not come: it is looked whether the broker's process has ended."""
+"""After this long without a heartbeat, probe whether the broker's process has ended."""
 LOOPBACK: Final = bytes((127, 0, 0, 1))
 _header: Final = Struct(">hhih")
 TIMEOUT_S: Final = 30.0
@@ -61,7 +61,7 @@ logger = logging.getLogger(__name__)
 
 
 class Cluster:
-    """The parts, and `run`, which runs them."""
+    """Holds the cluster components; `run` runs them."""
 
     def __init__(
         self,
@@ -117,13 +117,13 @@ class Cluster:
         )
 
     async def leave(self) -> None:
-        """Before this broker stops: others lead its partitions, and the metadata."""
+        """Hand over partition and quorum leadership before this broker stops."""
         if self.quorum.is_running:
             await self.membership.leave()
             self.quorum.resign()
 
     async def wait_serving(self) -> None:
-        """Return once this broker may serve clients, and its own metadata says so, which they see."""
+        """Wait until this broker is unfenced, also in the local metadata that clients see."""
         await self.membership.wait_unfenced()
         brokers, node_id = self.controller.image.brokers, self.quorum.node_id
         while node_id not in brokers or brokers[node_id].is_fenced:
@@ -157,7 +157,7 @@ class Cluster:
     # As the active controller
 
     async def _look_after_brokers(self) -> None:
-        """Fence those that are silent, and have load spread again now and then."""
+        """Fence brokers that miss heartbeats, and rebalance leaders periodically."""
         led_epoch, balanced_s = -1, time.monotonic()
         while True:
             await anyio.sleep(LOOK_S)
@@ -183,7 +183,7 @@ class Cluster:
                 logger.info("the controller's rounds: %s", error)
 
     async def _end_sessions_of_the_dead(self, node_ids: Sequence[int]) -> None:
-        """Where the process has ended there is no need to wait for the timeout."""
+        """End the sessions of brokers whose process has ended, without waiting for the timeout."""
         for node_id in node_ids:
             address = self.address_of(node_id)
             with anyio.move_on_after(PROBE_S):
@@ -191,16 +191,16 @@ class Cluster:
                     self.sessions.end(node_id)
 
     def _fence_if_overdue(self, node_id: int, image: MetadataImage) -> list[MetadataRecord]:
-        """Checked again in its turn: a heartbeat may have been queued behind a long change."""
+        """Recheck before fencing: a heartbeat may have been queued behind a long change."""
         if node_id not in self.sessions.overdue(image, self._clock.monotonic_ms()):
             return []
         logger.warning("broker %d is gone: others lead its partitions", node_id)
         return list(fence(image, node_id))
 
     async def _begin_cluster(self) -> None:
-        """The first leader of all writes down which features there are, and the least ISR.
+        """As the cluster's first leader, record the feature levels and the minimum ISR size.
 
-        The controller decides by it who may lead, so brokers must not each have their own.
+        The controller uses that minimum in leader elections, so all brokers must share one value.
         """
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
@@ -218,7 +218,7 @@ class Cluster:
     # As one of the brokers
 
     async def allocate_producer_ids(self) -> range:
-        """A block of ids that nobody else has. Raises KafkaError."""
+        """Get an unused block of producer ids from the controller. Raises KafkaError."""
         request = messages.allocate_producer_ids.AllocateProducerIdsRequest(
             broker_id=self.quorum.node_id, broker_epoch=self.membership.epoch
         )
@@ -231,7 +231,7 @@ class Cluster:
         return range(start, start + response.producer_id_len)
 
     async def ask(self, api_key: int, version: int, request: Any) -> Any:
-        """The active controller's answer to a request of this broker's own. Raises KafkaError."""
+        """Send this broker's own request to the active controller. Raises KafkaError."""
         header = _header.pack(api_key, version, 0, -1) + b"\0" * is_flexible(api_key, version)
         data = header + codec.write_request(api_key, version, request)
         answer = await self.forward(data, principal=NODE)
@@ -241,9 +241,10 @@ class Cluster:
         return codec.read_response(api_key, version, memoryview(answer)[start:])
 
     async def forward(self, request: bytes, *, principal: bytes = ANYBODY) -> bytes | None:
-        """A request, from its header on, as the active controller answers it.
+        """Forward a request, header included, to the active controller; return the response.
 
-        None: the client has to ask again, in another version. Raises KafkaError: nobody answers.
+        None means the client must retry with another version. Raises KafkaError if no controller
+        responds.
         """
         m = messages.envelope
         envelope = m.EnvelopeRequest(

@@ -1,4 +1,4 @@
-"""`ClusterController`: the metadata's writer where only one node of several may write at a time."""
+"""`ClusterController`: the metadata writer in a cluster, where one node writes at a time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flowlog.errors import KafkaError
 
 
 class ClusterController(Controller):
-    """What is committed is applied by `ImageFollower`, here as on every other node."""
+    """`ImageFollower` applies the committed records, here as on every other node."""
 
     def __init__(self, quorum: Quorum, image: MetadataImage) -> None:
         super().__init__(quorum, image)

@@ -1,4 +1,4 @@
-"""What a broker asks of the active controller on its own account: topics, and ids for producers."""
+"""A broker's own requests to the active controller: creating topics, allocating producer ids."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SEEN_S: Final = 5.0
 
 
 class ClusterTopics(TopicAdmin):
-    """Makes topics wherever the controller is; clients' own requests are forwarded before."""
+    """Creates topics through the active controller; client requests are forwarded earlier."""
 
     def __init__(self, cluster: Cluster, defaults: TopicDefaults) -> None:
         super().__init__(cluster.controller, defaults)
@@ -43,7 +43,7 @@ class ClusterTopics(TopicAdmin):
         return outcomes
 
     async def _wait_until_seen(self, names: Sequence[str]) -> None:
-        """Who asked looks into this broker's metadata next."""
+        """Wait until the topics are in the local metadata, which the caller reads next."""
         image = self._cluster.controller.image
         with anyio.move_on_after(SEEN_S):
             while any(name not in image.topics for name in names):

@@ -1,4 +1,4 @@
-"""`ImageFollower`: keeps this node's image of the metadata as the quorum has committed it."""
+"""`ImageFollower`: applies the quorum's committed records to this node's metadata image."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from flowlog.records.batch import RecordBatchView
 
 
 class ImageFollower:
-    """The controller's listeners hear of everything, as where this node writes alone."""
+    """Notifies the controller's listeners of every change, as on a standalone broker."""
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller
         self._last_timestamp_ms = 0
 
     async def apply(self, batches: Sequence[RecordBatchView]) -> None:
-        """Take in what was committed next."""
+        """Apply the next committed batches."""
         for batch in batches:
             image, applied = self._controller.image, list[MetadataRecord]()
             image.offset = batch.base_offset
@@ -42,7 +42,7 @@ class ImageFollower:
                 await self._controller.tell(applied)
 
     async def load(self, snapshot: Snapshot) -> None:
-        """Become what a snapshot says. It holds no offsets of single records, so all get its last one."""
+        """Load a snapshot. It has no per-record offsets, so all records get its last offset."""
         image, applied = self._controller.image, list[MetadataRecord]()
         for record in difference(image, snapshot.image()):
             image.offset = max(snapshot.id.end_offset - 1, 0)

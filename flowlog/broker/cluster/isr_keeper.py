@@ -1,4 +1,4 @@
-"""`IsrKeeper`: tells the controller who is in sync with the partitions that this broker leads.
+"""`IsrKeeper`: proposes ISR changes to the controller for the partitions this broker leads.
 
 One request at a time, with all partitions whose replicas have caught up or fallen behind.
 Source: AlterPartitionManager in apache/kafka, core.
@@ -30,7 +30,7 @@ CHECK_S: Final = 0.1
 LAG_MAX_MS: Final = 30_000
 TIMEOUT_S: Final = 10.0
 REFUSALS: Final = (ErrorCode.ineligible_replica, ErrorCode.invalid_request)
-"""Of a proposal that speaks of the present state. Others speak of a newer one, which will come."""
+"""Definite rejections of a proposal. Other errors mean that newer metadata is on its way."""
 
 logger = logging.getLogger(__name__)
 
@@ -82,7 +82,7 @@ class IsrKeeper:
         return isr
 
     def _may_join(self, node: int, broker_epoch: int) -> bool:
-        """Not if it was restarted since it had everything, and may have lost records."""
+        """False if the follower restarted after catching up, because it may have lost records."""
         return can_lead(self._image, node) and self._image.brokers[node].epoch == broker_epoch
 
     async def _ask(
@@ -113,8 +113,8 @@ class IsrKeeper:
                 ):
                     replicas.refused()
                 elif row.error_code:
-                    replicas.unanswered()  # An earlier attempt may have been taken.
-                # Else the metadata will say so in a moment, and counts.
+                    replicas.unanswered()  # An earlier attempt may have been accepted.
+                # On success, the new ISR takes effect when it arrives in the metadata.
 
     def _request(self, proposals: dict[tuple[UUID, int], tuple[Partition, frozenset[int]]]) -> Any:
         m = messages.alter_partition.request

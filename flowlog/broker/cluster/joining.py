@@ -1,7 +1,7 @@
-"""Which cluster this broker is of: settled before its data folder is opened.
+"""Determines which cluster this broker belongs to, before its data folder is opened.
 
-Given voters count first, then what a node of the cluster says (`--join`), then what the data folder
-remembers. So a broker that was a member once never takes itself for a cluster of its own.
+Configured voters come first, then those reported by a cluster node (`--join`), then those stored in
+the data folder. So a former member never mistakes itself for a cluster of its own.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ REPLICATED: Final[Mapping[str, str]] = {
     "share.coordinator.state.topic.replication.factor": "3",
     "share.coordinator.state.topic.min.isr": "2",
 }
-"""What a cluster of three voters or more begins with: no record is lost with one of them."""
+"""Defaults for a cluster of three or more voters: losing one node loses no record."""
 ANSWER_S: Final = 5.0
 RETRY_S: Final = 0.5
 
@@ -46,12 +46,12 @@ logger = logging.getLogger(__name__)
 
 
 async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> BrokerConfig:
-    """The settings with the cluster's id and voters; as they are for a broker alone.
+    """The settings plus the cluster's id and voters; unchanged for a standalone broker.
 
     Waits until a node of the cluster answers, unless the data folder remembers the voters.
 
     Raises:
-        FlowlogError: who was asked is no member of a cluster.
+        FlowlogError: the queried node is not a member of a cluster.
     """
     identity = await anyio.to_thread.run_sync(_identity, config, files or OsFiles())
     found: dict[str, str] = {}
@@ -67,19 +67,19 @@ async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> Broker
     cluster_id = config.text(CLUSTER_ID) or found.get(CLUSTER_ID) or identity.get(CLUSTER_ID)
     found[CLUSTER_ID] = cluster_id or id_of_voters(found[VOTERS])
     voter_count = max(text.count(",") + 1 for text in (found[VOTERS], identity.get(VOTERS, "")))
-    if voter_count >= 3:  # The settings may name one that others have joined since.
+    if voter_count >= 3:  # The settings may name one voter that others have since joined.
         found |= {name: text for name, text in REPLICATED.items() if not config.is_given(name)}
     return replace(config, properties={**config.properties, **found})
 
 
 def id_of_voters(voters: str) -> str:
-    """The same id on every node of a new cluster, without anybody having to hand it round."""
+    """Derive the cluster id from the voters, so all nodes of a new cluster get the same one."""
     text = ",".join(sorted(one.strip() for one in voters.split(",")))
     return encode_topic_id(uuid5(NAMESPACE_URL, f"flowlog://{text}"))
 
 
 def _identity(config: BrokerConfig, files: FileSystem) -> Mapping[str, str]:
-    """What a data folder says of itself; opening it tells what is wrong with it."""
+    """The identity stored in the data folders; errors are reported when they are opened."""
     found: dict[str, str] = {}
     for path in config.data_dirs:
         with suppress(OSError, ConfigError):
@@ -88,7 +88,7 @@ def _identity(config: BrokerConfig, files: FileSystem) -> Mapping[str, str]:
 
 
 def _at_home(config: BrokerConfig, voters: str) -> str:
-    """A broker that keeps the metadata alone may listen elsewhere than it did."""
+    """If this broker is the only voter, use its current listener address, which may be new."""
     node_id, listener = config.integer("node.id"), config.listener
     if voters.partition("@")[0] == str(node_id) and "," not in voters:
         return f"{node_id}@{Address(listener.host, listener.port)}"
@@ -116,7 +116,7 @@ async def _ask_anybody(servers: Iterable[str], identity: Mapping[str, str]) -> d
 
 
 async def _ask(peers: Peers, address: Address) -> dict[str, str]:
-    """The cluster's id and voters."""
+    """Query a node for the cluster's id and voters."""
     peer = peers.at(address)
     served: Any = await peer.call(
         API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest(), timeout_s=ANSWER_S

@@ -1,7 +1,7 @@
 """`LeaderSearch`: when every replica of a partition has crashed, finds the one with the longest log.
 
-A crash of the machine may have cost each of them the end of its log. The active controller asks all who
-had every committed record, and waits a while for those who are still away.
+A machine crash may have cost each replica the end of its log. The active controller queries all
+replicas that had every committed record, and waits a while for those still offline.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FETCH, FETCH_VERSION = 1, 13
 BEYOND_ANY_END: Final = 2**62
 TIMEOUT_S: Final = 2.0
 WAIT_MS: Final = 60_000
-"""So long a partition stays without a leader for those who do not come back."""
+"""How long a partition stays leaderless while waiting for offline replicas."""
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ class LeaderSearch:
         self._peers.close()
 
     async def look(self, now_ms: float) -> None:
-        """Let the longest logs lead where that is known. Raises KafkaError or StorageError."""
+        """Elect the replicas with the longest logs, if known. Raises KafkaError or StorageError."""
         image = self._controller.image
         if self._seen_offset == image.offset and not self._since_ms:
             return
@@ -99,7 +99,7 @@ class LeaderSearch:
     async def _ask(
         self, node_id: int, own: Collection[tuple[TopicImage, PartitionImage]]
     ) -> dict[Key, tuple[int, int]]:
-        """Where the broker's copies end: epoch and offset."""
+        """Query a broker for the last epoch and log end offset of its replicas."""
         address = self._address_of(node_id)
         if address is None:
             return {}

@@ -1,8 +1,8 @@
-"""`Membership`: registers this broker with the controller, and says that it lives until it stops.
+"""`Membership`: registers this broker with the controller and sends heartbeats until it stops.
 
-A broker that the controller has not heard from for a session is fenced: others lead its partitions.
-One whose epoch is refused was taken for dead, or replaced, and registers again.
-Source: BrokerLifecycleManager in apache/kafka, core; KIP-631.
+A broker whose session times out is fenced, and others lead its partitions. A broker whose epoch is
+rejected was presumed dead or was replaced, and registers again. Source: BrokerLifecycleManager in
+apache/kafka, core; KIP-631.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ CATCH_UP_S: Final = 0.02
 RETRY_S: Final = 0.2
 TIMEOUT_S: Final = 5.0
 LAST_TIMEOUT_S: Final = 2.0
-"""Where all nodes stop together there is no controller to wait for."""
+"""Short, because when all nodes stop together there is no controller to wait for."""
 SHUTDOWN_S: Final = 30.0
 
 logger = logging.getLogger(__name__)
 
 
 class Membership:
-    """Runs from `run` until cancelled; `leave` comes first where there is time for it."""
+    """Runs from `run` until cancelled; for a controlled shutdown, call `leave` first."""
 
     def __init__(
         self,
@@ -50,9 +50,9 @@ class Membership:
         applied_offset: Callable[[], int],
         previous_epoch: int = -1,
     ) -> None:
-        """`applied_offset`: exclusive, up to where this broker has followed the metadata log."""
+        """`applied_offset` returns how far this broker has applied the metadata (exclusive)."""
         self.epoch = -1
-        """-1 until the controller has taken this broker in."""
+        """The broker epoch; -1 until this broker is registered."""
         self.is_fenced = True
         self._node_id = node_id
         self._cluster_id = cluster_id
@@ -86,7 +86,7 @@ class Membership:
             await anyio.sleep(CATCH_UP_S if self.is_fenced else HEARTBEAT_S)
 
     async def leave(self) -> None:
-        """Have others lead this broker's partitions; return when they do, or after half a minute."""
+        """Controlled shutdown: wait up to 30 s for other brokers to take over leadership."""
         self._is_stopping = True
         with anyio.move_on_after(SHUTDOWN_S, shield=True):
             while self.epoch >= 0:
@@ -131,7 +131,7 @@ class Membership:
         logger.info("broker %d has registered, epoch %d", self._node_id, self.epoch)
 
     async def _beat(self) -> bool:
-        """One heartbeat; whether this broker may stop."""
+        """Send one heartbeat; return whether this broker may shut down."""
         m = messages.broker_heartbeat
         request = m.BrokerHeartbeatRequest(
             broker_id=self._node_id,

@@ -1,10 +1,10 @@
-"""Whose request is inside an envelope, as Kafka's DefaultPrincipalData: a type and a name."""
+"""Principals of enveloped requests, as Kafka's DefaultPrincipalData: a type and a name."""
 
 from __future__ import annotations
 
 from typing import Final
 
 ANYBODY: Final = b"\0\0\x05User\x0aANONYMOUS\0\0"
-"""A client: nobody has to say who he is."""
+"""A client; clients do not authenticate."""
 NODE: Final = b"\0\0\x05User\x08flowlog\0\0"
-"""A broker, on its own account."""
+"""A broker sending its own request."""

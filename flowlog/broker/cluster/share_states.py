@@ -1,8 +1,9 @@
-"""States of share groups over several brokers: who leads a partition of `__share_group_state` keeps those
-in it, and the others ask, as leaders of topics' partitions and as groups' coordinators.
+"""Share group state in a cluster.
 
-What waits for a broker while it answers goes to it in one request, if it is of one kind and one group.
-Source: `PersisterStateManager` in apache/kafka.
+The leader of a `__share_group_state` partition coordinates the states stored in it. Partition
+leaders and group coordinators on other brokers send it requests. Operations of one kind and one
+group that queue up behind a request in flight are sent as one request. Source:
+`PersisterStateManager` in apache/kafka.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ from .transactions import leader_of
 
 ANSWER_S: Final = 10.0
 GIVE_UP_S: Final = 20.0
-"""Then whoever asked hears of it: clients wait half a minute for their answers."""
+"""Stop retrying and report the error after this long: clients time out after 30 s."""
 PAUSE_S: Final = 0.02
 PAUSE_MAX_S: Final = 0.5
 CONNECTIONS: Final = 4
-"""To each broker: a group's request waits for those of a quarter of the others."""
+"""Connections per broker: a group's request queues behind a quarter of the other groups."""
 
 R = TypeVar("R")
 
@@ -48,8 +49,8 @@ R = TypeVar("R")
 class ClusterShareStates:
     """`SharePersister` over all brokers.
 
-    While a state's coordinator moves it is looked for again. Of one share partition only one thing is
-    under way at a time, so nothing overtakes what has to be tried again.
+    Retries while a state's coordinator moves. Each share partition has one operation in flight at a
+    time, so nothing overtakes a retry.
     """
 
     def __init__(
@@ -57,9 +58,10 @@ class ClusterShareStates:
         keeper_of: Callable[[SharePartitionKey], SharePersister],
         partition_exists: PartitionExists,
     ) -> None:
-        """Args:
-        keeper_of: who has the state now; raises KafkaError where nobody is known.
-        partition_exists: as far as this broker knows; the keeper may not know of a new topic yet.
+        """`keeper_of` returns a state's coordinator, or raises KafkaError if none is known.
+
+        `partition_exists` uses this broker's metadata; the coordinator may not know a new topic
+        yet.
         """
         self._keeper_of = keeper_of
         self._partition_exists = partition_exists
@@ -105,14 +107,14 @@ class ClusterShareStates:
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
     def _may_change(self, key: SharePartitionKey, error: ErrorCode) -> bool:
-        """Whether another try may have another answer."""
+        """Whether the error is retriable."""
         if error is ErrorCode.unknown_topic_or_partition:
             return self._partition_exists(key.topic_id, key.partition)
         return error in COORDINATOR_AWAY
 
 
 class Keepers:
-    """Who has which state, as the metadata says."""
+    """Finds the coordinator of a share partition's state in the metadata."""
 
     def __init__(self, cluster: Cluster, local: ShareStateCoordinator) -> None:
         self._cluster = cluster
@@ -124,7 +126,7 @@ class Keepers:
         index = self._local.partition_for(coordinator_key(key))
         leader = leader_of(self._cluster.controller.image, SHARE_STATE_TOPIC, index, or_else=me)
         if leader == me:
-            return self._local  # It also makes the topic where there is none yet.
+            return self._local  # It also creates the topic if needed.
         address = self._cluster.address_of(leader)
         if address is None:
             raise KafkaError(ErrorCode.coordinator_not_available)
@@ -135,7 +137,7 @@ class Keepers:
 
 
 class StateApi(NamedTuple):
-    """One of the requests, with the names of its classes."""
+    """A share state API, with the names of its message classes."""
 
     key: int
     version: int
@@ -151,13 +153,13 @@ SUMMARY: Final = StateApi(87, 1, "read_share_group_state_summary", "ReadStateSum
 
 
 class Connection(Protocol):
-    """`Peer`, as far as it is needed here."""
+    """The part of `Peer` that is needed here."""
 
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any: ...
 
 
 class _Batch:
-    """The rows of one request, and those of its answer; none where nobody answered."""
+    """The rows of one request and of its response; `answers` is empty if no response came."""
 
     def __init__(self) -> None:
         self.rows: dict[SharePartitionKey, Any] = {}
@@ -166,9 +168,9 @@ class _Batch:
 
 
 class RemoteShareStates:
-    """The states that another broker keeps, as a `SharePersister` over one connection to it.
+    """A `SharePersister` for the states on another broker, over one connection.
 
-    COORDINATOR_NOT_AVAILABLE also says that there was no answer: the change may have been made or not.
+    COORDINATOR_NOT_AVAILABLE may also mean that no response came, so the outcome is unknown.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -211,7 +213,7 @@ class RemoteShareStates:
         )
 
     async def _ask(self, api: StateApi, key: SharePartitionKey, **fields: Any) -> Any:
-        """The partition's row of the answer. Raises the KafkaError that it says."""
+        """Return the partition's row of the response, or raise its error as a KafkaError."""
         row = getattr(messages, api.message).request.PartitionData(
             partition=key.partition, **fields
         )
@@ -231,7 +233,7 @@ class RemoteShareStates:
         return answer
 
     async def _send(self, api: StateApi, group_id: str, batch: _Batch) -> None:
-        """Send the batch when its turn comes, with all that has joined it by then."""
+        """Send the batch once the connection is free, with all rows added by then."""
         try:
             async with self._turn:
                 del self._waiting[api, group_id]
@@ -244,7 +246,7 @@ class RemoteShareStates:
                 for row in topic.partitions
             }
         except PeerError:
-            return  # Who waits for a row finds none.
+            return  # The waiters find no response row.
         finally:
             if self._waiting.get((api, group_id)) is batch:  # Cancelled before its turn.
                 del self._waiting[api, group_id]

@@ -1,5 +1,7 @@
-"""Transactions over several brokers: markers go to whoever leads a partition, and who leads a partition
-asks the coordinator, wherever that is, whether a batch belongs to a transaction.
+"""Transactions in a cluster.
+
+Markers go to each partition's leader. A leader verifies with the transaction coordinator, local or
+remote, that a batch belongs to a transaction.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ class ClusterMarkers:
     def write(
         self, marker: Marker, partitions: Collection[TopicPartition]
     ) -> Outcomes | Awaitable[Outcomes]:
-        """Write the marker to each partition, at home and abroad."""
+        """Write the marker to each partition, local or remote."""
         image, me = self._cluster.controller.image, self._cluster.quorum.node_id
         by_leader: dict[int, list[TopicPartition]] = {}
         for key in partitions:
@@ -123,7 +125,7 @@ class ClusterGate:
         partitions: Collection[TopicPartition],
         is_implicit: bool,
     ) -> Outcomes:
-        """As the transaction's coordinator says."""
+        """Have the transaction's coordinator verify or add the partitions."""
         me = self._cluster.quorum.node_id
         index = self._local.partition_for(transactional_id)
         leader = leader_of(self._cluster.controller.image, TRANSACTIONS_TOPIC, index, or_else=me)
@@ -173,7 +175,7 @@ def _admissions(response: Any, partitions: Collection[TopicPartition]) -> Outcom
 
 
 def leader_of(image: MetadataImage, topic: str, index: int, *, or_else: int) -> int:
-    """Who leads a partition; of one that is not there `or_else` may say so."""
+    """A partition's leader, or `or_else` if the partition does not exist."""
     found = image.topic(topic)
     if found is None or index >= len(found.partitions):
         return or_else

@@ -1,7 +1,8 @@
-"""`VoterChanges`: nodes begin and cease to vote on the metadata while the cluster serves.
+"""`VoterChanges`: adds and removes voters of the metadata quorum while the cluster is serving.
 
-The leader decides (`RaftMachine`), and writes who votes from then on. Every voter also sees to it that
-the others know where it is. Source: KIP-853; AddVoterHandler, UpdateVoterHandler in apache/kafka, raft.
+The leader validates a change (`RaftMachine`) and writes the new voter set. Each voter also keeps
+its own address in that set up to date. Source: KIP-853; AddVoterHandler, UpdateVoterHandler in
+apache/kafka, raft.
 """
 
 from __future__ import annotations
@@ -47,10 +48,10 @@ class VoterChanges:
         self._leader.close()
 
     async def add(self, voter: Voter) -> None:
-        """Have a node vote that follows the metadata already.
+        """Promote an observer to a voter.
 
         Raises:
-            KafkaError: it does not, or nobody can vote anew at the moment; or as `write_voters`.
+            KafkaError: it is not caught up, or no voter can be added now; or as `write_voters`.
             StorageError: as `write_voters`.
         """
         key = Key(voter.node_id, voter.directory_id)
@@ -60,7 +61,7 @@ class VoterChanges:
         await self._quorum.write_voters([*self._known(keys[:-1]), voter])
 
     async def remove(self, key: Key) -> None:
-        """Have a node vote no more; a leader leads until that is committed. Raises as `add`."""
+        """Remove a voter; a removed leader leads until that is committed. Raises as `add`."""
         keys = self._quorum.machine.without_voter(key, self._clock.monotonic_ms())
         await self._quorum.write_voters(self._known(keys))
 
@@ -74,7 +75,7 @@ class VoterChanges:
             await self._quorum.write_voters(self._known(keys))
 
     async def update(self, voter: Voter) -> None:
-        """Write where a voter is now. Raises as `add`."""
+        """Record a voter's new address. Raises as `add`."""
         voters = self._quorum.voters
         places = {Key(one.node_id, one.directory_id): place for place, one in enumerate(voters)}
         place = places.get(Key(voter.node_id, voter.directory_id))
@@ -86,13 +87,13 @@ class VoterChanges:
             await self._quorum.write_voters([*voters[:place], voter, *voters[place + 1 :]])
 
     def _known(self, keys: Iterable[Key]) -> list[Voter]:
-        """Voters as they are written down; those of a fixed list are written for the first time."""
+        """The recorded `Voter` for each key; built from the address for a static voter."""
         written = {voter.node_id: voter for voter in self._quorum.voters}
         addresses = self._quorum.addresses
         return [written.get(key.node_id) or _voter(key, addresses[key.node_id]) for key in keys]
 
     async def _check_answers(self, voter: Voter) -> None:
-        """A voter that nobody reaches could never win an election, nor be asked in one."""
+        """Check that the voter is reachable; otherwise it could neither vote nor be elected."""
         address = Address(*voter.endpoints[0][1:]) if voter.endpoints else None
         if address is None:
             raise KafkaError(ErrorCode.invalid_request, "it has to be said where the node listens")
@@ -106,7 +107,7 @@ class VoterChanges:
     # As one of the voters
 
     async def run(self) -> None:
-        """Have the list of voters say where this node is, whenever it has moved."""
+        """Keep this node's address in the voter set up to date."""
         while True:
             await anyio.sleep(LOOK_S)
             voter = self._misplaced()
@@ -123,7 +124,7 @@ class VoterChanges:
                 )
 
     def _misplaced(self) -> Voter | None:
-        """This node as it should be in the list, if it is there with another address."""
+        """This node's corrected entry, if the voter set has another address for it."""
         address = self._quorum.own_address
         for voter in self._quorum.voters:
             if Key(voter.node_id, voter.directory_id) == self._quorum.me and address is not None:
