@@ -1,1 +1,1 @@
-"""The cluster's metadata: a log of records, the image that they add up to, and who may write."""
+"""The cluster's metadata: a log of records, the image built from them, and their writer."""

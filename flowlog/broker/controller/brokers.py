@@ -1,8 +1,8 @@
-"""How brokers come, live and go: registrations, heartbeats, fencing, controlled shutdown.
+"""The broker lifecycle: registration, heartbeats, fencing, controlled shutdown.
 
-`BrokerSessions` is what the active controller knows of them beyond the metadata: when it last heard
-from each. A new controller begins with a fresh look at everybody. The other functions are pure and
-give metadata records. Source: ClusterControlManager and BrokerHeartbeatManager in apache/kafka.
+`BrokerSessions` holds the active controller's in-memory state: each broker's last heartbeat. A new
+controller starts fresh sessions. The other functions are pure and return metadata records. Source:
+ClusterControlManager and BrokerHeartbeatManager in apache/kafka.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from .records import (
 
 SESSION_MS: Final = 9_000
 RESERVED_DIRECTORIES: Final = 100
-"""Ids below it mean something else; see `image.UNASSIGNED_DIRECTORY`."""
+"""Directory ids below this are reserved; see `image.UNASSIGNED_DIRECTORY`."""
 SHUTTING_DOWN: Final = 1
 
 
 class Registration(NamedTuple):
-    """What a broker says of itself when it starts."""
+    """The registration that a broker sends when it starts."""
 
     node_id: int
     cluster_id: str
@@ -43,11 +43,11 @@ class Registration(NamedTuple):
     rack: str | None
     directories: tuple[UUID, ...]
     previous_epoch: int = -1
-    """Of its last life, if that ended well; -1 after a crash."""
+    """The previous incarnation's broker epoch after a clean shutdown; -1 after a crash."""
 
 
 class Heartbeat(NamedTuple):
-    """What a broker says of itself every two seconds."""
+    """The heartbeat that a broker sends periodically."""
 
     node_id: int
     epoch: int
@@ -58,7 +58,7 @@ class Heartbeat(NamedTuple):
 
 
 class HeartbeatAnswer(NamedTuple):
-    """What a broker hears of itself."""
+    """The controller's response to a heartbeat."""
 
     is_caught_up: bool
     is_fenced: bool
@@ -73,9 +73,10 @@ class BrokerSessions:
         self._heard_ms: dict[int, float] = {}
 
     def begin(self, image: MetadataImage, now_ms: float, *, predecessor: int = -1) -> None:
-        """This node has become the active controller: nobody is overdue yet.
+        """Start fresh sessions when this node becomes the active controller.
 
-        The controller before it gets a shorter session: its silence is the usual cause of an election.
+        The previous controller gets a shorter session: its silence is the usual cause of an
+        election.
         """
         self._heard_ms = {broker.node_id: now_ms for broker in image.live_brokers()}
         if predecessor in self._heard_ms:
@@ -85,7 +86,7 @@ class BrokerSessions:
         self._heard_ms[node_id] = now_ms
 
     def end(self, node_id: int) -> None:
-        """The broker has stopped, and said so."""
+        """End the session of a broker that has stopped."""
         self._heard_ms.pop(node_id, None)
 
     def is_live(self, node_id: int, now_ms: float) -> bool:
@@ -93,7 +94,7 @@ class BrokerSessions:
         return heard_ms is not None and now_ms < heard_ms + self._session_ms
 
     def quiet(self, image: MetadataImage, now_ms: float, for_ms: float) -> list[int]:
-        """Brokers that serve, and have missed a heartbeat: they may have ended."""
+        """Unfenced brokers that have missed a heartbeat, and may have died."""
         return [
             broker.node_id
             for broker in image.live_brokers()
@@ -101,7 +102,7 @@ class BrokerSessions:
         ]
 
     def overdue(self, image: MetadataImage, now_ms: float) -> list[int]:
-        """Brokers that serve, as far as the metadata knows, and have been silent for too long."""
+        """Unfenced brokers whose session has expired."""
         return [
             broker.node_id
             for broker in image.live_brokers()
@@ -112,20 +113,20 @@ class BrokerSessions:
 def decide_registration(
     image: MetadataImage, wish: Registration, *, is_live: bool
 ) -> list[MetadataRecord]:
-    """The records that let a broker in; its epoch is the offset of the first of them.
+    """The records that register a broker; its epoch is the offset of the first of them.
 
-    `is_live`: whether somebody with that id was heard from lately.
+    `is_live`: whether a broker with that id has a live session.
 
     Raises:
         KafkaError: INCONSISTENT_CLUSTER_ID, INVALID_REGISTRATION, UNSUPPORTED_VERSION, or
-            DUPLICATE_BROKER_REGISTRATION: another process has the id, and lives.
+            DUPLICATE_BROKER_REGISTRATION: another process has the id, and is alive.
     """
     if METADATA_VERSION not in image.features:
         raise KafkaError(ErrorCode.not_controller, "the cluster's features are not settled yet")
     _check_registration(image, wish)
     before = image.brokers.get(wish.node_id)
     is_same = before is not None and before.incarnation_id == wish.incarnation_id
-    # The directories are locked: who has the same ones is the next life of a process that has ended.
+    # Directories are locked, so a broker with the same ones is a dead process's next incarnation.
     is_next = before is not None and set(before.directories) == set(wish.directories)
     if before is not None and not is_same and is_live and not is_next:
         raise KafkaError(
@@ -183,7 +184,7 @@ def _check_registration(image: MetadataImage, wish: Registration) -> None:
 
 
 def decide_unregistration(image: MetadataImage, *, node_id: int) -> list[MetadataRecord]:
-    """The records that forget a broker. Its replicas stay listed until they are moved.
+    """The records that unregister a broker. Its replicas stay listed until reassigned.
 
     Raises:
         KafkaError: BROKER_ID_NOT_REGISTERED, or INVALID_REQUEST: it is alive.
@@ -199,7 +200,7 @@ def decide_unregistration(image: MetadataImage, *, node_id: int) -> list[Metadat
 def decide_heartbeat(
     image: MetadataImage, heartbeat: Heartbeat
 ) -> tuple[list[MetadataRecord], HeartbeatAnswer]:
-    """What a broker's heartbeat changes, and what it hears.
+    """The records and the response for a broker's heartbeat.
 
     Raises:
         KafkaError: STALE_BROKER_EPOCH: it has to register again.
@@ -220,7 +221,7 @@ def decide_heartbeat(
                     broker.node_id, broker.epoch, in_controlled_shutdown=SHUTTING_DOWN
                 )
             )
-        records += leave_all(image, broker.node_id)  # Also partitions that were made meanwhile.
+        records += leave_all(image, broker.node_id)  # Includes partitions created meanwhile.
         return records, HeartbeatAnswer(is_caught_up, False, False)
     if heartbeat.wants_fence:
         if not broker.is_fenced:
@@ -234,6 +235,6 @@ def decide_heartbeat(
 
 
 def fence(image: MetadataImage, node_id: int) -> Iterator[MetadataRecord]:
-    """Have a broker lead nothing and be in no ISR, until it is heard from again."""
+    """The records that fence a broker: it leads nothing and is in no ISR until it returns."""
     yield from leave_all(image, node_id)
     yield BrokerRegistrationChangeRecord(node_id, image.brokers[node_id].epoch, fenced=FENCE)

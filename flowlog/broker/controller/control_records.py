@@ -1,8 +1,8 @@
-"""Control records of the metadata log and its snapshots: who leads, who votes, where a snapshot ends.
+"""Control records of the metadata log and snapshots: leader changes, voters, snapshot bounds.
 
-They lie in batches of their own with the control bit. Key: version i16 = 0, type i16. What a quorum
-keeps for itself is here; what it keeps for the brokers are the records of `records`.
-Source: `ControlRecordType` and the messages beside it in apache/kafka, clients; KIP-595, KIP-853.
+They are stored in separate batches with the control bit. Key: version i16 = 0, type i16. These are
+the quorum's own records; the metadata for brokers is in `records`. Source: `ControlRecordType` and
+the messages beside it in apache/kafka, clients; KIP-595, KIP-853.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class VoterEndpoint(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Voter:
-    """A member of the quorum: a node with this very directory, for an empty disk forgets its votes."""
+    """A quorum member, identified by node and directory: an empty disk has lost its votes."""
 
     node_id: int
     directory_id: UUID
@@ -45,7 +45,7 @@ class Voter:
 
 @dataclass(frozen=True, slots=True)
 class ControlRecord:
-    """What the quorum says about itself."""
+    """A record about the quorum itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class LeaderChange(ControlRecord):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHeader(ControlRecord):
-    """The first record of a snapshot: when the last record that it stands for was written."""
+    """The first record of a snapshot, with the timestamp of the last log record it covers."""
 
     last_timestamp_ms: int
 
@@ -78,7 +78,7 @@ class KRaftVersion(ControlRecord):
 
 @dataclass(frozen=True, slots=True)
 class KRaftVoters(ControlRecord):
-    """Who votes from now on; it counts when it is appended, not when it is committed."""
+    """The new voter set; it takes effect when appended, not when committed."""
 
     voters: tuple[Voter, ...]
 
@@ -140,7 +140,7 @@ def _voter_message(voter: Voter) -> Any:
 
 
 def decode_control_record(key: bytes | None, value: bytes | None) -> ControlRecord:
-    """What `encode_control_record` wrote, or a real Kafka.
+    """Decode a record written by `encode_control_record` or by Apache Kafka.
 
     Raises:
         StorageError: another type or version, or damaged bytes.
@@ -189,7 +189,7 @@ def control_batch(
     base_offset: int = 0,
     leader_epoch: int = -1,
 ) -> bytes:
-    """The records as a batch of their own."""
+    """Encode the records as a control batch."""
     pairs = map(encode_control_record, records)
     return build_batch(
         [Record(key, value, timestamp_ms=timestamp_ms) for key, value in pairs],
@@ -200,7 +200,7 @@ def control_batch(
 
 
 def read_control_batch(batch: RecordBatchView) -> Iterator[ControlRecord]:
-    """The records of such a batch.
+    """Decode the records of a control batch.
 
     Raises:
         StorageError: as `decode_control_record`.

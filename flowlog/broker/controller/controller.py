@@ -31,11 +31,11 @@ class MetadataLog(Protocol):
 
     @property
     def leader_epoch(self) -> int:
-        """Of the node that writes to it."""
+        """The epoch of the log's leader."""
         ...
 
     async def append(self, records: Sequence[MetadataRecord]) -> None:
-        """Keep the records, all or none; return when no crash can lose them."""
+        """Append the records atomically; return once they are durable."""
         ...
 
 
@@ -45,7 +45,7 @@ class Controller:
     def __init__(
         self, log: MetadataLog, image: MetadataImage, make_room: Callable[[], bool] = lambda: False
     ) -> None:
-        """`make_room` is asked when the disk is full; whether it is worth another try then."""
+        """`make_room` is called when the disk is full, and returns whether to retry."""
         self.image = image
         self._make_room = make_room
         self._log = log
@@ -62,7 +62,7 @@ class Controller:
         self._listeners.append(listener)
 
     async def change(self, decide: Callable[[MetadataImage], Sequence[MetadataRecord]]) -> None:
-        """Write the records that `decide` derives from the newest image; return when they hold.
+        """Write the records that `decide` derives from the newest image; return once applied.
 
         Raises:
             KafkaError: whatever `decide` raises; nothing was written then.
@@ -77,7 +77,7 @@ class Controller:
                 await self._write(records)
 
     async def _write(self, records: Sequence[MetadataRecord]) -> None:
-        """Have the records kept and applied."""
+        """Persist the records and apply them."""
         try:
             await self._log.append(records)
         except UnknownOutcomeError:
@@ -99,7 +99,7 @@ class Controller:
     async def change_for_client(
         self, decide: Callable[[MetadataImage], Sequence[MetadataRecord]]
     ) -> None:
-        """As `change`, for a request: what the disk refuses is a KafkaError, too.
+        """As `change`, for a request: a storage error also becomes a KafkaError.
 
         Raises:
             KafkaError: KAFKA_STORAGE_ERROR, or whatever `decide` raises.

@@ -1,4 +1,4 @@
-"""`MetadataImage`: what the metadata log adds up to, in memory, with look-ups at constant cost.
+"""`MetadataImage`: the in-memory state built from the metadata log, with constant-time lookups.
 
 Only `apply` changes it, record by record, live and at start alike, by the rules of Kafka's brokers.
 A topic's records may come twice, or after it is gone: older brokers left records in the log whose
@@ -60,11 +60,11 @@ class ResourceType(IntEnum):
 
 
 Entity = tuple[tuple[str, str | None], ...]
-"""Whom a quota limits: sorted (kind, name) pairs; a name of None is the default of its kind."""
+"""A quota entity: sorted (kind, name) pairs; a name of None is the default of its kind."""
 
 NO_LEADER: Final = -1
 MIGRATING_DIRECTORY: Final = UUID(int=0)
-"""Where replicas are that were made before directories had ids."""
+"""The directory of replicas created before directories had ids."""
 UNASSIGNED_DIRECTORY: Final = UUID(int=1)
 """The broker has several directories, and has not said yet which one it took."""
 FENCE: Final = 1
@@ -73,7 +73,7 @@ UNFENCE: Final = -1
 
 @dataclass(frozen=True, slots=True)
 class BrokerRegistration:
-    """A broker as it registered, and what became of it since."""
+    """A broker's registration, with all later changes applied."""
 
     node_id: int
     epoch: int
@@ -87,8 +87,10 @@ class BrokerRegistration:
     directories: tuple[UUID, ...]
     cordoned_directories: tuple[UUID, ...] | None
     offset: int
-    """Of the RegisterBrokerRecord: a broker that has applied it may be unfenced. The epoch can be
-    lower, when other records of the same change come first."""
+    """The offset of the RegisterBrokerRecord: a broker that has applied it may be unfenced.
+
+    The epoch can be lower, when other records of the same change come first.
+    """
 
     @property
     def new_directory(self) -> UUID:
@@ -97,7 +99,7 @@ class BrokerRegistration:
 
     @property
     def client_endpoint(self) -> BrokerEndpoint:
-        """Of the first listener, which is the one for clients."""
+        """The endpoint of the first listener, which is the one for clients."""
         return next(iter(self.endpoints.values()))
 
     @property
@@ -123,7 +125,7 @@ class PartitionImage:
     removing_replicas: tuple[int, ...] = ()
     adding_replicas: tuple[int, ...] = ()
     elr: tuple[int, ...] = ()
-    """Not in the ISR any more, and with every committed record all the same (KIP-966)."""
+    """Eligible leader replicas: out of the ISR, but with every committed record (KIP-966)."""
     last_known_elr: tuple[int, ...] = ()
     directories: tuple[UUID, ...] = ()
     """The log directory of each replica, in their order."""
@@ -142,7 +144,7 @@ class TopicImage:
     """Partitions whose record came before that of a lower one."""
 
     def put(self, partition: PartitionImage) -> None:
-        """Add the partition, or put it in the place of what it was."""
+        """Add or replace the partition."""
         if partition.index < len(self.partitions):
             self.partitions[partition.index] = partition
             return
@@ -159,14 +161,16 @@ class MetadataImage:
 
     def __init__(self) -> None:
         self.offset = 0
-        """Exclusive: up to where the metadata log was seen. `apply` counts one for each record; who
-        reads the log sets it where that is not all, for control records and snapshots."""
+        """The next offset of the metadata log to apply.
+
+        `apply` adds one per record; the log's reader sets it for control records and snapshots.
+        """
         self.brokers: dict[int, BrokerRegistration] = {}
         self.controllers: dict[int, RegisterControllerRecord] = {}
         self.topics: dict[str, TopicImage] = {}
         self.topics_by_id: dict[UUID, TopicImage] = {}
         self.removed_topics: dict[UUID, str] = {}
-        """Names of deleted topics by id: whatever is left of their logs may go, and of no others."""
+        """Names of deleted topics by id. Only these topics' leftover logs may be deleted."""
         self.next_producer_id = 0
         self.features: dict[str, int] = {}
         """Finalized levels above 0; `level` reads them."""
@@ -189,7 +193,7 @@ class MetadataImage:
         return self._held_back is not None
 
     def live_brokers(self) -> list[BrokerRegistration]:
-        """Those that are not fenced, by node id."""
+        """The unfenced brokers, sorted by node id."""
         return [broker for _, broker in sorted(self.brokers.items()) if not broker.is_fenced]
 
     def topic(self, name: str) -> TopicImage | None:
@@ -216,7 +220,7 @@ class MetadataImage:
         return None if topic is None else topic.name
 
     def overrides(self, resource_type: ResourceType, name: str) -> Mapping[str, str]:
-        """The settings that somebody set on the resource, by key; empty when none."""
+        """The resource's config overrides, by key; empty if it has none."""
         return self._configs.get((resource_type, name), {})
 
     def names(self, resource_type: ResourceType) -> list[str]:
@@ -224,7 +228,7 @@ class MetadataImage:
         return sorted(name for kind, name in self._configs if kind == resource_type)
 
     def configs(self) -> list[ConfigRecord]:
-        """Every setting that somebody set, as records, sorted."""
+        """All config overrides, as sorted records."""
         return [
             ConfigRecord(kind, resource, name, value)
             for (kind, resource), settings in sorted(self._configs.items())
@@ -237,9 +241,10 @@ class MetadataImage:
         return None if other == name else other
 
     def apply(self, record: MetadataRecord) -> Sequence[MetadataRecord]:
-        """Make the change that the record says; return the records that count with this one.
+        """Apply a record; return the records that take effect with it.
 
-        That is the record itself, nothing while a transaction is open, and all of it at its end.
+        That is the record itself, nothing while a transaction is open, and all of the transaction's
+        records at its end.
 
         Raises:
             StorageError: the record does not fit what is there; another log was read, or a part.
@@ -294,7 +299,7 @@ class MetadataImage:
                 self._apply_node(record, offset)
 
     def _apply_node(self, record: MetadataRecord, offset: int) -> None:
-        """What is about nodes, and about who may do what."""
+        """Apply a record about nodes, access control or credentials."""
         match record:
             case RegisterBrokerRecord():
                 self.brokers[record.broker_id] = _registration(record, offset)
@@ -435,7 +440,7 @@ T = TypeVar("T")
 
 
 def _put(values: dict[str, T], key: str, value: T | None) -> None:
-    """Keep the value; None takes it away."""
+    """Set the key, or remove it if the value is None."""
     if value is None:
         values.pop(key, None)
     else:
@@ -443,7 +448,7 @@ def _put(values: dict[str, T], key: str, value: T | None) -> None:
 
 
 def _new(value: T | None, old: T) -> T:
-    """What a change says, or what was there where it says nothing."""
+    """The new value, or the old one if the change leaves it unset."""
     return old if value is None else value
 
 

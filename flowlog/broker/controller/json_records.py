@@ -35,7 +35,7 @@ class JsonRecord(msgspec.Struct, frozen=True, tag_field="type"):
     """One change of the cluster's metadata."""
 
     def converted(self) -> MetadataRecord | None:
-        """What the record is now; None for what does not stand in the log any more."""
+        """The equivalent metadata record; None if it is no longer stored in the log."""
         raise NotImplementedError
 
 
@@ -155,13 +155,13 @@ def is_json(value: bytes | None) -> bool:
 
 
 def read_json_log(values: Iterable[bytes]) -> tuple[str | None, list[MetadataRecord]]:
-    """The cluster's id, if it is there, and the records that say the same as the whole log.
+    """The cluster id, if present, and metadata records equivalent to the whole log.
 
     Raises:
-        StorageError: a record that is none, or of another version.
+        StorageError: a record is malformed, or of another version.
     """
     cluster_id, image = None, MetadataImage()
-    for feature in newest_levels():  # They were in force where nobody had set others.
+    for feature in newest_levels():  # These were the implicit defaults.
         image.apply(feature)
     for value in values:
         record = _decoded(value)

@@ -1,9 +1,9 @@
-"""Who leads a partition, and who is in sync: what the controller decides when brokers come and go.
+"""Partition leader election and ISR changes, decided by the controller as brokers come and go.
 
-A leader is the first replica, in the order of assignment, that is alive and in sync. Who left the
-ISR while it was at its minimum still has every committed record, and may lead when nobody in sync can
-(eligible leader replicas, KIP-966). All functions are pure; each gives the smallest record.
-Source: PartitionChangeBuilder and ReplicationControlManager in apache/kafka.
+The leader is the first replica, in assignment order, that is alive and in sync. A replica that left
+the ISR while the ISR was at its minimum still has every committed record, and may lead when no
+in-sync replica can (eligible leader replicas, KIP-966). All functions are pure and return minimal
+records. Source: PartitionChangeBuilder and ReplicationControlManager in apache/kafka.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ PREFERRED_AT_ONCE: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What holds for the partitions of one topic."""
+    """The ISR and election settings of one topic."""
 
     min_isr: int
     keeps_elr: bool
@@ -43,7 +43,7 @@ class Rules:
 
 
 def rules_of(image: MetadataImage, topic: str) -> Rules:
-    """As set for the topic, or for all brokers."""
+    """The rules from the topic's settings, or else from the cluster-wide defaults."""
 
     def setting(name: str, default: str) -> str:
         for kind, resource in ((ResourceType.TOPIC, topic), (ResourceType.BROKER, "")):
@@ -65,7 +65,7 @@ def can_lead(image: MetadataImage, node_id: int) -> bool:
 
 
 class Target(NamedTuple):
-    """What a partition is to become, before the smallest record for it is found."""
+    """A partition's desired state, from which the minimal change record is derived."""
 
     replicas: tuple[int, ...]
     isr: tuple[int, ...]
@@ -125,7 +125,7 @@ def change_isr(
 
 
 def _is_moved(partition: PartitionImage, isr: Collection[int]) -> bool:
-    """Whether a reassignment is complete: all that stay are in sync, as the controller knows them."""
+    """Whether a reassignment is complete: all target replicas are in the ISR."""
     staying = [node for node in partition.replicas if node not in partition.removing_replicas]
     return bool(staying) and all(node in isr for node in staying)
 
@@ -164,7 +164,8 @@ def _elect(
         last_known = _with_new(last_known, (partition.leader,))
     elif leader != NO_LEADER and len(in_sync) >= min(rules.min_isr, len(replicas)):
         elr = last_known = ()
-    last_known = tuple(node for node in last_known if node in replicas)  # Others delete their logs.
+    # Removed replicas delete their logs.
+    last_known = tuple(node for node in last_known if node in replicas)
     return Target(tuple(replicas), in_sync, elr, last_known, leader, recovery)
 
 
@@ -186,10 +187,10 @@ def _choose_unclean(
     may_lead: Callable[[int], bool],
     rules: Rules,
 ) -> int:
-    """Somebody who may lack committed records.
+    """Choose a leader that may lack committed records.
 
-    That is the only one who had all of them before it crashed, or anybody if that is allowed. Of
-    several the one with the longest log is to lead, see `headless`.
+    That is the only replica that had all of them before it crashed, or any replica if unclean
+    election is allowed. If several had them, the longest log wins; see `headless`.
     """
     if len(last_known) == 1 and last_known[0] in replicas and may_lead(last_known[0]):
         return last_known[0]
@@ -210,9 +211,10 @@ def _if_new(new: V, old: V) -> V | None:
 
 
 def clear_elr(image: MetadataImage, topic_name: str | None) -> list[PartitionChangeRecord]:
-    """The minimum ISR of a topic changes, or (None) that of all: leaders may commit with fewer now.
+    """Clear the ELR when the minimum ISR changes, since leaders may commit with fewer replicas.
 
-    A partition without a leader keeps its eligible replicas, because it needs one of them.
+    A `topic_name` of None means all topics. A partition without a leader keeps its eligible
+    replicas, because it needs one of them.
     """
     return [
         PartitionChangeRecord(
@@ -247,7 +249,8 @@ def leave_all(
         isr = [node for node in partition.isr if node != node_id]
         known = partition
         if is_emptied and not isr and not set(partition.elr) - {node_id}:
-            # It alone had all records. What the others have is more than nothing: see `headless`.
+            # Only this replica had all records. The others' partial logs are better than its empty
+            # one: see `headless`.
             known = replace(partition, last_known_elr=partition.replicas)
         rules = rules_of(image, topic.name)
         record = change_isr(
@@ -258,7 +261,7 @@ def leave_all(
 
 
 def lead_again(image: MetadataImage, node_id: int) -> Iterator[PartitionChangeRecord]:
-    """The broker is back: it may lead partitions that nobody leads."""
+    """Elect leaders for the leaderless partitions of a broker that has returned."""
 
     def may_lead(node: int) -> bool:
         return node == node_id or can_lead(image, node)
@@ -284,7 +287,7 @@ def leads_any(image: MetadataImage, node_id: int) -> bool:
 
 
 def prefer_first_replicas(image: MetadataImage) -> list[PartitionChangeRecord]:
-    """Give partitions back to the first of their replicas, where it is in sync: load spreads again."""
+    """Rebalance leadership: elect each partition's preferred replica if it is in sync."""
     records = []
     for topic in image.topics.values():
         for partition in topic.partitions:
@@ -298,13 +301,13 @@ def prefer_first_replicas(image: MetadataImage) -> list[PartitionChangeRecord]:
     return records
 
 
-# Everybody has crashed
+# All replicas have crashed
 
 
 def headless(image: MetadataImage) -> list[tuple[TopicImage, PartitionImage]]:
     """Partitions whose replicas all crashed, two or more of them with every committed record.
 
-    If they lost anything, then hardly all of them: whoever has the longest log is to lead (KIP-966).
+    They are unlikely to have all lost records, so the longest log should lead (KIP-966).
     """
     return [
         (topic, partition)
@@ -322,10 +325,10 @@ def lead_with_longest(
     *,
     has_waited: bool,
 ) -> PartitionChangeRecord | None:
-    """Have the longest log lead; None while somebody is missing who may have it.
+    """Elect the replica with the longest log; None while a candidate is still missing.
 
-    `ends`: the epoch of its last record and the offset behind it, by replica. `has_waited`: no longer
-    for those who do not come back.
+    `ends` maps each replica to its last epoch and log end offset. `has_waited` means that the wait
+    for offline replicas is over.
     """
     found = {(t.topic_id, p.index): p for t, p in headless(image)}.get((topic_id, index))
     if found is None:
@@ -344,7 +347,7 @@ def lead_with_longest(
     )
 
 
-# What leaders ask for
+# Requests from leaders
 
 
 class IsrRequest(NamedTuple):
@@ -403,7 +406,7 @@ def decide_isr(
 def decide_directory(
     image: MetadataImage, topic_id: UUID, index: int, broker: BrokerRegistration, directory: UUID
 ) -> PartitionChangeRecord | ErrorCode | None:
-    """The record for a replica that is in this directory of its broker, an error, or None: known.
+    """The record that assigns a replica to a directory, an error, or None if nothing changes.
 
     A directory that the broker did not name when it registered is offline: the replica is in no ISR then.
     """

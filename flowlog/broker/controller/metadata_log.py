@@ -1,7 +1,7 @@
-"""The metadata log on this node's disk: one partition log, forced to disk before it counts.
+"""The metadata log on this node's disk: one partition log, flushed before a change applies.
 
-It holds what a quorum of one writes: every start is a new leader's epoch. Snapshots and the id of the
-cluster lie in its folder.
+A quorum of one writes it, and every start begins a new leader epoch. Snapshots and the cluster id
+are stored in its folder.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ logger = logging.getLogger(__name__)
 
 
 class UnknownOutcomeError(StorageError):
-    """The disk failed with the records half way: whether they hold shows at the next start."""
+    """The disk failed during a write: only the next start shows whether the records survived."""
 
 
 class PartitionMetadataLog:
@@ -77,7 +77,7 @@ class PartitionMetadataLog:
         self._now_ms = now_ms
         self._files = directory.files
         self.leader_epoch = 0
-        """This node leads since `begin_epoch`."""
+        """This node's epoch as leader, set by `begin_epoch`."""
         config = LogConfig(retention_ms=-1, retention_bytes=-1)
         if directory.is_damaged(TOPIC_ID, 0):
             raise _damaged("it is not as it was flushed")
@@ -91,7 +91,7 @@ class PartitionMetadataLog:
     # Reading
 
     def load(self) -> MetadataImage:
-        """Everything that the log and its newest snapshot say. A log of JSON records is converted.
+        """Build the image from the newest snapshot and the log. A JSON log is converted.
 
         Raises:
             FlowlogError: the log is damaged, or the snapshot that it begins with is missing.
@@ -108,10 +108,10 @@ class PartitionMetadataLog:
         return image
 
     def _settle_start(self) -> SnapshotId | None:
-        """The newest snapshot, with a log that goes on from there or has all that is in it.
+        """Return the newest snapshot, after ensuring that the log reaches its end offset.
 
-        A log of JSON records becomes a snapshot first, and goes only once that is on the disk. A crash
-        may leave the snapshot with all of the old log, or with a part.
+        A log of JSON records becomes a snapshot first, and is deleted only once that is on disk. A
+        crash may leave the snapshot with all or part of the old log.
         """
         log, newest = self._log, self._newest_snapshot()
         has_json = any(is_json(record.value) for record in islice(log.reader.records(), 1))
@@ -128,7 +128,7 @@ class PartitionMetadataLog:
         return max(find_snapshots(entry.name for entry in entries), default=None)
 
     def _convert(self) -> SnapshotId:
-        """Write what the JSON records say as a snapshot."""
+        """Convert the JSON records to a snapshot."""
         logger.info("the metadata log of an earlier flowlog is converted to Kafka's format")
         cluster_id, records = read_json_log(
             record.value or b"" for record in self._log.reader.records()
@@ -145,9 +145,9 @@ class PartitionMetadataLog:
     # Writing
 
     def begin_epoch(self) -> int:
-        """Lead from now on; return the log's new end. Raises StorageError.
+        """Begin a new leader epoch; return the new log end offset. Raises StorageError.
 
-        This needs no flush: the next one, before anything counts, is of these records, too.
+        No flush is needed: the next change flushes these records too, before it takes effect.
         """
         newest = self._newest_snapshot()
         before = max(self._log.epochs.latest_epoch, newest.epoch if newest else 0)
@@ -165,7 +165,7 @@ class PartitionMetadataLog:
         return self._log.log_end_offset
 
     def append_now(self, records: Sequence[MetadataRecord]) -> None:
-        """As `append`, waiting for the disk: while the broker starts nobody else waits."""
+        """As `append`, but blocking on the flush, which delays nothing else during startup."""
         result = self._append_records(records)
         try:
             self._log.flush()
@@ -199,7 +199,7 @@ class PartitionMetadataLog:
         )
 
     def _take_back(self, offset: int, error: OSError) -> None:
-        """What was refused must not be there at the next start, nor below later records."""
+        """Remove a failed write, so that it survives neither a restart nor later appends."""
         try:
             self._log.take_back(offset)
         except StorageError as failure:
@@ -210,17 +210,17 @@ class PartitionMetadataLog:
             )
             raise UnknownOutcomeError(error.errno, str(error)) from failure
 
-    # Whose it is
+    # Cluster id
 
     def read_cluster_id(self) -> str | None:
-        """Whose metadata it is; None in a new log. Raises OSError."""
+        """The cluster id stored beside the log; None for a new log. Raises OSError."""
         try:
             return read_file(self._files, self._cluster_id_path).decode().strip()
         except FileNotFoundError:
             return None
 
     def keep_cluster_id(self, cluster_id: str) -> None:
-        """Write beside the log whose it is: folders are copied and mixed up. Raises OSError."""
+        """Store the cluster id beside the log, to detect mixed-up folders. Raises OSError."""
         if self.read_cluster_id() is None:
             replace_file(self._files, self._cluster_id_path, f"{cluster_id}\n".encode())
 
@@ -231,11 +231,11 @@ class PartitionMetadataLog:
 
 @contextmanager
 def _damage_named() -> Iterator[None]:
-    """Bytes that do not add up mean that the metadata log is damaged."""
+    """Report corrupt data as damage to the metadata log."""
     try:
         yield
     except (KafkaError, CorruptBatchError) as error:
-        what, _, _ = str(error).partition(";")  # Then comes what readers can do; not here.
+        what, _, _ = str(error).partition(";")  # The rest is advice for consumers.
         raise _damaged(what) from error
 
 

@@ -16,7 +16,7 @@ BLOCK_SIZE: Final = 1000
 
 
 class ProducerIds:
-    """Gives each asker an id that no other producer of the cluster ever had."""
+    """Allocates ids that no other producer of the cluster ever had."""
 
     def __init__(self, controller: Controller, node_id: int, clock: Clock) -> None:
         self._clock = clock
@@ -26,7 +26,7 @@ class ProducerIds:
         self._block = range(0)
 
     def take(self) -> int | None:
-        """A fresh producer id without waiting; None when there is none at hand: `refill`."""
+        """A fresh producer id without waiting; None if the block is empty and needs `refill`."""
         if not self._block:
             return None
         producer_id = self._block[0]
@@ -34,7 +34,7 @@ class ProducerIds:
         return producer_id
 
     async def refill(self) -> None:
-        """Have a block of ids at hand, unless others use it up before the caller comes to it."""
+        """Get a new block if needed; other callers may use it up before this one resumes."""
         async with self._one_taker:
             if not self._block:
                 await self._take_block()
@@ -46,7 +46,7 @@ class ProducerIds:
         return producer_id
 
     async def _take_block(self) -> None:
-        """Commit a block first, use it then: a crash wastes ids but never gives one twice."""
+        """Commit a block before using it: a crash wastes ids but never reuses one."""
         block = range(0)
 
         def reserve(image: MetadataImage) -> list[MetadataRecord]:
@@ -69,10 +69,10 @@ def next_block(image: MetadataImage, now_ms: int) -> range:
 
 
 def first_producer_ids(image: MetadataImage, node_id: int, now_ms: int) -> ProducerIdsRecord:
-    """Where the ids of a new cluster begin: no other cluster ever gave them out.
+    """The record that starts a new cluster's ids where no other cluster has allocated any.
 
-    Apps may stay connected while the metadata is lost and found again. Under the id of an older producer
-    their records would pass for repeats, and be lost.
+    Apps may stay connected while the metadata is lost and restored. Under the id of an older
+    producer their records would be mistaken for duplicates, and lost.
     """
     return producer_ids_record(image, node_id, now_ms * BLOCK_SIZE)
 

@@ -1,8 +1,9 @@
-"""Partitions get other replicas, or another leader, because somebody asks for it. Pure.
+"""Partition reassignments and leader elections on request. Pure.
 
-A move adds the new replicas first. Once all that are to stay are in sync, `leadership.change_isr` drops
-the others, so there are never fewer complete copies than before.
-Source: ReplicationControlManager and PartitionReassignmentReplicas in apache/kafka; KIP-455, KIP-460.
+A reassignment adds the new replicas first. Once all target replicas are in sync,
+`leadership.change_isr` drops the others, so there are never fewer complete replicas than before.
+Source: ReplicationControlManager and PartitionReassignmentReplicas in apache/kafka; KIP-455,
+KIP-460.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ def decide_reassignment(
     *,
     may_change_factor: bool = True,
 ) -> PartitionChangeRecord | None:
-    """The record that begins a partition's move to `replicas`; None as `replicas` calls a move off.
+    """The record that starts a reassignment to `replicas`, or cancels one if that is None.
 
-    A move in hand is given up for the new one. Returns None if the partition is there already.
+    It replaces a reassignment in progress. Returns None if nothing changes.
 
     Raises:
-        KafkaError: no such partition, no move to call off, or replicas that cannot be had.
+        KafkaError: no such partition, no reassignment to cancel, or invalid replicas.
     """
     found, partition = _find(image, topic, index)
     before = tuple(node for node in partition.replicas if node not in partition.adding_replicas)
@@ -79,7 +80,7 @@ def decide_reassignment(
 
 
 def is_moving(partition: PartitionImage) -> bool:
-    """Whether it is on its way to other replicas."""
+    """Whether a reassignment of the partition is in progress."""
     return bool(partition.adding_replicas or partition.removing_replicas)
 
 
@@ -107,9 +108,10 @@ def _directory(image: MetadataImage, partition: PartitionImage, node: int) -> UU
 def decide_election(
     image: MetadataImage, topic: str, index: int, *, is_unclean: bool
 ) -> PartitionChangeRecord:
-    """The record that makes the first replica the leader.
+    """The record that elects the preferred replica as leader.
 
-    `is_unclean`: only where nobody leads, and then any live replica, which may lack records.
+    With `is_unclean`, only a leaderless partition holds an election, and any live replica may win,
+    even if it lacks records.
 
     Raises:
         KafkaError: no such partition, ELECTION_NOT_NEEDED, or nobody can be elected.

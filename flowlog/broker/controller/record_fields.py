@@ -1,4 +1,4 @@
-"""How the fields of metadata records are written, and whole records out of their fields.
+"""Codecs for the fields of metadata records, and for whole records.
 
 A record is a frozen dataclass whose fields say in their `Annotated` type how they look in bytes, in
 the order of the bytes. `RecordCodec` reads that once and then encodes and decodes. The elements are
@@ -33,7 +33,7 @@ from flowlog.wire.primitives import (
 
 
 class FieldType(NamedTuple):
-    """How one value is put behind `out`, and read from `buffer` at a position before its end."""
+    """How to append one value to `out`, and read it from `buffer` between a position and an end."""
 
     put: Callable[[bytearray, Any], None]
     read: Callable[[bytes, int, int], tuple[Any, int]]
@@ -48,7 +48,7 @@ class Since:
 
 @dataclass(frozen=True, slots=True)
 class Tagged:
-    """The field is left out when it is `absent`, or None, which is what it reads as then."""
+    """A tagged field: omitted when it is `absent` or None, and read as its default if omitted."""
 
     tag: int
     absent: Any = None
@@ -117,7 +117,7 @@ def array(item: FieldType) -> FieldType:
 
 
 def struct(make: Callable[..., Any], *parts: FieldType) -> FieldType:
-    """A tuple of such parts, made by `make`, with tagged fields of which we know none."""
+    """A struct of these parts, built by `make`; its tagged fields are skipped."""
 
     def put(out: bytearray, value: Any) -> None:
         for part, one in zip(parts, value, strict=True):
@@ -154,7 +154,7 @@ class RecordCodec:
                 self._plain.append((field.name, field_type, more[0].version if more else 0))
 
     def encode(self, record: Any) -> tuple[int, bytes]:
-        """The version, and the bytes behind it."""
+        """Return the record's version and its encoded fields."""
         version, tags, count = self._written, bytearray(), 0
         for tag, (name, field_type, tagged) in self._tagged.items():
             value = getattr(record, name)
@@ -172,7 +172,7 @@ class RecordCodec:
         return version, bytes(out + tags)
 
     def decode(self, buffer: bytes, position: int, version: int) -> tuple[Any, int]:
-        """The record at the position, and the position behind it.
+        """Decode the record at `position`; return it and the position after it.
 
         Raises:
             Any of `flowlog.wire.primitives.MALFORMED`.

@@ -1,10 +1,10 @@
-"""The records of the metadata log, as Kafka's controllers write them, and their bytes.
+"""The records of the metadata log, as Kafka's controllers write them, and their encoding.
 
-A value is `uvarint 1 (frame) | uvarint id | uvarint version | fields`. What a record says of a field
-that may be left out: None is "absent", which in a change means "as before"; an empty tuple is empty.
-How records add up is the image's matter. An unknown id or version is refused: who skips a record
-has another cluster in mind than its neighbours.
-Source: metadata/src/main/resources/common/metadata in apache/kafka.
+A value is `uvarint 1 (frame) | uvarint id | uvarint version | fields`. In an optional field None
+means absent, which in a change record means unchanged; an empty tuple means empty. The image
+defines how records are applied. An unknown id or version is rejected, because a node that skipped a
+record would diverge from the others. Source: metadata/src/main/resources/common/metadata in
+apache/kafka.
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ class ConfigRecord(MetadataRecord):
 
 @dataclass(frozen=True, slots=True)
 class PartitionChangeRecord(MetadataRecord):
-    """What is new about a partition; a field of None stays as it was."""
+    """A change to a partition; a field of None is unchanged."""
 
     partition_id: Int32
     topic_id: Uuid
@@ -203,7 +203,7 @@ class DelegationTokenRecord(MetadataRecord):
 
 @dataclass(frozen=True, slots=True)
 class UserScramCredentialRecord(MetadataRecord):
-    """How a user proves a password: mechanism 1 is SCRAM-SHA-256, 2 is SCRAM-SHA-512."""
+    """A user's SCRAM credential: mechanism 1 is SCRAM-SHA-256, 2 is SCRAM-SHA-512."""
 
     name: String
     mechanism: Int8
@@ -242,7 +242,7 @@ class ClientQuotaRecord(MetadataRecord):
 
 @dataclass(frozen=True, slots=True)
 class ProducerIdsRecord(MetadataRecord):
-    """Producer ids below `next_producer_id` have been handed to brokers, the last ones to this."""
+    """Producer ids below `next_producer_id` are allocated, the last block to this broker."""
 
     broker_id: Int32
     broker_epoch: Int64
@@ -251,21 +251,21 @@ class ProducerIdsRecord(MetadataRecord):
 
 @dataclass(frozen=True, slots=True)
 class BrokerRegistrationChangeRecord(MetadataRecord):
-    """What is new about a broker's registration; a field of None stays as it was."""
+    """A change to a broker's registration; a field of None is unchanged."""
 
     broker_id: Int32
     broker_epoch: Int64
     fenced: Annotated[int | None, INT8, Tagged(0, absent=0)] = None
-    """1 fences the broker, -1 lets it serve."""
+    """1 fences the broker, -1 unfences it."""
     in_controlled_shutdown: Annotated[int | None, INT8, Tagged(1, absent=0, since=1)] = None
-    """1: it has begun to stop."""
+    """1: controlled shutdown has begun."""
     log_dirs: Annotated[tuple[UUID, ...] | None, UUIDS, Tagged(2, absent=(), since=2)] = None
     cordoned_log_dirs: Annotated[tuple[UUID, ...] | None, UUIDS, Tagged(3, since=3)] = None
 
 
 @dataclass(frozen=True, slots=True)
 class AccessControlEntryRecord(MetadataRecord):
-    """Somebody may, or may not, do something; numbered as in Kafka's protocol."""
+    """An ACL entry, with enums numbered as in Kafka's protocol."""
 
     id: Uuid
     resource_type: Int8
@@ -286,12 +286,12 @@ class RemoveAccessControlEntryRecord(MetadataRecord):
 
 @dataclass(frozen=True, slots=True)
 class NoOpRecord(MetadataRecord):
-    """Nothing changed: a sign that the controller lives."""
+    """Changes nothing; shows that the controller is alive."""
 
 
 @dataclass(frozen=True, slots=True)
 class ZkMigrationStateRecord(MetadataRecord):
-    """How far a cluster had left ZooKeeper."""
+    """The state of a cluster's migration from ZooKeeper."""
 
     state: Int8
 
@@ -306,19 +306,19 @@ class RemoveUserScramCredentialRecord(MetadataRecord):
 
 @dataclass(frozen=True, slots=True)
 class BeginTransactionRecord(MetadataRecord):
-    """What follows counts only with the EndTransactionRecord, and then all at once."""
+    """The following records take effect atomically, at the EndTransactionRecord."""
 
     name: Annotated[str | None, NULLABLE_STRING, Tagged(0)] = None
 
 
 @dataclass(frozen=True, slots=True)
 class EndTransactionRecord(MetadataRecord):
-    """The records since the BeginTransactionRecord count."""
+    """Commits the records since the BeginTransactionRecord."""
 
 
 @dataclass(frozen=True, slots=True)
 class AbortTransactionRecord(MetadataRecord):
-    """The records since the BeginTransactionRecord do not count."""
+    """Discards the records since the BeginTransactionRecord."""
 
     reason: Annotated[str | None, NULLABLE_STRING, Tagged(0)] = None
 
@@ -384,14 +384,14 @@ CODECS: Final = (
     _codec(27, RegisterControllerRecord),
     _codec(28, ClearElrRecord),
 )
-"""Written are the versions of `metadata.version` 30, which Kafka 4.3 writes."""
+"""Records are written in the versions of `metadata.version` 30, as Kafka 4.3 does."""
 
 _BY_ID: Final = {codec.record_id: codec for codec in CODECS}
 _BY_TYPE: Final = {codec.record: codec for codec in CODECS}
 
 
 def encode_record(record: MetadataRecord) -> bytes:
-    """The record as the value of a record in the metadata log."""
+    """Encode a metadata record as the value of a log record."""
     codec = _BY_TYPE[type(record)]
     version, body = codec.encode(record)
     head = bytearray()
@@ -401,7 +401,7 @@ def encode_record(record: MetadataRecord) -> bytes:
 
 
 def decode_record(encoded: bytes) -> MetadataRecord:
-    """The record in the value of a record of the metadata log.
+    """Decode a metadata record from the value of a log record.
 
     Raises:
         StorageError: an unknown type or version, or damaged bytes.

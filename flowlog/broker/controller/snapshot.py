@@ -65,7 +65,7 @@ _NAME: Final = re.compile(r"([0-9]{20})-([0-9]{10})" + re.escape(METADATA_SNAPSH
 
 
 class SnapshotId(NamedTuple):
-    """Up to where in the log a snapshot goes, exclusive, and the epoch of the last record there."""
+    """A snapshot's end offset (exclusive), and the epoch of the last record it covers."""
 
     end_offset: int
     epoch: int
@@ -76,7 +76,7 @@ class SnapshotId(NamedTuple):
 
 
 def parse_snapshot_name(name: str) -> SnapshotId | None:
-    """What `file_name` says; None for any other file."""
+    """The inverse of `SnapshotId.file_name`; None for any other file."""
     match = _NAME.fullmatch(name)
     return None if match is None else SnapshotId(int(match[1]), int(match[2]))
 
@@ -96,7 +96,7 @@ class Snapshot:
         """The image that the records add up to. Raises StorageError if they do not fit."""
         image = MetadataImage()
         for record in self.records:
-            image.offset = max(self.id.end_offset - 1, 0)  # None of them is known more closely.
+            image.offset = max(self.id.end_offset - 1, 0)  # The exact offsets are unknown.
             image.apply(record)
         image.offset = self.id.end_offset
         image.kraft_version = self.kraft_version
@@ -104,7 +104,7 @@ class Snapshot:
 
 
 def difference(image: MetadataImage, later: MetadataImage) -> list[MetadataRecord]:
-    """Records that make the later image of the earlier one: what has gone first, then all there is."""
+    """Records that turn `image` into `later`: removals first, then all of `later`."""
     records: list[MetadataRecord] = []
     if image.is_in_transaction:
         records.append(AbortTransactionRecord())
@@ -143,9 +143,9 @@ def difference(image: MetadataImage, later: MetadataImage) -> list[MetadataRecor
 
 
 def image_records(image: MetadataImage) -> Iterator[MetadataRecord]:
-    """Records that add up to the image.
+    """Records that rebuild the image.
 
-    Removed topics are there, too, made and removed again: of them, leftover logs may be deleted.
+    Removed topics appear as a creation and a removal, so their leftover logs can be deleted.
     """
     assert not image.is_in_transaction, "half a transaction belongs into no snapshot"
     for name in sorted(image.features, key=lambda name: (name != METADATA_VERSION, name)):
@@ -204,7 +204,7 @@ def partition_record(topic: TopicImage, partition: PartitionImage) -> PartitionR
     )
 
 
-# Its bytes
+# Encoding
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
@@ -232,7 +232,7 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 
 
 def decode_snapshot(snapshot_id: SnapshotId, encoded: bytes) -> Snapshot:
-    """What `encode_snapshot` wrote, or a real Kafka.
+    """Decode a snapshot written by `encode_snapshot` or by Apache Kafka.
 
     Raises:
         StorageError: it is damaged, cut short, or of a newer format.
@@ -265,7 +265,7 @@ def decode_snapshot(snapshot_id: SnapshotId, encoded: bytes) -> Snapshot:
 
 
 def read_voters(snapshot_id: SnapshotId, encoded: bytes) -> tuple[Voter, ...]:
-    """Only who votes, from a snapshot's first batch; none at kraft.version 0. Raises StorageError."""
+    """The voters in a snapshot's first batch; none at kraft.version 0. Raises StorageError."""
     try:
         for batch in islice(iter_batches(encoded), 1):
             batch.check_crc()
@@ -278,7 +278,7 @@ def read_voters(snapshot_id: SnapshotId, encoded: bytes) -> tuple[Voter, ...]:
 
 
 def read_metadata_batch(batch: RecordBatchView) -> Iterator[MetadataRecord]:
-    """The records of a batch that is no control batch.
+    """Decode the records of a non-control batch.
 
     Raises:
         StorageError: as `decode_record`.
@@ -288,11 +288,11 @@ def read_metadata_batch(batch: RecordBatchView) -> Iterator[MetadataRecord]:
         yield decode_record(record.value or b"")
 
 
-# Its file
+# Files
 
 
 def write_snapshot(files: FileSystem, directory: str, snapshot: Snapshot) -> None:
-    """Put it beside the log, whole or not at all; it is there after any crash. Raises OSError."""
+    """Write the snapshot beside the log, atomically and durably. Raises OSError."""
     replace_file(files, f"{directory}/{snapshot.id.file_name}", encode_snapshot(snapshot))
 
 
@@ -307,8 +307,10 @@ def find_snapshots(names: Iterable[str]) -> list[SnapshotId]:
 
 
 class SnapshotFolder:
-    """The snapshots beside the metadata log. The log begins at the oldest, so that who is a little
-    behind need not fetch one."""
+    """The snapshots beside the metadata log.
+
+    The log starts at the oldest, so that a slightly lagging follower need not fetch one.
+    """
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         """Raises OSError."""
@@ -330,12 +332,12 @@ class SnapshotFolder:
         return read_file(self._files, f"{self._directory}/{snapshot_id.file_name}")
 
     def write(self, snapshot_id: SnapshotId, encoded: bytes) -> None:
-        """Return when no crash can lose it. Raises OSError."""
+        """Write a snapshot durably. Raises OSError."""
         replace_file(self._files, f"{self._directory}/{snapshot_id.file_name}", encoded)
         self.ids = sorted({*self.ids, snapshot_id})
 
     def keep_newest(self, count: int) -> None:
-        """Delete the older ones. Raises OSError."""
+        """Delete all but the newest `count` snapshots. Raises OSError."""
         while len(self.ids) > count:
             self._files.remove(f"{self._directory}/{self.ids[0].file_name}")
             del self.ids[0]
