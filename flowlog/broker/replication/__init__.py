@@ -1,1 +1,1 @@
-"""Partitions as this broker serves them: leader or not, high watermark, who waits for records."""
+"""Partitions as this broker serves them: leadership, high watermark, waiting fetches."""

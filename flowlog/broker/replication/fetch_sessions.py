@@ -1,4 +1,4 @@
-"""The fetch sessions of one broker: opened, found again by id and epoch, and given up when unused."""
+"""The fetch sessions of one broker: created, looked up by id and epoch, evicted when unused."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class FetchSession:
         return sum(map(len, self._wanted.values()))
 
     def advance(self) -> None:
-        """A request of the expected epoch came in; after the last epoch comes the first again."""
+        """Move to the next session epoch, wrapping around after the last."""
         self.epoch = self.epoch + 1 if self.epoch < EPOCH_MAX else INITIAL_EPOCH + 1
 
     def update(self, request: FetchRequest) -> None:
@@ -69,7 +69,7 @@ class FetchSession:
                 self._wanted.pop(key, None)
 
     def topics(self) -> list[FetchTopic]:
-        """What is to be read now."""
+        """The partitions to read now, by topic."""
         return [
             FetchTopic(key, None, list(rows.values()))
             if isinstance(key, str)
@@ -78,7 +78,7 @@ class FetchSession:
         ]
 
     def changes(self, topics: Iterable[FetchTopicResult]) -> list[FetchTopicResult]:
-        """The part of a full answer that the client does not know yet, which it knows from now on.
+        """Reduce a full response to what changed for the client, and remember it as sent.
 
         Partitions that gave records are read last next time, so that none is starved.
         """
@@ -99,7 +99,7 @@ class FetchSession:
             or row.preferred_read_replica != NO_REPLICA
         )
         before = self._told.get((key, row.index), _NOTHING)
-        # What follows an error is said in any case: the client may have reset the partition.
+        # Always send the partition after an error: the client may have reset it.
         self._told[key, row.index] = _NOTHING if is_error else told
         return is_error or bool(row.records) or told != before
 
@@ -125,7 +125,7 @@ def _key(topic: FetchTopic | ForgottenTopic | FetchTopicResult) -> TopicKey:
 
 NO_SESSION: Final = 0
 UNUSED_MS: Final = 120_000
-"""So long a session must have been unused before another client may have its place."""
+"""How long a session must be unused before it can be evicted for another client."""
 
 
 class FetchSessions:
@@ -154,7 +154,7 @@ class FetchSessions:
 
         Raises:
             KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or
-                FETCH_SESSION_TOPIC_ID_ERROR; the client then begins anew with a full fetch.
+                FETCH_SESSION_TOPIC_ID_ERROR; the client then starts over with a full fetch.
         """
         if request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
             self._sessions.pop(request.session_id, None)
@@ -194,7 +194,7 @@ class FetchSessions:
         if not size:
             del self._sessions[session.session_id]
             return None
-        if size > self._partitions_max():  # It has gathered what does not exist.
+        if size > self._partitions_max():  # It has accumulated nonexistent partitions.
             del self._sessions[session.session_id]
             raise KafkaError(ErrorCode.fetch_session_id_not_found)
         session.advance()

@@ -1,10 +1,10 @@
-"""`ReplicaFetcher`: keeps this broker's copies up to date, by asking the brokers that lead.
+"""`ReplicaFetcher`: keeps this broker's follower replicas up to date by fetching from leaders.
 
-One loop and one connection for each of them, for all partitions together. A copy whose end the leader
-does not know is cut back to where both agree, which the answer says (KIP-595). Errors of one partition
-hold up no other. A long poll is interrupted when its broker becomes the leader of another partition,
-because writes to that one wait for this follower.
-Source: ReplicaFetcherThread and AbstractFetcherThread in apache/kafka, core.
+Each leader gets one loop and one connection, for all its partitions. A diverging replica is
+truncated to the point given in the fetch response (KIP-595). An error in one partition delays no
+other. A long poll is interrupted when its broker becomes the leader of another partition, because
+writes to that partition wait for this follower. Source: ReplicaFetcherThread and
+AbstractFetcherThread in apache/kafka, core.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class ReplicaFetcher:
         self._tasks: TaskGroup | None = None
 
     async def run(self) -> None:
-        """Copy until cancelled."""
+        """Replicate until cancelled."""
         try:
             async with anyio.create_task_group() as self._tasks:
                 self.follow()
@@ -86,7 +86,7 @@ class ReplicaFetcher:
             self._peers.close()
 
     def follow(self) -> None:
-        """The metadata has changed: ask every broker that leads one of our copies."""
+        """After a metadata change, fetch from every broker that leads a partition we follow."""
         if self._tasks is None:
             return
         known, self._epochs = self._epochs, {}
@@ -102,7 +102,7 @@ class ReplicaFetcher:
             self._tasks.start_soon(self._copy_from, leader)
 
     async def _copy_from(self, leader: int) -> None:
-        """Fetch from one broker for as long as it leads something."""
+        """Fetch from one broker for as long as it leads a partition that we follow."""
         is_answered = True
         try:
             while led := [
@@ -142,7 +142,7 @@ class ReplicaFetcher:
                 flushes.start_soon(flush, one)
 
     async def _fetch(self, peer: Peer, wanted: list[Followed], wait_ms: int) -> bool:
-        """False: it was interrupted. One that does not wait never is, so there is progress."""
+        """Fetch once; False if interrupted. Only long polls can be, which ensures progress."""
         epochs = {(one.topic_id, one.index): one.leader_epoch for one in wanted}
         with anyio.CancelScope() as poll:
             if wait_ms:
@@ -159,7 +159,7 @@ class ReplicaFetcher:
                 key = topic.topic_id, row.partition_index
                 followed = self._partitions.followed.get(key)
                 if followed is None or followed.leader_epoch != epochs.get(key):
-                    continue  # It leads no more.
+                    continue  # That broker is no longer the leader.
                 if row.records:
                     served.append(followed)
                     size_bytes += len(row.records)
@@ -226,7 +226,7 @@ class ReplicaFetcher:
         )
 
     async def take(self, peer: Peer, followed: Followed, row: Any) -> None:
-        """Do as the leader says with one copy. Raises KafkaError, OSError or PeerError."""
+        """Apply a fetch response to one replica. Raises KafkaError, OSError or PeerError."""
         log, error = followed.log, ErrorCode(row.error_code)
         if error is ErrorCode.offset_out_of_range:
             await self._start_anew(peer, followed)
@@ -250,7 +250,7 @@ class ReplicaFetcher:
             log.delete_records_before(min(row.log_start_offset, followed.high_watermark))
 
     async def _start_anew(self, peer: Peer, followed: Followed) -> None:
-        """The copy ends where the leader has nothing: behind its end, or before its start."""
+        """Recover when the replica ends after the leader's log end or before its log start."""
         log = followed.log
         latest = await self._ask_offset(peer, followed, LATEST)
         if latest < log.log_end_offset:

@@ -1,8 +1,8 @@
 """`Partition`: one partition on this broker, between the handlers and its log.
 
-It knows up to where records are committed (the high watermark) and which fetches wait. With one
-replica a record is committed once the log has it, or, where `flush.messages` is 1, once the disk has
-it; with more of them, once all that are in sync have it (`Replicas`).
+It tracks the high watermark and the waiting fetches. With one replica a record is committed once it
+is in the log, or on disk if `flush.messages` is 1. With several, it is committed once all in-sync
+replicas have it (`Replicas`).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from .verification import ONGOING, Verification, Verifications
 
 
 class Watcher(Protocol):
-    """Waits for news of partitions; `FetchWaiter` says what the members mean."""
+    """Waits for changes to partitions; `FetchWaiter` documents the members."""
 
     reads_committed: bool
 
@@ -45,7 +45,7 @@ class FetchWaiter:
     __slots__ = ("_event", "_missing_bytes", "reads_committed")
 
     def __init__(self, missing_bytes: int, *, reads_committed: bool = False) -> None:
-        """`reads_committed`: what is not decided yet is not readable."""
+        """With `reads_committed`, only records below the last stable offset are readable."""
         self.reads_committed = reads_committed
         self._missing_bytes = missing_bytes
         self._event = anyio.Event()
@@ -72,11 +72,11 @@ class FetchWaiter:
 
 READ_COMMITTED = 1
 REPLICAS_WAIT_MS = 1_000
-"""Then it is looked again who leads; waiters are woken when something changes."""
+"""How often a waiter rechecks leadership; changes also wake it."""
 
 
 class Partition:
-    """A partition that this broker leads; or a copy of another one's, which consumers may read.
+    """A partition that this broker leads, or a follower replica that consumers may read.
 
     Invariant: `log_start_offset <= high_watermark <= log_end_offset`; the high watermark never
     goes back.
@@ -110,21 +110,22 @@ class Partition:
         replicas: Replicas | None = None,
         high_watermark: int | None = None,
     ) -> None:
-        """`high_watermark`: as this broker knew it as a follower; None where it has the only copy."""
+        """`high_watermark`: the one known as a follower; None if this is the only replica."""
         self.topic = topic
         self.topic_id = topic_id
         self.index = index
         self.log = log
         self.leader_epoch = leader_epoch
         self.replicas = replicas
-        """None: there is one copy, this one."""
+        """None if this is the only replica."""
         self.lacks_replicas = False
-        """Fewer are in sync than `min.insync.replicas` wants: who asks for acks=all is refused.
+        """The ISR is smaller than `min.insync.replicas`, so acks=all writes are rejected.
 
-        Nothing more is committed then. Who left last may lead, and has only what was committed before.
+        Nothing more is committed: the last replica to leave the ISR may become leader, and it has
+        only the records committed earlier.
         """
         self.is_led_here = True
-        # Of a single copy: what recovery kept is all there is to agree on.
+        # With a single replica, all recovered records are committed.
         self.high_watermark = log.log_end_offset if high_watermark is None else high_watermark
         log.on_high_watermark(self.high_watermark)
         self._group_commit = group_commit
@@ -138,7 +139,7 @@ class Partition:
 
     @property
     def last_stable_offset(self) -> int:
-        """Up to where transactions are decided, for good (exclusive)."""
+        """The offset (exclusive) below which all transactions are committed or aborted."""
         high_watermark = self.high_watermark
         if self.log.producers.transactions.first_unstable_offset is None:
             return high_watermark
@@ -146,7 +147,7 @@ class Partition:
         return high_watermark if first is None else min(first, high_watermark)
 
     def check_knows_committed(self) -> None:
-        """Raise while this leader has not heard from its followers how much earlier ones committed.
+        """Raise until the high watermark has reached the start of this leader's epoch.
 
         Its high watermark may be behind what consumers have seen, and would send them back (KIP-207).
 
@@ -163,10 +164,11 @@ class Partition:
     def aborted_transactions(
         self, start_offset: int, records: bytes | StoredRecords
     ) -> list[tuple[int, int]]:
-        """(Producer id, first offset) of all that was aborted of `records`, read from `start_offset`.
+        """(Producer id, first offset) of the aborted transactions in `records`.
 
-        A reader of committed records leaves those producers' records out, each until its marker.
-        Of records that were not read yet, some that begin behind them may be named as well.
+        `records` were read from `start_offset`. A read_committed consumer skips those producers'
+        records up to each marker. For `StoredRecords`, transactions that begin after them may be
+        included.
 
         Raises:
             KafkaError: CORRUPT_MESSAGE for a damaged log file.
@@ -185,7 +187,7 @@ class Partition:
         return []
 
     def check_leader_epoch(self, current_leader_epoch: int) -> None:
-        """Raise when the client's view of the leader is older or newer than ours; -1 is no view.
+        """Raise if the client's leader epoch is older or newer than ours; -1 skips the check.
 
         Raises:
             KafkaError: FENCED_LEADER_EPOCH or UNKNOWN_LEADER_EPOCH (KIP-320).
@@ -252,9 +254,10 @@ class Partition:
         return result
 
     def begin_verification(self, batch: RecordBatchView, *, is_implicit: bool) -> Verification:
-        """Before a client's transactional batch is appended: `ONGOING`, or its coordinator is asked.
+        """Begin verifying a client's transactional batch; `ONGOING` if its transaction is open.
 
-        `is_implicit`: the coordinator is to add the partition (transaction version 2).
+        Otherwise the coordinator must be asked before the append. `is_implicit`: the coordinator is
+        to add the partition (transaction version 2).
         """
         if self.log.producers.has_open_transaction(batch.producer_id, batch.producer_epoch):
             return ONGOING
@@ -284,8 +287,8 @@ class Partition:
     ) -> int:
         """End a producer's transaction in this partition, as its coordinator decided.
 
-        A producer of which nothing is known here may be told of too. Returns the end offset for
-        `wait_committed`: the transaction's outcome is readable from then on.
+        The producer may be unknown here. Returns the end offset for `wait_committed`: the
+        transaction's outcome is readable from then on.
 
         Raises:
             KafkaError: INVALID_PRODUCER_EPOCH, a newer epoch wrote here (or, from transaction
@@ -366,7 +369,7 @@ class Partition:
     def on_replica_fetch(
         self, node_id: int, end_offset: int, now_ms: float, *, broker_epoch: int
     ) -> None:
-        """A follower has everything below `end_offset`. Raises KafkaError if it is none."""
+        """Note a follower's fetch from `end_offset`. Raises KafkaError if it is not a replica."""
         replicas = self.replicas
         if replicas is None or not replicas.has(node_id):
             raise KafkaError(ErrorCode.unknown_leader_epoch)  # Its metadata is newer than ours.
@@ -377,16 +380,16 @@ class Partition:
             self._advance_high_watermark()
 
     def on_replicas_changed(self) -> None:
-        """Others are in sync than before: more may be committed."""
+        """The ISR has changed, so the high watermark may advance."""
         if not self.log.flusher.must_flush_before_ack:
             self._advance_high_watermark()
 
     def follow(self, high_watermark: int) -> None:
-        """Of a copy: the leader says up to where records are committed, and they are here."""
+        """Follower only: adopt the leader's high watermark, whose records are in this log."""
         self._advance_to(high_watermark)
 
     def resign(self) -> None:
-        """Another broker leads from now on: nobody may wait for this one."""
+        """Stop leading, and wake all waiters."""
         self.is_led_here = False
         self.wake_all()
 
@@ -412,7 +415,7 @@ class Partition:
             waiter.wake()
 
     def _advance_high_watermark(self) -> None:
-        """Everything that the policy asks for has happened up to the log's end, or to its flush."""
+        """Advance to the log end or the flushed offset, as far as the ISR has replicated."""
         log = self.log
         end = log.recovery_point if log.config.flush_messages == 1 else log.log_end_offset
         if self.replicas is not None:
@@ -434,7 +437,7 @@ class Partition:
                     waiter.on_readable(size_bytes)
 
     def _advance_with_transactions(self, end_offset: int) -> None:
-        """As above, where readers of committed records may not get as far as the others."""
+        """As `_advance_to`, when the last stable offset may trail the high watermark."""
         before, stable_before = self.high_watermark, self.last_stable_offset
         self.high_watermark = end_offset
         self.log.on_high_watermark(end_offset)

@@ -46,14 +46,14 @@ UNFINISHED: Final = (
 logger = logging.getLogger(__name__)
 
 RECORDS_AT_ONCE: Final = 50
-"""Opening a log takes a moment, and a request may make thousands."""
+"""Yield after this many records: opening a log takes time, and a request may create thousands."""
 
 
 def sort_out_logs(image: MetadataImage, directories: LogManager) -> None:
-    """Delete what is left of deleted topics; keep every other log without a topic, set aside.
+    """Delete the leftover logs of deleted topics; set aside all other logs without a topic.
 
-    A crash between a metadata record and its work on disk leaves the former. The latter is from
-    another time or another cluster, and nobody said that it may go. Raises StorageError.
+    Leftovers come from a crash between a metadata record and its work on disk. The others come from
+    another time or another cluster, and nobody asked to delete them. Raises StorageError.
     """
     for topic_id, index in directories.log_keys():
         if topic_id in image.topics_by_id or topic_id in directories.reserved:
@@ -79,18 +79,18 @@ def sort_out_logs(image: MetadataImage, directories: LogManager) -> None:
 
 @dataclass(slots=True)
 class Followed:
-    """This broker's copy of a partition that another one leads."""
+    """A follower replica on this broker."""
 
     topic: str
     topic_id: UUID
     index: int
     log: PartitionLog
     high_watermark: int
-    """The leader's, as far as this copy has its records."""
+    """The leader's high watermark, capped at this replica's log end offset."""
     leader: int = NO_LEADER
     leader_epoch: int = -1
     reader: Partition | None = None
-    """For consumers that read from this copy, once there are any."""
+    """Serves consumers that fetch from this follower; created on first use."""
     backoff_ms: int = 0
     retry_ms: int = 0
     """After an error it is not fetched until then."""
@@ -98,7 +98,7 @@ class Followed:
     """Partitions are fetched in this order, so that a backlog of some does not starve the others."""
 
     def advance(self, high_watermark: int) -> None:
-        """More is committed, and it is here."""
+        """Advance the high watermark over records that this replica already has."""
         self.high_watermark = high_watermark
         if self.reader is None:
             self.log.on_high_watermark(high_watermark)
@@ -106,13 +106,13 @@ class Followed:
             self.reader.follow(high_watermark)
 
     def truncate_to(self, end_offset: int) -> None:
-        """The leader does not have what lies behind it."""
+        """Discard the records from `end_offset` on, which the leader does not have."""
         self.log.truncate_to(end_offset)
         self.high_watermark = min(self.high_watermark, self.log.log_end_offset)
         self.close_reader()
 
     def close_reader(self) -> None:
-        """Waiting consumers have to look again, and find another copy or a new reader."""
+        """Wake waiting consumers, so that they find another replica or a new reader."""
         if self.reader is not None:
             self.reader.resign()
             self.reader = None
@@ -121,7 +121,8 @@ class Followed:
 def _begin_epoch(log: PartitionLog, image: PartitionImage) -> None:
     """Note where a leader's epoch begins, before it has written anything.
 
-    An Apache Kafka that led an epoch without writing asks where it ended, and could not be told.
+    An Apache Kafka broker that led an epoch without writing queries that epoch's end offset, which
+    would otherwise be unknown.
     """
     log.epochs.assign(image.leader_epoch, log.log_end_offset)
 
@@ -146,16 +147,18 @@ class Partitions:
         `needs_majority`: nothing is committed unless most of a partition's replicas are in sync.
         """
         self.may_lead = True
-        """False until the controller knows of this life of the broker: what it led in its last one it may
-        have lost the end of, so leadership from then does not count."""
+        """False until the controller has registered this incarnation of the broker.
+
+        The previous incarnation's leadership does not count: its logs may have lost their ends.
+        """
         self.incarnation_id: UUID | None = None
-        """Of this life. Registrations of earlier ones may still come out of the metadata log."""
+        """This incarnation's id. The metadata log may still yield earlier registrations."""
         self._node_id = node_id
         self._clock = clock
         self._min_isr = min_isr
         self._needs_majority = needs_majority
         self.followed: dict[tuple[UUID, int], Followed] = {}
-        """Copies of partitions that other brokers lead."""
+        """Follower replicas of partitions that other brokers lead."""
         self._image = image
         self.directories = directory
         self._group_commit = group_commit
@@ -165,7 +168,7 @@ class Partitions:
         self._offline: set[tuple[UUID, int]] = set()
         """Partitions whose log is damaged, or lies in a directory that could not be opened."""
         self._moved_away: set[tuple[UUID, int]] = set()
-        """Partitions of others whose log is still here, because nobody leads them yet."""
+        """Partitions reassigned elsewhere whose log is kept until they have a leader."""
 
     def __iter__(self) -> Iterator[Partition]:
         for partitions in self._by_topic.values():
@@ -209,7 +212,7 @@ class Partitions:
             raise KafkaError(ErrorCode.unknown_topic_or_partition) from None
 
     def followed_copy(self, topic: str | None, topic_id: UUID | None, index: int) -> Partition:
-        """This broker's copy of a partition that another one leads, for a consumer (KIP-392).
+        """This broker's follower replica of a partition, for a consumer (KIP-392).
 
         Raises KafkaError NOT_LEADER_OR_FOLLOWER: there is none.
         """
@@ -232,7 +235,7 @@ class Partitions:
         return followed.reader
 
     def copy_of(self, topic: str, index: int) -> PartitionLog | None:
-        """The log of a partition here, whoever leads it."""
+        """The local replica's log, whether leader or follower."""
         if (led := self.of_topic(topic).get(index)) is not None:
             return led.log
         image = self._image.topic(topic)
@@ -252,7 +255,7 @@ class Partitions:
             raise KafkaError(ErrorCode.not_leader_or_follower)
 
     def open_all(self) -> None:
-        """Open what the image names. `sort_out_logs` goes first.
+        """Open the partitions in the image. Call `sort_out_logs` first.
 
         A crash between a metadata record and its work on disk leaves partitions without a log.
         """
@@ -267,7 +270,7 @@ class Partitions:
                 key = topic.topic_id, image.index
                 log = self.directories.get(*key)
                 if log is not None and log.has_damage and len(image.replicas) > 1:
-                    # With a hole it would pass for complete up to its end.
+                    # A log with a gap would be mistaken for complete up to its end.
                     end_offset = log.cut_at_damage()
                     logger.error(
                         "storage.damage: the copy of %s is good up to offset %d, and gets the rest from "
@@ -290,7 +293,7 @@ class Partitions:
                 self._open(topic, image)
 
     def _make_anew(self, key: tuple[UUID, int]) -> None:
-        """Begin a copy again, from those of others, and keep what is left of this one."""
+        """Set aside a damaged replica, so that it is recreated from other brokers."""
         aside = "nothing"
         if self.directories.has(*key):
             aside = self.directories.set_aside(*key)
@@ -303,7 +306,7 @@ class Partitions:
         )
 
     def _has_other_copies(self, image: PartitionImage) -> bool:
-        """Whether another broker leads, or may come to: it has every committed record."""
+        """Whether another broker has every committed record, and so leads or could lead."""
         return bool({*image.isr, *image.elr, *image.last_known_elr} - {self._node_id})
 
     def _is_known(self, topic_id: UUID, index: int) -> bool:
@@ -311,7 +314,7 @@ class Partitions:
         return topic is not None and index < len(topic.partitions)
 
     async def on_metadata(self, records: Sequence[MetadataRecord]) -> None:
-        """Follow a committed batch of metadata records; others are served in between."""
+        """Apply a committed batch of metadata records, yielding to the event loop in between."""
         for number, record in enumerate(records, 1):
             if number % RECORDS_AT_ONCE == 0:
                 await anyio.lowlevel.checkpoint()
@@ -347,7 +350,7 @@ class Partitions:
             self._go_on(topic, image, led)
 
     def _go_on(self, topic: TopicImage, image: PartitionImage, partition: Partition) -> None:
-        """This broker leads as before; its epoch or its followers may be others."""
+        """Update a partition that this broker still leads; its epoch or followers may differ."""
         now_ms = self._clock.monotonic_ms()
         if len(image.replicas) == 1:
             partition.replicas = None
@@ -361,9 +364,11 @@ class Partitions:
         self._count_in_sync(topic.name, image, partition)
 
     def _count_in_sync(self, topic: str, image: PartitionImage, partition: Partition) -> None:
-        """The minimum is at most the replication factor, without replicas that a move is adding.
+        """Update `lacks_replicas` from the ISR and the minimum ISR size.
 
-        An eligible leader replica must have all that is committed, whatever the minimum is by now.
+        The minimum is capped at the replication factor, excluding replicas that a reassignment is
+        adding. An eligible leader replica must have all committed records, whatever the minimum is
+        by now.
         """
         factor = len(image.replicas) - len(image.adding_replicas)
         needed = min(self._min_isr(topic), factor)
@@ -399,7 +404,7 @@ class Partitions:
         self._by_topic[topic.name] = by_index
 
     def _follow(self, topic: TopicImage, image: PartitionImage, led: Partition | None) -> None:
-        """Another broker leads, or nobody does."""
+        """Become a follower: another broker leads the partition, or it has no leader."""
         followed = self.followed.get((topic.topic_id, image.index))
         if followed is None:
             log = self._log(topic, image)
@@ -413,7 +418,7 @@ class Partitions:
         followed.leader_epoch = image.leader_epoch
 
     def _give_up(self, topic: TopicImage, image: PartitionImage, led: Partition | None) -> None:
-        """The partition was moved to other brokers: nobody needs this copy, as long as they have theirs."""
+        """Drop a replica that was reassigned away; keep its log while there is no leader."""
         key = topic.topic_id, image.index
         self._stop_leading(led)
         if (followed := self.followed.pop(key, None)) is not None:

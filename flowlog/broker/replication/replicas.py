@@ -1,9 +1,9 @@
-"""`Replicas`: the copies of one partition, as its leader knows them. Pure.
+"""`Replicas`: the leader's view of a partition's replicas. Pure.
 
-A record is committed once every replica in sync has it. The leader proposes who is in sync, and the
-controller decides. Until its answer is here, whoever is in either set must have a record: so no
-record counts as committed that a later leader might not have.
-Source: Partition and Replica in apache/kafka, core.
+A record is committed once every in-sync replica has it. The leader proposes ISR changes, and the
+controller decides. Until it answers, a record must reach both the current and the proposed ISR, so
+that no later leader can lack a committed record. Source: Partition and Replica in apache/kafka,
+core.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from flowlog.broker.controller.image import PartitionImage
 
 NEVER: Final = float("-inf")
 JOINING_MS: Final = 250
-"""So long after its last fetch a follower that is about to join is still waited for."""
+"""How long after its last fetch commits still wait for a follower about to join the ISR."""
 
 
 @dataclass(slots=True)
 class Copy:
-    """A follower's copy: all records below `end_offset` are in it."""
+    """A follower's progress: it has all records below `end_offset`."""
 
     end_offset: int = -1
     caught_up_ms: float = NEVER
-    """When it last had all that the leader had."""
+    """When the follower was last caught up with the leader."""
     fetched_ms: float = NEVER
     leader_end: int = -1
-    """The leader's end at that fetch: who gets there next was not behind then."""
+    """The leader's log end at the last fetch; reaching it next counts as caught up back then."""
     keeps_up: bool = False
-    """At that fetch it had all that the leader had at the one before."""
+    """Whether the last fetch reached the leader's log end as of the fetch before."""
     broker_epoch: int = -1
-    """Of the life in which it said so: after a crash it may have less (KIP-903)."""
+    """The broker epoch of the last fetch: after a crash the follower may have less (KIP-903)."""
 
 
 class Replicas:
@@ -50,13 +50,13 @@ class Replicas:
     )
 
     def __init__(self, me: int, partition: PartitionImage, end_offset: int, now_ms: float) -> None:
-        """`end_offset`: of the leader's log, where its epoch begins."""
+        """`end_offset` is the leader's log end offset, where its epoch begins."""
         self._me = me
         self.epoch_start = end_offset
         self.isr: frozenset[int] = frozenset(partition.isr)
         self.partition_epoch = partition.partition_epoch
         self.proposed: frozenset[int] | None = None
-        """The ISR that the controller was asked for and has not refused: it may hold already."""
+        """The ISR proposed to the controller and not rejected: it may already be in effect."""
         self._is_asked = False
         self._joining: set[int] = set()
         """Followers outside the ISR that keep up. Commits wait for them: under a steady load they
@@ -66,7 +66,7 @@ class Replicas:
         }
 
     def follow(self, partition: PartitionImage, now_ms: float) -> None:
-        """The controller has said something of the partition, in the same leader epoch."""
+        """Apply a partition change from the controller, within the same leader epoch."""
         if partition.partition_epoch <= self.partition_epoch:
             return
         self.partition_epoch = partition.partition_epoch
@@ -79,7 +79,7 @@ class Replicas:
         }
 
     def has(self, node_id: int) -> bool:
-        """Whether the node has a copy, or makes one."""
+        """Whether the node is a follower of this partition, in sync or not."""
         return node_id in self._copies
 
     def in_sync_with(self, offset: int) -> list[int]:
@@ -89,7 +89,7 @@ class Replicas:
         ]
 
     def broker_epoch_of(self, node_id: int) -> int:
-        """The life of the broker in which its copy was seen; -1: none since this one leads."""
+        """The broker epoch of the follower's last fetch; -1 if none in this leader epoch."""
         copy = self._copies.get(node_id)
         return -1 if copy is None else copy.broker_epoch
 
@@ -102,7 +102,7 @@ class Replicas:
         *,
         broker_epoch: int = -1,
     ) -> None:
-        """A follower asks for what is behind `end_offset`."""
+        """Record a follower's fetch from `end_offset`."""
         copy = self._copies[node_id]
         if end_offset >= leader_end:
             copy.caught_up_ms = now_ms
@@ -113,7 +113,7 @@ class Replicas:
         copy.broker_epoch = broker_epoch
 
     def committed_end(self, leader_end: int) -> int:
-        """Up to where all that are in sync, or may be, have the log (exclusive)."""
+        """The lowest log end offset among current, proposed and joining ISR members."""
         end = leader_end
         for node, copy in self._copies.items():
             if copy.end_offset < end and (
@@ -131,9 +131,9 @@ class Replicas:
         lag_max_ms: float,
         may_join: Callable[[int, int], bool],
     ) -> frozenset[int] | None:
-        """An ISR to ask the controller for; None while it is right, or was asked for.
+        """An ISR to propose; None if no change is needed or a proposal is in flight.
 
-        `may_join` is given a broker and the epoch of the life in which it had everything.
+        `may_join` is called with a follower's id and the broker epoch in which it caught up.
         """
         self._joining.clear()
         if self.proposed is not None:
@@ -158,9 +158,9 @@ class Replicas:
         return self.proposed
 
     def unanswered(self) -> None:
-        """Nobody knows what became of the proposal: it counts, and is made again."""
+        """The proposal's outcome is unknown: it stays pending, and is sent again."""
         self._is_asked = False
 
     def refused(self) -> None:
-        """The controller did not take the proposal."""
+        """The controller rejected the proposal."""
         self.proposed = None

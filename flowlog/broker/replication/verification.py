@@ -1,8 +1,8 @@
-"""Transactional batches that wait for their coordinator's word, and markers that come meanwhile.
+"""Transactional batches awaiting verification, and markers that arrive meanwhile.
 
-A leader appends the first batch of a transaction only after the coordinator said that the partition
-is part of it. If the transaction ends before that word is acted on, the batch must not be
-appended: nothing would ever end what it starts. Pure.
+A leader appends a transaction's first batch only after the coordinator confirms that the partition
+is part of it. If the transaction ends before the append, the batch must be rejected: it would start
+a hanging transaction. Pure.
 
 Source: KIP-890; VerificationStateEntry and ProducerAppendInfo.checkSequence in apache/kafka.
 """
@@ -18,11 +18,11 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView
 
 VERIFICATIONS_MAX: Final = 1_000
-"""Producers a partition remembers that asked and did not write; the oldest are forgotten."""
+"""The most pending verifications per partition; the oldest are evicted."""
 
 
 class Verification:
-    """What is known of a producer while its coordinator is asked; shared by its batches."""
+    """A producer's pending verification, shared by its batches."""
 
     __slots__ = ("is_implicit", "lowest_sequence", "producer_epoch")
 
@@ -33,11 +33,11 @@ class Verification:
 
 
 ONGOING: Final = Verification(-1, -1, is_implicit=False)
-"""Nobody has to be asked: the batch belongs to a transaction that is open in the partition."""
+"""No verification is needed: the batch's transaction is already open in the partition."""
 
 
 class Verifications:
-    """One partition's, by producer id."""
+    """One partition's pending verifications, by producer id."""
 
     __slots__ = ("_by_producer",)
 
@@ -48,7 +48,7 @@ class Verifications:
         return len(self._by_producer)
 
     def begin(self, batch: RecordBatchView, *, is_implicit: bool) -> Verification:
-        """The batch's producer has no transaction open here: its coordinator is asked now.
+        """Begin or join a verification for a producer with no open transaction here.
 
         `is_implicit`: the producer does not add partitions itself (transaction version 2), and
         counts from 0 in each epoch.
@@ -95,11 +95,11 @@ class Verifications:
             )
 
     def end(self, producer_id: int) -> None:
-        """A transaction began or ended here: what is still being asked is about another one."""
+        """A transaction began or ended here, so the producer's pending verification is stale."""
         self._by_producer.pop(producer_id, None)
 
     def end_before(self, producer_id: int, producer_epoch: int) -> None:
-        """A marker of transaction version 2 has the epoch of the next transaction, which goes on."""
+        """End only older epochs' verifications: a version 2 marker has the next one's epoch."""
         known = self._by_producer.get(producer_id)
         if known is not None and known.producer_epoch < producer_epoch:
             self.end(producer_id)
