@@ -100,11 +100,11 @@ NODE_MODULES: Final = (
     "sasl_handshake",
     "sasl_authenticate",
 )
-"""What the nodes of a cluster ask each other, and what only a cluster can be asked."""
+"""Inter-node APIs, and those that only a cluster serves."""
 
 
 def load_apis(*, for_nodes: bool = False) -> dict[int, Api]:
-    """The served APIs by key, in the order of their keys; with those between nodes if wanted."""
+    """The served APIs, sorted by key; `for_nodes` adds the inter-node ones."""
     names = MODULES + (NODE_MODULES if for_nodes else ())
     modules = (import_module(f"flowlog.broker.handlers.{name}") for name in names)
     return {api.key: api for api in sorted(map(_api, modules), key=lambda api: api.key)}

@@ -48,29 +48,28 @@ logger = logging.getLogger(__name__)
 WAITING_FRAMES_MAX: Final = 32
 WAITING_BYTES_MAX: Final = 1024 * 1024
 PIPELINED_MAX: Final = 5
-"""Produce requests in hand at once: as many as an idempotent producer has in flight."""
+"""Produce requests in progress at once: as many as an idempotent producer has in flight."""
 COPIED_BYTES_MAX: Final = 65536
 TURN_BYTES: Final = 1024 * 1024
-"""After so many bytes of a large response it is the turn of other connections."""
+"""Yield to other connections after this many bytes of a large response."""
 TURN_BUFFERS: Final = 64
-"""Or after so many buffers of small responses, two or more to each."""
+"""Yield after this many buffers of small responses (two or more per response)."""
 TURN_S: Final = 0.005
-"""Or after requests that took so long to carry out."""
+"""Yield after handling requests for this long."""
 API_VERSIONS: Final = 18
 WHILE_JOINING: Final = frozenset({1, 2, API_VERSIONS})
-"""Fetch and ListOffsets: other nodes copy the metadata and partitions."""
+"""Fetch and ListOffsets: other nodes replicate the metadata and partitions."""
 SHORT_FETCH_BYTES: Final = 512
 """Such a Fetch names few partitions, and does not queue behind long ones."""
 PRODUCE: Final = 0
 FETCH: Final = 1
-"""Only Produce is before it. Both are carried out at once, however long they are, and may name what
-there is."""
+"""Only Produce has a lower key. Neither is split, and both may name all existing partitions."""
 FORWARDED: Final = frozenset({19, 20, 33, 37, 43, 44, 45, 46, 49, 55, 57, 64, 80, 81})
-"""Requests that change the metadata, or ask how moves and the quorum are: for the active controller."""
+"""Sent to the active controller: metadata changes, and reassignment and quorum queries."""
 
 Spawn = Callable[[Callable[[Any], Coroutine[Any, Any, None]], Any], None]
 Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
-"""A request in hand: its response will be there, and then has to be written."""
+"""A request in progress, its pending response, and the function that encodes the response."""
 
 
 class Connection(asyncio.Protocol):
@@ -99,24 +98,22 @@ class Connection(asyncio.Protocol):
         self._in_hand: deque[tuple[Waiting, int]] = deque()
         """Requests that wait, with their sizes. The first is answered first."""
         self._busy = False
-        """A request is in hand: it waits for something, or its response is large and not sent. Or it
-        is the turn of other connections.
-        """
+        """A request is waiting, a large response is being sent, or the connection has yielded."""
         self._write_paused = False
         self._read_paused = False
         self._turn_s = 0.0
         """How long the requests of this turn took."""
         self._in_hand_bytes = 0
         self._counted_bytes = 0
-        """What its requests have of the `RequestMemory`."""
+        """Bytes that this connection has charged to `RequestMemory`."""
         self._arriving_since_ms = 0
-        """When the large request that is not whole yet began; 0 where none did."""
+        """When the incomplete large request began to arrive; 0 if there is none."""
         self._arrived_ms = 0
-        """When something came of it last."""
+        """When bytes of that request last arrived."""
         self._needs_room = False
         self._draining = False
         self._is_at_eof = False
-        self.was_active = True  # since housekeeping looked last
+        self.was_active = True  # since the last housekeeping check
         self.last_active_ms = services.clock.monotonic_ms()
 
     # What the event loop calls.
@@ -192,18 +189,18 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """It is the client's turn: to send a request, or to read what it asked for."""
+        """Whether the broker is waiting for the client to send a request or read a response."""
         return self._write_paused or not self._busy
 
     def close_idle(self) -> None:
-        """Hang up on a client that did nothing for long."""
+        """Close a connection that has been idle too long."""
         if self._write_paused:
             self.abort()  # It would never read the rest.
         else:
             self.drain()
 
     def close_if_slow_to_send(self, now_ms: int) -> None:
-        """Hang up if a large request does not arrive while others wait for the memory it has."""
+        """Close the connection if a large request arrives too slowly while others need memory."""
         size_bytes = self._frames.announced_bytes
         must_wait = self._busy or self._read_paused
         if size_bytes < COUNTED_BYTES_MIN or must_wait:
@@ -220,7 +217,7 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def drain(self) -> None:
-        """Close once the request in hand is answered; later ones get no answer."""
+        """Close once the current request is answered; later ones get no response."""
         self._draining = True
         self._waiting.clear()
         if not self._busy:
@@ -272,9 +269,7 @@ class Connection(asyncio.Protocol):
             self._serve(self._waiting.popleft())
 
     def _regulate_reading(self) -> None:
-        """Read on, unless there is no memory for the client's next request, or it has to wait and
-        has sent much already.
-        """
+        """Pause reading while request memory is exhausted or too many requests are queued."""
         if self._transport.is_closing():
             return
         frames_max, bytes_max = WAITING_FRAMES_MAX, WAITING_BYTES_MAX
@@ -297,7 +292,7 @@ class Connection(asyncio.Protocol):
                 self._transport.resume_reading()
 
     def _count(self, waiting_bytes: int) -> bool:
-        """Have the common memory for requests as it is now; whether the client may send on."""
+        """Update the charge to `RequestMemory`; return whether the client may keep sending."""
         memory = self._services.request_memory
         there = waiting_bytes + self._in_hand_bytes + self._frames.pending_bytes
         size = there if there >= COUNTED_BYTES_MIN else 0
@@ -374,11 +369,11 @@ class Connection(asyncio.Protocol):
             turns.charge(perf_counter() - started_s)
 
     def _is_for_others(self, api: Api, frame: Buffer) -> bool:
-        """Whether the request needs no answer of this broker's own: it joins, or does not lead."""
+        """Reject the request while joining, or forward it to the controller; True if either."""
         services = self._services
         assert services.cluster is not None
         if services.is_joining and not (api.is_for_nodes or api.key in WHILE_JOINING):
-            self._transport.abort()  # Clients find another broker, or come again.
+            self._transport.abort()  # Clients retry, here or on another broker.
             return True
         if api.key not in FORWARDED or services.cluster.quorum.is_active:
             return False
@@ -388,7 +383,7 @@ class Connection(asyncio.Protocol):
         return True
 
     async def _forward(self, waiting: tuple[Cluster, bytes]) -> None:
-        """Have the active controller answer; without one the client has to come again."""
+        """Forward a request to the active controller; without one, the client has to retry."""
         cluster, request = waiting
         try:
             answer = await cluster.forward(request)
@@ -451,7 +446,7 @@ class Connection(asyncio.Protocol):
         self._go_on()
 
     def _go_on(self) -> None:
-        """The request in hand is answered, unless its response is large: on to those behind it."""
+        """Continue with the next requests, unless a large response is still being sent."""
         if self._busy:
             return
         if self._in_hand:
@@ -462,7 +457,7 @@ class Connection(asyncio.Protocol):
             self._serve_waiting()
 
     def _send(self, header: RequestHeader, body: Body) -> None:
-        """Keep a response for `_flush`: its size, its header, its body; nothing for no body."""
+        """Queue a response (size, header, body) for `_flush`; do nothing if `body` is None."""
         if body is None:
             return
         size = len(body[0]) if len(body) == 1 else sum(map(len, body))
@@ -524,7 +519,7 @@ class Connection(asyncio.Protocol):
             self._busy = False
 
     def _next_pieces(self) -> list[Buffer]:
-        """What to write with one call: buffers as they are, stored records up to a limit."""
+        """The buffers for one write call; stored records are read up to a limit."""
         pieces: list[Buffer] = []
         room = self._services.read_max_bytes
         while self._unsent:
@@ -544,7 +539,7 @@ class Connection(asyncio.Protocol):
         return pieces
 
     def _give_up(self, error: OSError) -> None:
-        """Half a response cannot be taken back: the client has to connect and ask again."""
+        """Abort in the middle of a response: the client has to reconnect and retry."""
         logger.warning(
             "closing %s:%s in the middle of a response: %s",
             self.client.host,
@@ -588,23 +583,23 @@ class Connection(asyncio.Protocol):
         )
 
     def _refuse(self, error: ProtocolError) -> None:
-        """One line and the end of this connection; the broker and its other clients go on."""
+        """Log one line and close this connection; other clients are not affected."""
         logger.warning("closing %s:%s: %s", self.client.host, self.client.port, error)
         self._waiting.clear()
         self._flush()
         self._transport.close()
 
     def _fail(self, api: Api, header: RequestHeader) -> None:
-        """A bug of ours in a handler: say so in full, and let the client try again elsewhere."""
+        """Log a handler bug with its traceback and disconnect, so the client retries elsewhere."""
         logger.exception("%s version %d failed", api.name, header.api_version)
         self._transport.abort()
 
 
 async def _ready(response: Any) -> Any:
-    """For a response that only waits for those before it."""
+    """Wrap a finished response that must wait for earlier ones."""
     return response
 
 
 def _written(_: int, body: Body) -> Body:
-    """For a response that comes as bytes."""
+    """Pass through a response that is already encoded."""
     return body

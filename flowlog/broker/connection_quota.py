@@ -1,7 +1,7 @@
-"""`ConnectionQuota`: who may have how many of the broker's connections.
+"""`ConnectionQuota`: limits on the broker's connections, in total and per address.
 
-One address cannot take them all, so that others get in; and all other machines together leave some to
-this one, so that its operator does. A remote client cannot come from an address of this machine.
+No single address can take all connections, and some are reserved for local clients so that the
+operator can still connect. A remote client cannot come from an address of this machine.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from collections import Counter
 from typing import Final
 
 KEPT_SHARE: Final = 10
-"""One address leaves a tenth to others; and all other machines half of that to this one."""
+"""One address must leave a tenth free; all remote clients together must leave half of that."""
 
 
 class ConnectionQuota:
-    """Counts by address. Pure."""
+    """Counts connections by address. Pure."""
 
     def __init__(self, connections_max: int, per_address_max: int) -> None:
         kept = connections_max // KEPT_SHARE
@@ -25,7 +25,7 @@ class ConnectionQuota:
         self._count = self._remote_count = 0
 
     def take(self, address: str, *, is_remote: bool) -> str | None:
-        """Count one more connection; or say why there is no room for it."""
+        """Count a new connection, or return the reason for refusing it."""
         if self._count >= self._max:
             return f"{self._max} are open (max.connections)"
         if self._counts[address] >= self._per_address_max:
@@ -38,7 +38,7 @@ class ConnectionQuota:
         return None
 
     def give_back(self, address: str, *, is_remote: bool) -> None:
-        """One that was taken is closed."""
+        """Release the quota of a closed connection."""
         self._counts[address] -= 1
         if not self._counts[address]:
             del self._counts[address]

@@ -1,7 +1,7 @@
-"""How many files and sockets the process may have open, and who gets how many of them.
+"""The process's file descriptor limit, and how it is divided between logs and connections.
 
-Storage comes first: a connection that is refused costs one client a while, a log that cannot be
-opened costs everybody.
+Storage comes first: a refused connection delays one client, but a log that cannot be opened affects
+all of them.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ OPEN_FILES_MAX: Final = 512
 OPEN_FILES_SHARE: Final = 4
 """A quarter of a small limit is for log files."""
 OTHERS: Final = 64
-"""Locks, files of a moment, the event loop, a compaction's process, what the program had open."""
+"""Reserved for locks, short-lived files, the event loop, compaction and files already open."""
 
 CONNECTIONS_MIN: Final = 8
-"""Two clients with their few connections: past a very small limit, opening them may fail."""
+"""Enough for two clients. Under a very small descriptor limit, opening them may fail."""
 
 
 class DescriptorPlan(NamedTuple):
-    """What fits into the limit."""
+    """How many log files and connections fit within the descriptor limit."""
 
     open_files_max: int
     """Log files that one data directory keeps open."""
@@ -28,17 +28,17 @@ class DescriptorPlan(NamedTuple):
 
 
 def raise_limit() -> None:
-    """Take as many descriptors as the system allows; for a process that is ours."""
+    """Raise the soft descriptor limit to the hard one; only if the broker owns the process."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        except (OSError, ValueError):  # macOS says "unlimited" and does not mean it.
+        except (OSError, ValueError):  # macOS reports "unlimited" but rejects it.
             return
 
 
 def descriptor_limit() -> int:
-    """How many this process may have open at once."""
+    """How many descriptors this process may have open at once."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 2**31 - 1 if soft == resource.RLIM_INFINITY else soft
 

@@ -69,7 +69,7 @@ class Broker:
         return self._bootstrap
 
     def start(self) -> Self:
-        """Return when it serves.
+        """Start the broker and return once it is serving.
 
         Raises:
             ConfigError: a setting is unknown or does not fit.
@@ -87,9 +87,9 @@ class Broker:
         return self
 
     def close(self) -> None:
-        """Answer the requests in hand, close the logs, delete temporary data.
+        """Finish the requests in progress, close the logs, delete temporary data.
 
-        Raises what ended the broker, if it ended before.
+        If the broker has already failed, raises that error.
         """
         thread, self._thread = self._thread, None
         if thread is not None:
@@ -158,17 +158,17 @@ class _BrokerThread(threading.Thread):
     def __init__(self, properties: Mapping[str, str], data_dir: str | Path | None) -> None:
         super().__init__(name="flowlog-broker")
         self.serves: Future[str] = Future()
-        """Its address, or why it did not start."""
+        """Resolves to the broker's address, or to its startup error."""
         self.ended: Future[None] = Future()
         for future in (self.serves, self.ended):
-            future.set_running_or_notify_cancel()  # who gives up waiting does not cancel them
+            future.set_running_or_notify_cancel()  # so a cancelled waiter cannot cancel them
         self._properties = properties
         self._data_dir = data_dir
         self._loop = asyncio.new_event_loop()
         self._stop_asked = asyncio.Event()
 
     def ask_to_stop(self) -> None:
-        """From any thread; a broker that is starting stops when it has started."""
+        """Request a stop, from any thread. A starting broker finishes starting first."""
         with suppress(RuntimeError):  # It has ended, and closed its event loop.
             self._loop.call_soon_threadsafe(self._stop_asked.set)
 
@@ -200,14 +200,14 @@ class _BrokerThread(threading.Thread):
         async with BrokerServer(config) as server:
             self.serves.set_result(server.bootstrap)
             await self._stop_asked.wait()
-            # asyncio leaves a socket open that it has accepted, but not handed on, when its server
-            # closes (gh-109564 in CPython). Those that came before are handed on in these turns.
+            # When its server closes, asyncio leaks sockets that it has accepted but not yet set up
+            # (gh-109564 in CPython). These loop iterations let it finish setting them up.
             for _ in range(ACCEPTING_TURNS):
                 await asyncio.sleep(0)
 
 
 def _close_at_exit() -> None:
-    """Close what the program did not."""
+    """Close the brokers that the program left running."""
     for thread in tuple(_running):
         thread.ask_to_stop()
         thread.join()

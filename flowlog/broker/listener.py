@@ -1,7 +1,7 @@
-"""`Listener`: takes connections in while there is room, and refuses the others without a fuss.
+"""`Listener`: accepts connections within the quota, and quietly refuses the rest.
 
-The event loops' own servers accept whatever has come in before anybody can count it, and neither
-copes well with a process that has no descriptors left: one logs a traceback a second.
+The event loops' own servers accept connections before they can be counted, and neither copes well
+with running out of descriptors: one logs a traceback a second.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from flowlog.broker.storage.files.file_system import NO_DESCRIPTORS
 
 BACKLOG: Final = 1024
 ACCEPTED_AT_ONCE: Final = 4
-"""Then it is the turn of those who are connected: thousands a second may want in."""
+"""Then yield to existing connections: thousands of new ones may arrive per second."""
 PAUSE_SECONDS: Final = 0.1
-"""How long nobody is accepted once the system has nothing left for a connection."""
+"""How long to stop accepting when the system is out of resources."""
 LINE_EVERY_SECONDS: Final = 60.0
 NOT_HERE: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 """`localhost` may have an address of IPv6 where IPv6 is off."""
@@ -44,7 +44,7 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._opening: dict[asyncio.BaseProtocol, asyncio.Task[object]] = {}
         self._taken: dict[asyncio.BaseProtocol, tuple[str, bool]] = {}
-        """What each connection has of the quota: its address, and whether that is remote."""
+        """Each connection's quota entry: its address, and whether that is remote."""
         self._refused_count = 0
         self._next_line_s = 0.0
 
@@ -75,7 +75,7 @@ class Listener:
             self._loop.add_reader(sock, self._accept, sock)
 
     def close(self) -> None:
-        """Take in nobody any more."""
+        """Stop accepting connections."""
         for sock in self._sockets:
             self._loop.remove_reader(sock)
             sock.close()
@@ -93,7 +93,7 @@ class Listener:
                 return
             try:
                 is_remote = address != sock.getsockname()[0]
-            except OSError:  # It left meanwhile.
+            except OSError:  # The client has already disconnected.
                 sock.close()
                 continue
             refusal = self._quota.take(address, is_remote=is_remote)
@@ -111,11 +111,11 @@ class Listener:
             task.add_done_callback(partial(self._on_ended, protocol, sock))
 
     def on_made(self, protocol: asyncio.BaseProtocol) -> None:
-        """Its `connection_made` was called: `on_lost` will follow."""
+        """Note that the protocol's `connection_made` was called; `on_lost` will follow."""
         self._opening.pop(protocol, None)
 
     def on_lost(self, protocol: asyncio.BaseProtocol) -> None:
-        """It is closed: there is room for another one."""
+        """Release the quota of a closed connection."""
         address, is_remote = self._taken.pop(protocol)
         self._quota.give_back(address, is_remote=is_remote)
 
@@ -128,7 +128,7 @@ class Listener:
             sock.close()  # The client left meanwhile.
 
     def _pause(self, listening: socket.socket, error: OSError) -> None:
-        """The connection stays where it is: looking again at once would find it again."""
+        """Pause accepting: the connection stays in the backlog, so retrying at once would spin."""
         if error.errno not in (*NO_DESCRIPTORS, errno.ENOBUFS, errno.ENOMEM):
             logger.error("cannot accept a connection: %s", error)
         else:
@@ -141,7 +141,7 @@ class Listener:
             self._loop.add_reader(listening, self._accept, listening)
 
     def _note_refused(self, reason: str) -> None:
-        """One line a minute, with the number of those it stands for."""
+        """Log at most one line a minute, with the number of refused connections."""
         self._refused_count += 1
         now_s = time.monotonic()
         if now_s >= self._next_line_s:
@@ -158,7 +158,7 @@ def _bound(family: int, address: tuple[object, ...]) -> socket.socket:
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Accepted sockets inherit it: a client that vanished without a word is noticed.
+        # Accepted sockets inherit keepalive, which detects clients that vanish silently.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

@@ -24,16 +24,16 @@ from flowlog.wire.messages import message_classes
 logger = logging.getLogger(__name__)
 
 LONG_BYTES: Final = 4096
-"""A shorter request has no room for rows that take long."""
+"""A shorter request cannot hold enough rows to be slow."""
 LONG_ANSWERS: Final = frozenset({"list_groups"})
-"""Here the answer is long, however short the request."""
+"""APIs whose response is long, however short the request."""
 ROWS_AT_ONCE: Final = 200
 """An even number: see `REFUSED_TWICE`."""
 AUTO_CREATED_MAX: Final = 1000
 """Once so many topics were created during a Metadata request, its other parts create none."""
 
 Lists = tuple[str, str]
-"""The rows of a request, and those of its answer, each as the fields that lead to them."""
+"""Field paths to the rows of a request and to the rows of its response."""
 
 _BY_PARTITION: Final = (("topics.partitions", "topics.partitions"),)
 _SHARE_STATES: Final = (("topics.partitions", "results.partitions"),)
@@ -89,7 +89,7 @@ ROWS: Final[Mapping[str, Sequence[Lists]]] = {
     "write_share_group_state": _SHARE_STATES,
     "write_txn_markers": (("markers.topics.partition_indexes", "markers.topics.partitions"),),
 }
-"""Where the rows are, by API. Each stands for itself, whatever else is in the request."""
+"""Paths to the rows, by API. Each row is independent of the rest of the request."""
 
 ONCE: Final = frozenset(
     {
@@ -104,12 +104,12 @@ ONCE: Final = frozenset(
         "share_group_describe",
     }
 )
-"""Who asks the same twice is told once: a row of few bytes may have an answer of a megabyte."""
+"""APIs whose duplicate rows are answered once: a few bytes may yield a megabyte of response."""
 
 KEPT: Final = frozenset(
     {"consumer_group_heartbeat", "join_group", "share_group_heartbeat", "sync_group"}
 )
-"""What these carry stays in memory with the member, so `message.max.bytes` bounds their size."""
+"""These requests' contents stay in memory with the member, so `message.max.bytes` bounds them."""
 KEPT_BYTES_MIN: Final = 1024 * 1024
 """Allowed even where that setting is lower."""
 
@@ -123,7 +123,7 @@ REFUSED_TWICE: Final[Mapping[str, Callable[[Any], Any]]] = {
     "delete_topics": lambda row: row if isinstance(row, str) else (row.name, row.topic_id),
     "describe_user_scram_credentials": _NAME,
 }
-"""What must stand in a request once: the handler has to see two of them together."""
+"""Row keys for APIs that reject duplicates: the handler must see both rows in the same part."""
 
 
 async def answer_in_parts(api: Api, body: Buffer, context: RequestContext) -> Body:
@@ -182,7 +182,7 @@ def _lists(name: str, request: Any) -> Lists | None:
 
 
 def parts_of(request: Any, lists: Lists | None) -> Iterator[Any]:
-    """Shorter requests that ask for the same together."""
+    """Split a request into shorter ones that together are equivalent."""
     if lists is None:
         yield request
         return
@@ -191,7 +191,7 @@ def parts_of(request: Any, lists: Lists | None) -> Iterator[Any]:
 
 
 def _without_repeats(request: Any, name: str, lists: Lists | None) -> Any:
-    """With each row once; or, where that is an error, at most twice, one after the other."""
+    """Drop duplicate rows; where duplicates are an error, keep two, next to each other."""
     if name == "offset_fetch":
         return replace(request, groups=distinct_groups(request.groups))
     if name in ONCE:
@@ -213,7 +213,7 @@ def each_row_once(name: str, request: Any) -> Any:
 
 
 def _merged(same: Sequence[Any], path: Sequence[str]) -> Any:
-    """One row that asks for all that these rows of one topic or group ask for."""
+    """Merge the rows of one topic or group into a single row."""
     if not path:
         return same[-1]
     field, *inner = path
@@ -227,13 +227,14 @@ def _merged(same: Sequence[Any], path: Sequence[str]) -> Any:
 
 
 def _key(row: Any) -> Any:
-    """Another leader epoch does not make it another query."""
+    """The deduplication key of a row, ignoring its leader epoch."""
     return row if isinstance(row, str | int) else _identity(row, "leader_epoch")
 
 
 def divide(whole: Any, path: Sequence[str]) -> Iterator[tuple[Any, int]]:
-    """Copies of a request, or of one of its rows, with up to `ROWS_AT_ONCE` of the innermost rows
-    each, and how many those are. `path` leads to them.
+    """Split a request, or one of its rows, into parts of up to `ROWS_AT_ONCE` innermost rows.
+
+    Yields each part with its row count. `path` is the field path to those rows.
     """
     field, *inner = path
     rows = getattr(whole, field)
@@ -253,9 +254,9 @@ def divide(whole: Any, path: Sequence[str]) -> Iterator[tuple[Any, int]]:
 
 
 def join(answers: Sequence[Any], path: Sequence[str]) -> Any:
-    """One answer from those to the parts of a request; the same for the rows of one topic or group.
+    """Merge the responses to a request's parts, or the rows of one topic or group.
 
-    An error of the whole outweighs its rows.
+    A top-level error takes precedence over the rows.
     """
     for answer in answers:
         if getattr(answer, "error_code", 0):
@@ -271,7 +272,7 @@ def join(answers: Sequence[Any], path: Sequence[str]) -> Any:
 
 
 def _identity(row: Any, field: str) -> Any:
-    """The name or id of a topic, group or transaction: whatever is neither its rows nor an error."""
+    """The name or id of a topic, group or transaction: all fields except rows and errors."""
     return tuple(
         getattr(row, name)
         for name in row.__slots__

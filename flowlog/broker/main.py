@@ -29,7 +29,7 @@ GC_THRESHOLDS: Final = (50_000, 20, 100)
 
 
 def collect_garbage_rarely() -> None:
-    """To be called once the broker serves: what is there now stays, and cycles are rare."""
+    """Tune the GC once the broker is serving: existing objects stay alive, and cycles are rare."""
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
 
@@ -84,7 +84,7 @@ def run_broker(properties: Mapping[str, str]) -> int:
 
 
 async def _serve(config: BrokerConfig) -> None:
-    """Serve until a signal comes; one that comes while the broker waits for others ends it, too."""
+    """Serve until a signal arrives, even one that arrives while waiting for other nodes."""
     starting, asked = asyncio.current_task(), asyncio.Event()
 
     async def wait_for_signal() -> None:
@@ -119,7 +119,7 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
         )
     address = address_in_words(config, host, port, here=server.bootstrap)
     folders = ", ".join(str(folder.absolute()) for folder in config.data_dirs)
-    # In one piece: who waits for this line may close the pipe right behind it.
+    # A single write: a process waiting for this line may close the pipe right after it.
     sys.stderr.write(
         f"ready: broker {config.integer('node.id')} on {address}, data in {folders}; "
         f"{_copies_in_words(config)}\n"
@@ -142,7 +142,7 @@ def address_in_words(config: BrokerConfig, host: str, port: int, *, here: str) -
 
 
 def _copies_in_words(config: BrokerConfig) -> str:
-    """What protects a record, before anybody relies on it."""
+    """Describe the replication and durability of records, for the `ready` line."""
     if not config.voters:
         return f"one copy of each record: {_loss_in_words(config)}"
     copies = config.integer("default.replication.factor")

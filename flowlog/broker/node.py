@@ -1,4 +1,4 @@
-"""`Node`: what this broker keeps on disk and knows of the cluster, without sockets.
+"""`Node`: this broker's on-disk state and cluster metadata, without sockets.
 
 Opened in order: the data folder, the metadata log and its image, the partitions. Closed in the
 opposite order, leaving the folder marked clean.
@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     from flowlog.broker.raft.quorum import Quorum
 
 SILENT_PRODUCERS: Final = 1_000_000
-"""Ids to skip above those found in logs: who has written nothing yet is in none."""
+"""Ids to skip above those found in logs: a producer that has not written yet is in no log."""
 
 SNAPSHOT_BYTES: Final = "metadata.log.max.record.bytes.between.snapshots"
 
@@ -102,7 +102,7 @@ class Node:
         self.group_commit = GroupCommit()
         self.reserve = directory.reserve()
         self.expiry = _expiry_time(directory, clock)
-        """For all that is deleted by age."""
+        """The time source for all age-based deletion."""
         self.clock = clock
         self._last_values: Mapping[str, ConfigValue] = {}
         self._last_log_config = LogConfig()
@@ -156,10 +156,10 @@ class Node:
         return value
 
     def _join(self, clock: Clock) -> None:
-        """Be one of several: what the metadata says comes from the quorum, later.
+        """Set up as a cluster member; the metadata arrives later, from the quorum.
 
         Raises:
-            DirectoriesError: the data folder is of another cluster.
+            DirectoriesError: the data folder belongs to another cluster.
         """
         from flowlog.broker.cluster.controller import ClusterController
         from flowlog.broker.raft.machine import Key
@@ -170,16 +170,17 @@ class Node:
         directory.settle_identity(directory.cluster_id)
         directory.remember_voters(self.config.text("controller.quorum.voters") or "")
         snapshot_bytes = self.config.integer(SNAPSHOT_BYTES)
-        kept = replace(KEPT, segment_bytes=snapshot_bytes)  # Whole segments can be let go.
+        kept = replace(KEPT, segment_bytes=snapshot_bytes)  # Only whole segments are deleted.
         log = directory.get(TOPIC_ID, 0)
         if log is None or log.has_damage:
             log = self._metadata_anew()
         log.config = kept
         log.segments.active.log.ensure_made()
-        log.flush()  # What recovery kept counts in elections, so it must not be lost any more.
+        log.flush()  # Recovered records count in elections, so they must be durable.
         snapshots = SnapshotFolder(directory.files, log.directory)
         if snapshots.newest is not None and snapshots.newest.end_offset > log.log_end_offset:
-            log.truncate_fully_and_start_at(snapshots.newest.end_offset)  # A crash came between.
+            # Crashed before truncating..
+            log.truncate_fully_and_start_at(snapshots.newest.end_offset)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
         self.quorum = Quorum(
             Key(self.node_id, decode_topic_id(directory.directory_id)),
@@ -194,12 +195,12 @@ class Node:
             remember_voters=directory.remember_voters,
         )
         image = MetadataImage()
-        image.kraft_version = 0  # Until a record says more: the voters are those of the settings.
+        image.kraft_version = 0  # Until a record raises it, the configured voters apply.
         self._set_up(ClusterController(self.quorum, image))
         self.partitions.may_lead = False
 
     def _metadata_anew(self) -> PartitionLog:
-        """An empty metadata log, which the others fill. It is `is_new` to the quorum."""
+        """Create an empty metadata log, to be filled by replication. The node is then `is_new`."""
         if self.directory.has(TOPIC_ID, 0):
             aside = self.directory.set_aside(TOPIC_ID, 0)
             logger.error(
@@ -210,12 +211,12 @@ class Node:
         return self.directory.create(TOPIC, TOPIC_ID, 0, KEPT)
 
     def open_partitions(self) -> None:
-        """The metadata is here: open what this broker has of it, set aside what is of no topic."""
+        """Once metadata is loaded, open the local partitions and set aside stray logs."""
         sort_out_logs(self.controller.image, self.directory)
         self.partitions.open_all()
 
     def _load_image(self, log: PartitionMetadataLog) -> MetadataImage:
-        """Replay the metadata log, and see that it is this broker's.
+        """Replay the metadata log, and check that it belongs to this broker.
 
         Raises:
             ConfigError: it is another broker's, or empty where there are logs of topics.
@@ -238,7 +239,7 @@ class Node:
         return image
 
     def _lead(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
-        """Begin this start's epoch, and a new cluster with its features. Raises StorageError."""
+        """Begin a new epoch; in a new cluster, write the feature levels. Raises StorageError."""
         image.offset = log.begin_epoch()
         if METADATA_VERSION not in image.features:
             first_ids = first_producer_ids(image, self.node_id, self.clock.now_ms())
@@ -246,7 +247,7 @@ class Node:
         log.keep_cluster_id(self.directory.cluster_id)
 
     def _restore_topics(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
-        """Make topics again of the logs that were set aside."""
+        """Recreate topics from the logs that were set aside."""
         strays = {
             key: stray.identity.topic
             for key, stray in self.directory.strays().items()
@@ -280,7 +281,7 @@ class Node:
             )
 
     def _skip_used_producer_ids(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
-        """Where the metadata is older than the logs it would give a producer's id away again.
+        """Skip producer ids found in the logs, which stale metadata would allocate again.
 
         The new producer's first batches would pass for duplicates of the old one's, and be lost.
         """
@@ -294,11 +295,11 @@ class Node:
             self._write(log, image, [producer_ids_record(image, self.node_id, next_id)])
 
     def _raise_leader_epochs(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
-        """Begin new leader epochs where records may have been given up, as an unclean election does.
+        """Bump leader epochs where records may have been lost, as an unclean election does.
 
-        Their offsets are used again. A consumer that stayed connected sees the new epoch, asks where its
-        own ended, and goes back there (KIP-320). Both the metadata and the log may have lost the epoch
-        that it knows, so the new one is at least the time in minutes.
+        The lost offsets are reused. A consumer that stayed connected sees the new epoch, queries
+        the end offset of its old one, and rewinds to it (KIP-320). Both the metadata and the log
+        may have lost the consumer's epoch, so the new one is at least the time in minutes.
         """
         is_after_loss = self.config.boolean(START_ANEW) or self.config.boolean(RESTORE)
         minutes = self.clock.now_ms() // 60_000
@@ -328,9 +329,9 @@ class Node:
     async def open(
         cls, config: BrokerConfig, clock: Clock, *, files: FileSystem | None = None
     ) -> Node:
-        """Open the data folders of `config`, recovering what a crash left.
+        """Open the data folders of `config`, recovering from a crash if needed.
 
-        `files` stands in for the operating system's.
+        `files` replaces the operating system's file system.
 
         Raises:
             FlowlogError: the folder is another node's, in use, or newer than this flowlog.
@@ -371,7 +372,7 @@ class Node:
 
     @classmethod
     def _load(cls, config: BrokerConfig, clock: Clock, directory: LogManager) -> Node:
-        """As `Node(...)`, with both ways out of a damaged metadata log. Raises DirectoriesError."""
+        """Create the node. Raises DirectoriesError, with both remedies, for damaged metadata."""
         try:
             return cls(config, clock, directory)
         except FlowlogError as error:
@@ -395,9 +396,9 @@ class Node:
         self.directory.close(clean=True)
 
     async def register(self, host: str, port: int) -> None:
-        """Write into the metadata that this broker is up, and where it is reached.
+        """Register this broker and its address in the metadata.
 
-        Where the disk has no room for that the old address stays: nobody on this broker reads it.
+        If the disk is full the old address stays: nothing on this broker reads it.
         """
         advertised = self.config.advertised
         if advertised is not None:
@@ -436,13 +437,13 @@ class Node:
     def log_config(self, topic: str) -> LogConfig:
         """The log settings in force for a topic."""
         values = self.configs.topic_values(topic)
-        if values is not self._last_values:  # Mostly all topics have the same.
+        if values is not self._last_values:  # Topics usually share the same values.
             self._last_values, self._last_log_config = values, log_config(values)
         return self._last_log_config
 
 
 def _expiry_time(directory: LogManager, clock: Clock) -> ExpiryTime:
-    """It goes on from when the data folder was last in use: the clock may be set wrong since."""
+    """Resume expiry time from the data folder's last use: the clock may have gone wrong since."""
     expiry, now_ms, monotonic_ms = ExpiryTime(), clock.now_ms(), clock.monotonic_ms()
     if used_ms := directory.believed_ms(now_ms):
         expiry.at(now_ms=used_ms, monotonic_ms=monotonic_ms)

@@ -1,4 +1,4 @@
-"""Connections to the other nodes of the cluster: requests of our own, in Kafka's protocol."""
+"""Outgoing connections to the other nodes of the cluster, using Kafka's protocol."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _request_start: Final = Struct(">ihhih")
 _size: Final = Struct(">i")
 
 ANY_COPY: Final = -3
-"""The controller's search for a leader asks followers, too. Clients send -1 and -2."""
+"""Replica id that lets the controller's leader search query followers. Clients send -1 and -2."""
 
 
 class Address(NamedTuple):
@@ -36,11 +36,11 @@ class Address(NamedTuple):
 
 
 class PeerError(OSError):
-    """The other node cannot be reached, did not answer in time, or answered with nonsense."""
+    """The other node is unreachable, timed out, or sent an invalid response."""
 
 
 class PeerGoneError(PeerError):
-    """Its machine answers, and says that nobody listens there: the process has ended."""
+    """The connection was refused: the machine is up, but the process has ended."""
 
 
 class _Link(asyncio.BufferedProtocol):
@@ -110,7 +110,7 @@ class Peer:
         self._link: _Link | None = None
 
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any:
-        """The answer to a request. Raises PeerError; then the connection is closed."""
+        """Send a request and return its response. Raises PeerError, and closes the connection."""
         body = codec.write_request(api_key, version, request)
         frame = await self.exchange(api_key, version, body, timeout_s=timeout_s)
         try:
@@ -124,7 +124,7 @@ class Peer:
     ) -> memoryview:
         """As `call`, for bodies that are bytes already."""
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + timeout_s  # The wait for its turn counts.
+        deadline_s = loop.time() + timeout_s  # Includes the wait for the lock.
         async with self._turn:
             try:
                 return await self._exchange(api_key, version, body, deadline_s - loop.time())
@@ -136,7 +136,7 @@ class Peer:
                 why = str(error) or type(error).__name__
                 raise PeerError(f"{self.address} did not answer: {why}") from error
             except asyncio.CancelledError:
-                self.close()  # The answer would pass for that of the next request.
+                self.close()  # The response would be mistaken for the next request's.
                 raise
 
     async def _exchange(
@@ -165,7 +165,7 @@ class Peer:
 
 
 async def is_gone(address: Address) -> bool:
-    """Whether nobody listens there; not: nobody answers, which a slow network does, too."""
+    """Whether connections are refused. A timeout does not count: the network may be slow."""
     try:
         async with asyncio.timeout(CONNECT_S):
             _, writer = await asyncio.open_connection(*address)

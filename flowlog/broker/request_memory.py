@@ -1,8 +1,8 @@
 """`RequestMemory`: a bound on the bytes of large requests that are in memory at once.
 
-What counts is what has arrived, not what a client says it will send: that costs it nothing. Where there
-is no more room, clients that send large requests have to wait, and one of them after the other goes on.
-So a few halves never wait for each other, and the limit is passed by one request at most.
+Only received bytes count, because announcing a size costs a client nothing. When memory is
+exhausted, clients sending large requests wait and proceed one at a time. So partly received
+requests never deadlock, and the limit is exceeded by at most one request.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ COUNTED_BYTES_MIN: Final = 64 * 1024
 PATIENCE_MS: Final = 30_000
 """How long a large request may take to arrive while others wait: clients give up by then."""
 STALLED_MS: Final = 2_000
-"""How long nothing may come of it while others wait."""
+"""How long a large request may make no progress while others wait."""
 
 
 class RequestMemory:
-    """What `queued.max.request.bytes` limits; one for all connections, on the event loop."""
+    """Enforces `queued.max.request.bytes`; shared by all connections, on the event loop."""
 
     def __init__(self, max_bytes: int) -> None:
         """`max_bytes` below 0: no limit."""
@@ -29,7 +29,7 @@ class RequestMemory:
         self._max_bytes = max_bytes
         self._waiting: deque[Callable[[], None]] = deque()
         self._turn: Callable[[], None] | None = None
-        """Whose client goes on though there is no room."""
+        """The callback of the one client that may exceed the limit."""
 
     @property
     def has_waiting(self) -> bool:
@@ -38,7 +38,7 @@ class RequestMemory:
     def may_send_on(self, on_room: Callable[[], None]) -> bool:
         """Whether a client may send more of a large request.
 
-        If not, `on_room`, which stands for the client, is called once it may be asked again.
+        If not, `on_room`, which also identifies the client, is called when it can try again.
         """
         if self._has_room or on_room == self._turn:
             return True
@@ -49,7 +49,7 @@ class RequestMemory:
         return False
 
     def leave(self, on_room: Callable[[], None]) -> None:
-        """The client's request is there, or the client is gone."""
+        """Remove a client whose request is complete, or that has disconnected."""
         if on_room != self._turn:
             with suppress(ValueError):
                 self._waiting.remove(on_room)
@@ -59,9 +59,9 @@ class RequestMemory:
             self._waiting.popleft()()
 
     def change(self, more_bytes: int) -> None:
-        """Count what has arrived, or, below 0, what is there no more."""
+        """Count received bytes, or release bytes if `more_bytes` is negative."""
         self.taken_bytes += more_bytes
-        for _ in range(len(self._waiting)):  # Who finds nothing left is behind the others again.
+        for _ in range(len(self._waiting)):  # A client that finds no room is queued again.
             if not self._has_room or not self._waiting:
                 break
             self._waiting.popleft()()

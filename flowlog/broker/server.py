@@ -1,8 +1,8 @@
 """`BrokerServer`: the one place where sockets, disks and task groups meet; start, drain, stop.
 
-Starting opens the data folder, replays the metadata log, opens the partitions, begins to load
-the group coordinator and then listens. Stopping goes the other way: no new connections, requests
-in hand answered, logs flushed, the folder marked clean.
+Starting opens the data folder, replays the metadata log, opens the partitions, begins to load the
+group coordinator and then listens. Stopping refuses new connections, finishes the requests in
+progress, flushes the logs and marks the folder clean.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ logger = logging.getLogger(__name__)
 
 DRAIN_SECONDS: Final = 5.0
 FEW_CONNECTIONS: Final = 100
-"""Room for fewer is worth a warning, though nobody asked for a number."""
+"""Warn if fewer connections fit, even when `max.connections` is not set."""
 
 
 class BrokerServer:
@@ -73,7 +73,7 @@ class BrokerServer:
     def __init__(
         self, config: BrokerConfig, *, clock: Clock | None = None, files: FileSystem | None = None
     ) -> None:
-        """`files` stands in for the operating system's, for tests of failing disks."""
+        """`files` replaces the operating system's file system, for tests of failing disks."""
         self.config = config
         self._files = files
         self._clock = clock or SystemClock()
@@ -148,13 +148,13 @@ class BrokerServer:
             await self._cluster.wait_serving()
 
     def _serve_all(self, node: Node, topics: TopicAdmin) -> None:
-        """From now on clients are answered."""
+        """Set up the coordinators and services that client requests need."""
         self._coordinators = Coordinators(self.config, node, topics, self._clock, self._cluster)
         self._services = self._all_services(node, topics, self._coordinators)
         node.controller.add_listener(self._on_metadata)
 
     async def _join(self, node: Node, quorum: Quorum, stack: AsyncExitStack) -> None:
-        """Find the others, learn the cluster's metadata, and take this broker's place in it."""
+        """Join the quorum, catch up on the metadata, and register this broker."""
         # Imported here: a single broker starts sooner without the cluster's code.
         from flowlog.broker.cluster.cluster import Cluster
         from flowlog.broker.cluster.controller import ClusterController
@@ -181,7 +181,7 @@ class BrokerServer:
         if (advertised := config.advertised) is not None:
             host, port = advertised.host, advertised.port or port
         cluster.membership.address = Address(host, port)
-        quorum.address = cluster.membership.address  # Its port may have been free to choose.
+        quorum.address = cluster.membership.address  # The port may be ephemeral.
         self._tasks.start_soon(quorum.run, ImageFollower(node.controller))
         logger.info("waiting for a majority of the nodes %s", sorted(quorum.addresses))
         while not quorum.has_caught_up:
@@ -198,7 +198,7 @@ class BrokerServer:
         )
 
     def _services_for_nodes(self, node: Node, topics: TopicAdmin, cluster: Cluster) -> Services:
-        """What other nodes need before this one knows the metadata."""
+        """The services that other nodes need before this one has loaded the metadata."""
         nothing: Any = SimpleNamespace(
             groups=None, transactions=None, markers=None, share_states=None, shares=None
         )
@@ -269,7 +269,7 @@ class BrokerServer:
         return listener
 
     def _connections_max(self) -> int:
-        """As set, as long as the process may have so many sockets open beside its files."""
+        """`max.connections`, capped by the descriptors left over after log files."""
         wanted = self.config.integer("max.connections")
         limit = descriptors.descriptor_limit()
         possible = descriptors.plan(limit, len(self.config.data_dirs)).connections_max
@@ -283,7 +283,7 @@ class BrokerServer:
         return min(wanted, possible)
 
     def _spawn(self, function: Callable[[Any], Coroutine[Any, Any, None]], argument: Any) -> None:
-        """Finish a request that waits: in a plain task, for a group's costs 15 microseconds more."""
+        """Finish a waiting request in a plain task; a task group costs 15 microseconds more."""
         task = asyncio.get_running_loop().create_task(function(argument))
         self._requests.add(task)
         task.add_done_callback(self._on_request_done)
@@ -327,7 +327,7 @@ class BrokerServer:
                     self._tasks.start_soon(coordinators.topic_deleted, name, topic_id)
 
     async def _stop_serving(self) -> None:
-        """Stop listening, let requests in hand be answered, then close every connection."""
+        """Stop listening, finish the requests in progress, then close every connection."""
         self._stopping = True
         self._listener.close()
         if self._coordinators is not None:
