@@ -1,4 +1,7 @@
-"""What `ShardRuntime` asks of a coordinator's pure machine; groups and transactions provide it."""
+"""The interface between `ShardRuntime` and a coordinator's pure state machine.
+
+The group and transaction coordinators implement it.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ class Now(NamedTuple):
 
 
 class Reply(Generic[R]):
-    """An answer that comes once, now or later. The machine gives it, the runtime waits for it."""
+    """A response that is set once, now or later. The machine sets it; the runtime awaits it."""
 
     __slots__ = ("_listener", "_value")
 
@@ -55,11 +58,11 @@ class Reply(Generic[R]):
 
 
 class Decision(NamedTuple, Generic[R, Rec]):
-    """One decision of a machine.
+    """One decision of a state machine.
 
-    `response` leaves once `records` are committed; a `Reply` leaves when it is answered, so a
-    machine whose reply depends on the records answers it in `on_written`, which is called once:
-    with `none` when the records are committed, else with the error that the client should hear.
+    `response` is sent once `records` are committed. A `Reply` is sent when it is answered, so a
+    reply that depends on the records must be answered in `on_written`. That callback runs once:
+    with `none` when the records are committed, otherwise with the error for the client.
     """
 
     response: R | Reply[R]
@@ -68,7 +71,7 @@ class Decision(NamedTuple, Generic[R, Rec]):
 
 
 class RecordProducer(NamedTuple):
-    """Whose transaction a record is part of."""
+    """The producer whose transaction a record belongs to."""
 
     producer_id: int
     producer_epoch: int
@@ -83,9 +86,9 @@ class CoordinatorRecord(NamedTuple):
 
 
 class CoordinatorMarker(NamedTuple):
-    """The end of a producer's transaction: its records count from here on, or never.
+    """A transaction marker: commits or aborts the producer's pending records.
 
-    `transaction_version` says how strictly the log is to look at the epoch; it is not kept.
+    `transaction_version` sets how strictly the log validates the epoch; it is not stored.
     """
 
     producer: RecordProducer
@@ -102,7 +105,7 @@ class CommitLog(Protocol):
 
     @property
     def end_offset(self) -> int:
-        """Behind the last record, committed or not."""
+        """The log end offset, including uncommitted records."""
         ...
 
     def append(self, entries: Sequence[LogEntry]) -> int:
@@ -118,7 +121,7 @@ class CommitLog(Protocol):
         ...
 
     def is_committed(self, end_offset: int) -> bool:
-        """Whether every record below `end_offset` would survive what the topic promises to survive."""
+        """Whether every record below `end_offset` meets the topic's durability guarantee."""
         ...
 
     async def wait_committed(self, end_offset: int) -> None:
@@ -146,7 +149,7 @@ class Machine(Protocol[Rec]):
         """The record in those bytes; None for a kind that this version does not know.
 
         Raises:
-            ValueError: the bytes are not what their version says.
+            ValueError: the bytes do not match their version's format.
         """
         ...
 
@@ -155,11 +158,11 @@ class Machine(Protocol[Rec]):
         ...
 
     def on_loaded(self, now: Now) -> None:
-        """The whole log has been replayed: take up what is not durable (sessions, timers)."""
+        """Set up non-durable state (sessions, timers) after the whole log is replayed."""
         ...
 
     def on_unloaded(self) -> None:
-        """The shard is served elsewhere from now on: answer whoever is parked."""
+        """Answer all parked requests, because the shard has moved to another broker."""
         ...
 
     def next_deadline_ms(self) -> int | None:
@@ -167,7 +170,7 @@ class Machine(Protocol[Rec]):
         ...
 
     def on_timer(self, now: Now) -> Iterable[Decision[None, Rec]]:
-        """Decide what the passing of time asks for. Each decision is written before the next."""
+        """Handle the timers that are due. Each decision is written before the next is made."""
         ...
 
 
@@ -177,7 +180,7 @@ K = TypeVar("K", bound=Hashable)
 class DeadlineQueue(Generic[K]):
     """Each key has at most one deadline, in milliseconds of the monotonic clock.
 
-    Entries of the heap that a later `schedule` or `cancel` made void are dropped when they come up.
+    Rescheduled or cancelled heap entries are dropped when they reach the top.
     """
 
     def __init__(self) -> None:
@@ -234,10 +237,10 @@ def partition_for(key: str, partition_count: int) -> int:
 
 
 def _partition_for(key: str, partition_count: int) -> int:
-    """Kafka's `Utils.abs` maps the one number without a positive twin, -2^31, to 0."""
+    """Kafka's `Utils.abs` maps -2^31, which has no positive counterpart, to 0."""
     value = java_hash(key)
     return 0 if value == -(1 << 31) else abs(value) % partition_count
 
 
-# Every heartbeat and commit asks, mostly for the same groups.
+# Called for every heartbeat and commit, mostly with the same group ids.
 _remembered_partition_for = lru_cache(maxsize=16_384)(_partition_for)

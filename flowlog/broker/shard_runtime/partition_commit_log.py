@@ -1,4 +1,4 @@
-"""A coordinator's log kept in a partition: each decision is one batch, all of it or nothing."""
+"""A coordinator's log, stored in a partition. Each decision is one atomic batch."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The same few lines serve groups and transactions. A machine is only touched between two awaits of
 the event loop, so each shard has one writer without a lock. Where the log commits at once (one
-copy, no fsync asked for) nothing suspends: the caller has its answer when the call returns.
+replica, no fsync required) nothing suspends: the caller has its answer when the call returns.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from .machine import CommitLog, Decision, Machine, Now, Reply
 
 R = TypeVar("R")
 Answer: TypeAlias = R | Awaitable[R]
-"""What a client hears: now, or when the log has committed what it speaks of."""
+"""A response, available now or once the records it depends on are committed."""
 
 COMMIT_TIMEOUT_SECONDS: Final = 5.0  # Kafka's offsets.commit.timeout.ms
 
 
 class Write:
-    """Records that are in the log and not yet committed, and what follows when they are.
+    """Appended records that are not yet committed, and their completion callback.
 
-    `error` says, once `finished` is set, whether they ever will be.
+    Once `finished` is set, `error` tells whether they were committed.
     """
 
     __slots__ = ("end_offset", "error", "finished", "on_written")
@@ -47,7 +47,7 @@ class Write:
         self.error = ErrorCode.none
 
     def finish(self, error: ErrorCode, now: Now) -> None:
-        """Tell the machine, then whoever waits."""
+        """Notify the machine, then the waiters."""
         self.error = error
         if self.on_written is not None:
             self.on_written(error, now)
@@ -55,7 +55,7 @@ class Write:
 
 
 async def wait_committed(write: Write, response: R) -> R:
-    """The response, once the records that it speaks of are committed.
+    """The response, once the records that it depends on are committed.
 
     Raises:
         KafkaError: they are not, or not in time (COORDINATOR_NOT_AVAILABLE).
@@ -70,9 +70,9 @@ async def wait_committed(write: Write, response: R) -> R:
 
 
 async def wait_answered(reply: Reply[R]) -> R:
-    """The answer of a parked request. The machine's own deadlines see to it that one comes.
+    """Wait for a parked request's response. The machine's deadlines guarantee one.
 
-    It may have come already: a request that was read in the same breath can decide this one.
+    It may be ready already: a request read together with this one can complete it.
     """
     if not reply.is_answered:
         answered = anyio.Event()
@@ -101,14 +101,14 @@ COORDINATOR_AWAY: Final = frozenset(
         ErrorCode.not_coordinator,
     }
 )
-"""The shard is not served by whom was asked, or not yet: worth another try."""
+"""Retriable errors: the broker does not serve the shard, or not yet."""
 
 
 def client_error(error: KafkaError | OSError) -> ErrorCode:
     """The error code for a client whose request could not be written.
 
-    A client knows what to do about a coordinator that is away or moved; it knows nothing of the
-    partition behind it. Source: `CoordinatorOperationExceptionHelper` in apache/kafka.
+    A client knows what to do about a coordinator that is unavailable or has moved; it knows nothing
+    of the partition behind it. Source: `CoordinatorOperationExceptionHelper` in apache/kafka.
     """
     if isinstance(error, KafkaError):
         return CLIENT_ERRORS.get(error.error_code, error.error_code)
@@ -120,13 +120,13 @@ logger = logging.getLogger(__name__)
 K = TypeVar("K")
 M = TypeVar("M", bound=Machine[Any])
 
-REPLAY_SLICE: Final = 500  # records between two looks at the event loop while loading
+REPLAY_SLICE: Final = 500  # records replayed between yields to the event loop
 
 Spawn = Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
 
 
 class ShardState(enum.Enum):
-    """A shard is served only while ACTIVE; CLOSED is its end."""
+    """A shard is served only while ACTIVE; CLOSED is final."""
 
     LOADING = "loading"
     ACTIVE = "active"
@@ -200,7 +200,7 @@ class ShardRuntime(Generic[M]):
         await self._loaded.wait()
 
     def close(self) -> None:
-        """Serve no longer: whoever is parked or waits for a commit hears NOT_COORDINATOR."""
+        """Stop serving; parked requests and uncommitted writes fail with NOT_COORDINATOR."""
         if self.state is ShardState.CLOSED:
             return
         self.state = ShardState.CLOSED
@@ -210,7 +210,7 @@ class ShardRuntime(Generic[M]):
         self.machine.on_unloaded()
 
     def check_active(self) -> None:
-        """Raise what a client should hear while the shard is not served."""
+        """Raise the client-facing error if the shard is not active."""
         if self.state is ShardState.ACTIVE:
             return
         if self.state is ShardState.LOADING:
@@ -218,7 +218,7 @@ class ShardRuntime(Generic[M]):
         raise KafkaError(ErrorCode.not_coordinator)
 
     def write(self, decision: Decision[R, Any]) -> Answer[R]:
-        """Carry out a decision that the machine has just made: its answer, or the wait for it.
+        """Execute the machine's latest decision; return its response or an awaitable of it.
 
         Raises:
             KafkaError: the records could not be appended; durable state is as before.
@@ -238,7 +238,7 @@ class ShardRuntime(Generic[M]):
         self._carry_out(decision)
 
     def read(self, response: R) -> Answer[R]:
-        """An answer about durable state: it leaves once that state is committed."""
+        """Return a response about durable state once that state is committed."""
         if not self._uncommitted:
             return response
         return wait_committed(self._uncommitted[-1], response)
@@ -254,7 +254,7 @@ class ShardRuntime(Generic[M]):
                 logger.warning("%s: a timed write failed: %s", self.name, error)
 
     def _carry_out(self, decision: Decision[Any, Any]) -> Write | None:
-        """Write what there is to write; None when nothing has to be waited for."""
+        """Write the decision's records, if any; return None if there is no commit to wait for."""
         try:
             return self._append(decision) if decision.records else None
         finally:
@@ -293,7 +293,7 @@ class ShardRuntime(Generic[M]):
             try:
                 await self._log.wait_committed(self._uncommitted[0].end_offset)
             except (KafkaError, OSError) as error:
-                # What was replayed is ahead of what will ever be committed: stop serving it.
+                # The replayed state includes records that will never commit: stop serving it.
                 logger.error("%s: records will not be committed, closing: %s", self.name, error)
                 self.close()
                 return
@@ -316,7 +316,7 @@ def write_or_error(
     decide: Callable[[M, Now], Decision[R, Any]],
     failed: Callable[[ErrorCode], R],
 ) -> Answer[R]:
-    """Decide and write; whatever is in the way becomes the answer of `failed`.
+    """Decide and write; `failed` turns any error code into the response.
 
     Args:
         find_shard: the shard that serves the key; raises `KafkaError` when none does here.
@@ -330,7 +330,7 @@ def write_or_error(
 
 
 def answer_or_error(answer: Answer[R], failed: Callable[[ErrorCode], R]) -> Answer[R]:
-    """The answer, or that of `failed` if it has to be waited for and cannot be had."""
+    """Return the answer; if awaiting it fails, `failed` builds the response."""
     return _wait_or_fail(answer, failed) if isinstance(answer, Awaitable) else answer
 
 

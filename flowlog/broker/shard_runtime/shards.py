@@ -1,7 +1,7 @@
 """`Shards`: the shards of one internal topic that this broker leads, and the task that drives them.
 
-Shards come with leadership (`load`) and go with it (`unload`). One task serves the deadlines of
-all of them: it sleeps until the earliest, and a write that brings an earlier one wakes it.
+Shards are loaded and unloaded as partition leadership changes. One task serves the deadlines of all
+of them: it sleeps until the earliest, and a write that brings an earlier one wakes it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 FAILED_TIMER_PAUSE_S: Final = 1.0
 STOOD_STILL_MS: Final = 200
-"""A timer that is so late says that the whole process stood still."""
+"""A timer this late indicates that the whole process was paused."""
 READ_FIRST_S: Final = 0.2
 
 
@@ -52,7 +52,7 @@ class DeadlineTimer:
         return self._clock.monotonic_ms() - deadline_ms
 
     def on_deadline(self, deadline_ms: int) -> None:
-        """Something is due then."""
+        """Wake the timer if this deadline is earlier than the one it is waiting for."""
         if self._sleeping_until_ms is None or deadline_ms < self._sleeping_until_ms:
             self._wake.set()
 
@@ -61,7 +61,7 @@ M = TypeVar("M", bound=Machine[Any])
 
 
 class Shards(Generic[M]):
-    """Shards by partition. Until `run` runs, deadlines pass and later commits are not noticed."""
+    """Shards by partition. Deadlines and delayed commits are handled only while `run` runs."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Shards(Generic[M]):
             shard.close()
 
     def unload(self, partition: int) -> None:
-        """Stop serving a partition; parked requests hear NOT_COORDINATOR."""
+        """Stop serving a partition; parked requests fail with NOT_COORDINATOR."""
         shard = self._shards.pop(partition, None)
         if shard is not None:
             shard.close()
@@ -171,7 +171,7 @@ class Shards(Generic[M]):
                 await anyio.sleep(FAILED_TIMER_PAUSE_S)
 
     def _on_timer(self, shard: ShardRuntime[M]) -> bool:
-        """Whether it went well: a mistake of ours in one group's timer ends no other's."""
+        """Run the shard's timers; return False on a bug, so that other timers keep running."""
         try:
             shard.on_timer()
         except Exception:
@@ -187,7 +187,7 @@ class Shards(Generic[M]):
 
 
 class Coordinator(Generic[M]):
-    """What answers for an internal topic: the half that groups, transactions and share states share.
+    """Base class of the group, transaction and share state coordinators.
 
     `run` is its background task; `load` and `unload` follow the leadership of the topic's partitions.
     """
@@ -212,7 +212,7 @@ class Coordinator(Generic[M]):
         await self._shards.load(partition)
 
     def unload(self, partition: int) -> None:
-        """Give up a partition: its parked requests hear NOT_COORDINATOR."""
+        """Give up a partition: its parked requests fail with NOT_COORDINATOR."""
         self._shards.unload(partition)
 
     def shutdown(self) -> None:
