@@ -1,4 +1,4 @@
-"""Where the group coordinator meets the broker: the settings and topics that it is given."""
+"""Connects the group coordinator to the broker's settings and topics."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ GroupValues: TypeAlias = Mapping[str, ConfigValue]
 
 
 def group_config(config: BrokerConfig) -> GroupConfig:
-    """The coordinator's settings out of the broker's."""
+    """Build the coordinator's config from the broker config."""
     return GroupConfig(
         offsets_topic_partitions=OFFSETS.partition_count(config),
         min_session_timeout_ms=config.integer("group.min.session.timeout.ms"),
@@ -37,7 +37,7 @@ def group_config(config: BrokerConfig) -> GroupConfig:
 
 
 class ImageTopics:
-    """The cluster's topics as groups see them, out of the metadata."""
+    """The cluster's topics as groups see them, read from the metadata image."""
 
     def __init__(self, image: MetadataImage) -> None:
         self._image = image
@@ -57,7 +57,7 @@ class ImageTopics:
         return None if topic is None else Topic(topic.name, topic.topic_id, len(topic.partitions))
 
     def names(self) -> frozenset[str]:
-        """The same object until a topic comes or goes, so that groups that keep it share it."""
+        """All topic names, as one object that groups share until a topic is added or removed."""
         if self._names_version != self._image.offset:
             self._names_version = self._image.offset
             if self._names != self._image.topics.keys():
@@ -69,9 +69,9 @@ S = TypeVar("S")
 
 
 class SettingsCache(Generic[S]):
-    """The settings of single groups, looked up once for each state of the metadata.
+    """Per-group settings, cached until the metadata changes.
 
-    Every heartbeat asks for them, and every fetch of a share group.
+    Every heartbeat and every share fetch reads them.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ def integer(values: GroupValues, name: str) -> int:
 
 
 def group_settings(values: GroupValues) -> GroupSettings:
-    """What members are told, out of all of a group's settings."""
+    """Extract the membership settings from a group's config values."""
     return GroupSettings(
         consumer_session_timeout_ms=integer(values, "consumer.session.timeout.ms"),
         consumer_heartbeat_interval_ms=integer(values, "consumer.heartbeat.interval.ms"),

@@ -1,4 +1,4 @@
-"""`CoordinatorTopic`: an internal topic in which a coordinator keeps what it knows."""
+"""`CoordinatorTopic`: an internal topic in which a coordinator stores its state."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ from flowlog.clock import Clock
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorTopic:
-    """Its name, its settings, and the log behind each of its partitions."""
+    """An internal topic's name, settings and partition logs."""
 
     name: str
     prefix: str
-    """What the names of the broker's settings for it begin with."""
+    """Prefix of the broker settings for this topic."""
     compression: str
     has_min_isr: bool = True
     configs: Mapping[str, str] = field(default_factory=dict)
 
     def partition_count(self, config: BrokerConfig) -> int:
-        """How many it is made with."""
+        """The number of partitions the topic is created with."""
         return self._integer(config, "num.partitions")
 
     def as_new(self, config: BrokerConfig) -> NewTopic:
-        """The topic as it is made when its coordinator is first asked for."""
+        """The topic to create on the first request for its coordinator."""
         configs = {**KEPT_SETTINGS[self.name], "compression.type": self.compression}
         if self.has_min_isr:
             configs["min.insync.replicas"] = str(self._integer(config, "min.isr"))
@@ -53,7 +53,7 @@ class CoordinatorTopic:
         return config.integer(f"{self.prefix}.{name}")
 
     def open_log(self, partitions: Partitions, clock: Clock) -> Callable[[int], CommitLog]:
-        """How the coordinator reaches its log for a partition that this broker leads."""
+        """Return a function that opens the commit log of a partition this broker leads."""
         return lambda index: PartitionCommitLog(partitions.find(self.name, index), clock)
 
 
@@ -67,5 +67,5 @@ TRANSACTIONS: Final = CoordinatorTopic(
 SHARE_STATES: Final = CoordinatorTopic(
     SHARE_STATE_TOPIC, "share.coordinator.state.topic", "uncompressed"
 )
-"""The coordinator deletes what is of no use any more; nothing else may."""
+"""Only the coordinator may delete obsolete records from this topic."""
 COORDINATOR_TOPICS: Final = (OFFSETS, TRANSACTIONS, SHARE_STATES)

@@ -1,6 +1,6 @@
-"""`Coordinators`: those of groups, transactions and share groups' states, each over its own topic.
+"""`Coordinators`: the group, transaction and share state coordinators, each with its own topic.
 
-They come with the partitions of their topics, and go with the broker.
+They load with the partitions of their topics and shut down with the broker.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Coordinators:
             expiry=node.expiry,
         )
         self.markers: MarkerPort = BrokerMarkers(image, partitions, self.groups, clock)
-        """Those of partitions here; the coordinator also reaches the others."""
+        """Writes markers to local partitions; the coordinator also reaches remote ones."""
         self.transactions = TransactionCoordinator(
             replace(transaction_config(config), can_be_deposed=cluster is not None),
             clock,
@@ -90,7 +90,7 @@ class Coordinators:
             coordinator_epoch=coordinator_epoch(partitions),
             expiry=node.expiry,
         )
-        # In the order of loading: transactions that were ending have markers for groups.
+        # In load order: prepared transactions send markers to groups as soon as they load.
         self._by_topic: Mapping[str, Coordinator[Any]] = {
             SHARE_STATE_TOPIC: self.share_states,
             OFFSETS_TOPIC: self.groups,
@@ -105,13 +105,13 @@ class Coordinators:
             tasks.start_soon(self.shares.run)
 
     async def load_all(self) -> None:
-        """Take over every partition that there is."""
+        """Load all existing partitions of the coordinator topics."""
         for topic, coordinator in self._by_topic.items():
             for index in tuple(self._partitions.of_topic(topic)):
                 await coordinator.load(index)
 
     async def load_after_loss(self) -> None:
-        """As `load_all`, and fit the state to logs that lost records. No client may be served yet."""
+        """Load, then reconcile state with logs that lost records. Call before serving clients."""
         ends = [(one, one.log.log_end_offset) for one in self._partitions]
         await self.load_all()
         await abort_open_transactions(
@@ -121,7 +121,10 @@ class Coordinators:
         await self.share_states.set_back({(one.log.topic_id, one.index): end for one, end in ends})
 
     async def abort_hanging_transactions(self) -> None:
-        """Abort what is open in a partition but not at its coordinator. No client may be served yet."""
+        """Abort transactions that are open in a partition but not at their coordinator.
+
+        Call before serving clients.
+        """
         if any(one.log.producers.transactions.open for one in self._partitions):
             await self.load_all()
             await abort_open_transactions(
@@ -129,7 +132,7 @@ class Coordinators:
             )
 
     async def follow(self, topic: str | None, index: int) -> None:
-        """A partition has changed: of a coordinator's topic, take over what is led here now."""
+        """Load or unload a changed coordinator partition, according to its leadership."""
         coordinator = self._by_topic.get(topic or "")
         if coordinator is None or topic is None:
             return
@@ -139,13 +142,13 @@ class Coordinators:
             coordinator.unload(index)
 
     def topic_removed(self, topic: str) -> None:
-        """Give up a coordinator whose topic is gone; a new topic of that name brings it back."""
+        """Shut down a coordinator whose topic was deleted; recreating the topic reloads it."""
         coordinator = self._by_topic.get(topic)
         if coordinator is not None:
             coordinator.shutdown()
 
     async def topic_deleted(self, topic: str, topic_id: UUID) -> None:
-        """Forget what groups knew of a topic that is gone."""
+        """Remove all group state for a deleted topic."""
         self.shares.topic_deleted(topic_id)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.groups.topic_deleted, topic, topic_id)

@@ -1,8 +1,9 @@
 """Which open transactions a single broker aborts when it starts.
 
-A hanging one, always: only a partition has it open, so its marker or its coordinator's state was lost.
-The producer's next marker would decide it, and could commit records that were never committed.
-After `log.dirs.start.anew` all others, too: they may have lost records, so a commit would be partial.
+A hanging transaction is always aborted. Only a partition has it open, so its marker or its
+coordinator's state was lost. The producer's next marker would decide it, and could commit records
+that were never committed. After `log.dirs.start.anew` all other open transactions are aborted too:
+they may have lost records, so a commit would be partial.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ async def abort_open_transactions(
     *,
     only_hanging: bool,
 ) -> None:
-    """Abort them and fence their producers. The coordinators are loaded; no client is served yet."""
+    """Abort open transactions and fence their producers.
+
+    Call after loading the coordinators and before serving clients.
+    """
     open_in: dict[int, set[TopicPartition]] = {}  # by producer id
     for partition in partitions:
         for producer_id in partition.log.producers.transactions.open:

@@ -1,4 +1,4 @@
-"""Where share groups meet the broker: their settings, their states' topic and its log."""
+"""Connects share groups to the broker: settings, the share state topic and its log."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def share_partitions(
 
 
 def share_settings(values: GroupValues) -> ShareSettings:
-    """The settings of a group's share partitions, out of all of its own."""
+    """Extract the share partition settings from a group's config values."""
     return ShareSettings(
         limits=Limits(
             lock_duration_ms=integer(values, "share.record.lock.duration.ms"),
@@ -90,7 +90,7 @@ def share_settings(values: GroupValues) -> ShareSettings:
 
 
 def share_state_config(config: BrokerConfig) -> ShareStateConfig:
-    """The coordinator's settings out of the broker's."""
+    """Build the coordinator's config from the broker config."""
     return ShareStateConfig(
         partition_count=SHARE_STATES.partition_count(config),
         updates_per_snapshot=config.integer(
@@ -106,10 +106,10 @@ def share_state_config(config: BrokerConfig) -> ShareStateConfig:
 def ensure_share_state_topic(
     config: BrokerConfig, image: MetadataImage, topics: TopicAdmin
 ) -> Callable[[], Awaitable[None]]:
-    """Makes the topic unless it is there.
+    """Return a function that creates the topic if it is missing.
 
-    The function raises KafkaError COORDINATOR_NOT_AVAILABLE where that cannot be, or where another broker
-    has just done it and this one has not heard of it yet.
+    The function raises KafkaError COORDINATOR_NOT_AVAILABLE if creation fails, or if another broker
+    has just created the topic and the local metadata does not show it yet.
     """
 
     async def ensure() -> None:
@@ -124,7 +124,7 @@ def ensure_share_state_topic(
 
 
 def open_share_state_log(partitions: Partitions, clock: Clock) -> Callable[[int], PrunableLog]:
-    """How the coordinator reaches its log for a partition of `__share_group_state`."""
+    """Return a function that opens the log of a `__share_group_state` partition."""
 
     open_commit_log = SHARE_STATES.open_log(partitions, clock)
 
@@ -136,9 +136,9 @@ def open_share_state_log(partitions: Partitions, clock: Clock) -> Callable[[int]
 
 
 def first_batch_offset(log: PartitionLog) -> int:
-    """The first offset of the batch that holds the log's start.
+    """The base offset of the batch that contains the log start offset.
 
-    An Apache Kafka writes several states into one, and may delete up to one in its middle.
+    Apache Kafka writes several states per batch and may move the log start into the middle of one.
     """
     first = log.reader.read(log.log_start_offset, max_bytes=0)
     return RecordBatchView(first).base_offset if first else log.log_start_offset

@@ -1,4 +1,4 @@
-"""Where the transaction coordinator meets the broker: its settings and its markers."""
+"""Connects the transaction coordinator to the broker: settings and marker writes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Uncommitted = list[tuple[TopicPartition, Waiting]]
 
 
 def transaction_config(config: BrokerConfig) -> TransactionConfig:
-    """The coordinator's settings out of the broker's."""
+    """Build the coordinator's config from the broker config."""
     return TransactionConfig(
         partition_count=TRANSACTIONS.partition_count(config),
         max_timeout_ms=config.integer("transaction.max.timeout.ms"),
@@ -42,20 +42,20 @@ def transaction_config(config: BrokerConfig) -> TransactionConfig:
 
 
 def coordinator_epoch(partitions: Partitions) -> Callable[[int], int]:
-    """The epoch of a partition's leader, under which its coordinator speaks."""
+    """Return a lookup of the coordinator epoch, which is the partition's leader epoch."""
     return lambda index: partitions.find(TRANSACTIONS_TOPIC, index).leader_epoch
 
 
 def transaction_version(image: MetadataImage) -> Callable[[], int]:
-    """The level of the feature transaction.version, whenever it is asked for."""
+    """Return a function that reads the current transaction.version feature level."""
     return lambda: level(image, TRANSACTION_VERSION)
 
 
 class BrokerMarkers:
     """`MarkerPort` over the partitions that this broker leads.
 
-    A partition of `__consumer_offsets` is told through the group coordinator, for which the marker
-    is a record like others.
+    Markers for `__consumer_offsets` go through the group coordinator, which handles them like any
+    other record.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class BrokerMarkers:
         return _wait_committed(partition, end_offset)
 
     def _exists(self, topic: str, index: int) -> bool:
-        """A topic that was made anew may have fewer partitions than the transaction wrote to."""
+        """A recreated topic may have fewer partitions than the transaction wrote to."""
         image = self._image.topic(topic)
         return image is not None and index < len(image.partitions)
 
@@ -131,7 +131,7 @@ async def _wait_for(outcomes: Outcomes, uncommitted: Uncommitted) -> Outcomes:
             outcomes[key] = await outcome
     finally:
         for _key, outcome in uncommitted:
-            outcome.close()  # Python warns of those that a stopping broker never came to.
+            outcome.close()  # Avoids "never awaited" warnings when the broker stops.
     return outcomes
 
 
@@ -150,5 +150,5 @@ async def _later(answer: Awaitable[ErrorCode]) -> ErrorCode:
 
 
 def _of_partition(error: ErrorCode) -> ErrorCode:
-    """A group coordinator that is away is a partition whose leader is."""
+    """Map "coordinator unavailable" errors to NOT_LEADER_OR_FOLLOWER."""
     return ErrorCode.not_leader_or_follower if error in COORDINATOR_AWAY else error
