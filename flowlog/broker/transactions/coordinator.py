@@ -1,8 +1,8 @@
-"""`TransactionCoordinator`: the shell around the transactions; what the handlers talk to.
+"""`TransactionCoordinator`: the async shell around transaction state, called by request handlers.
 
-A method returns its answer, or an awaitable of it where the log commits later, a producer id has
-to be fetched or a transaction that is just ending is waited for. No method raises for what a
-client did or for a shard that is away: every answer carries its error.
+A method returns its response, or an awaitable if it must wait for a log commit, a producer id or a
+completing transaction. Client errors and unavailable shards are reported in the response, not
+raised.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ Failed: TypeAlias = Callable[[ErrorCode], R]
 
 
 class Writer:
-    """Where a decision can be written and answered at once, nothing suspends."""
+    """Writes decisions, without suspending if they can be committed and answered at once."""
 
     def __init__(
         self, find_shard: FindShard, marker_sender: MarkerSender, ids: RefillableIds
@@ -51,10 +51,9 @@ class Writer:
         self._ids = ids
 
     def write(self, transactional_id: str, decide: Decide[R], failed: Failed[R]) -> Answer[R]:
-        """Decide and write; whatever is in the way becomes the answer of `failed`.
+        """Decide and write; `failed` turns any error code into the response.
 
-        An end that is under way is waited for a little: a client that was told to come again
-        would be the slower for it.
+        Waits briefly for a completing transaction, which is faster than making the client retry.
         """
         try:
             shard = self._find_shard(transactional_id)
@@ -69,7 +68,7 @@ class Writer:
         return answer_or_error(answer, failed)
 
     async def _write_later(self, transactional_id: str, decide: Decide[R], failed: Failed[R]) -> R:
-        """As `write`, when what is missing is there."""
+        """Like `write`, but first wait for pending markers or a producer id."""
         await self._marker_sender.wait_for(transactional_id)
         try:
             while True:
@@ -89,7 +88,7 @@ class Writer:
 def _carry_out(
     shard: ShardRuntime[TransactionShard], transactional_id: str, decision: Decision[R, Any]
 ) -> Answer[R]:
-    """The answer of a decision. What it says of the state is true once that is committed, too.
+    """Execute a decision; respond once the state that the response reflects is committed.
 
     Raises:
         KafkaError: the records could not be appended; durable state is as before.
@@ -103,9 +102,10 @@ def _carry_out(
 def _confirmed(
     shard: ShardRuntime[TransactionShard], transactional_id: str, response: R
 ) -> Answer[R]:
-    """The answer to a retry, or a refusal. From stale state it would fence a healthy producer.
+    """Confirm that this is still the coordinator before answering a retry or rejecting a request.
 
-    So the transaction is written again unchanged: a deposed coordinator cannot commit that.
+    A response from stale state could fence a healthy producer. So the transaction is rewritten
+    unchanged: a deposed coordinator cannot commit that.
     """
     if not shard.machine.config.can_be_deposed:
         return shard.read(response)
@@ -114,7 +114,7 @@ def _confirmed(
 
 
 class TransactionCoordinator(Coordinator[TransactionShard]):
-    """Every transactional id of this broker."""
+    """Coordinates the transactional ids assigned to this broker."""
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         """Args:
         server_version: the level of the feature transaction.version now.
         coordinator_epoch: the leader epoch of a partition of `__transaction_state`.
-        expiry: by which transactional ids grow old; without it time begins with each shard.
+        expiry: time source for expiring transactional ids; by default one per shard.
         """
         self.config = config
         self._clock = clock
@@ -158,18 +158,18 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
     # Lifecycle.
 
     async def run(self) -> None:
-        """Serve timers and commits, and hand out markers, until cancelled."""
+        """Serve timers and commits, and send markers, until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._shards.run)
             tasks.start_soon(self._marker_sender.run)
             tasks.start_soon(self._producer_ids.run)
 
     async def load(self, partition: int) -> None:
-        """As every coordinator; what was ending there goes on."""
+        """Load the partition and resume sending markers for its prepared transactions."""
         await super().load(partition)
         self._marker_sender.send()
 
-    # What producers ask.
+    # Producer requests.
 
     def initialize(self, request: Initialize) -> Answer[Initialized]:
         """InitProducerId with a transactional id."""
@@ -183,7 +183,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         )
 
     def add_partitions(self, request: AddPartitions) -> Answer[ErrorCode]:
-        """Make the partitions part of the transaction, beginning it with the first."""
+        """Add the partitions to the transaction; the first addition begins it."""
         return self._writer.write(
             request.transactional_id,
             lambda shard, now: shard.add_partitions(request, now),
@@ -211,7 +211,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
     def _verify_now(
         self, transactional_id: str, producer: Producer, partitions: Collection[TopicPartition]
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """As `verify`, of a state that may not be committed yet."""
+        """Like `verify`, but against state that may not be committed yet."""
         if not transactional_id:
             return dict.fromkeys(partitions, ErrorCode.invalid_request)
         try:
@@ -221,7 +221,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         return shard.verify(transactional_id, producer, partitions)
 
     def end(self, request: End) -> Answer[Ended]:
-        """EndTxn; answered once the outcome is certain, be it not yet everywhere."""
+        """EndTxn; responds once the outcome is committed, even if markers are still pending."""
         return self._writer.write(
             request.transactional_id, lambda shard, now: shard.end(request, now), Ended
         )
@@ -237,8 +237,8 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
     ) -> Mapping[TopicPartition, ErrorCode]:
         """Whether records may be written to each partition within the producer's transaction.
 
-        `is_implicit`: they are made part of it, as clients of transaction version 2 expect.
-        What is answered is so at the moment when this returns, which is when the caller goes on.
+        `is_implicit`: add the partitions to the transaction, as clients of transaction version 2
+        expect. The result is current at the moment the caller resumes.
         """
         producer = Producer(producer_id, producer_epoch)
         if is_implicit:
@@ -274,7 +274,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         return TransactionView(transactional_id, transaction)
 
     def list_transactions(self, filters: Filters) -> list[TransactionView]:
-        """The transactions of this broker that are wanted.
+        """The transactions of this broker that match the filters.
 
         Raises:
             KafkaError: COORDINATOR_LOAD_IN_PROGRESS while any of them is being loaded.
@@ -293,5 +293,5 @@ def _first_error(*errors: ErrorCode) -> ErrorCode:
 
 
 def _produce_error(error: ErrorCode) -> ErrorCode:
-    """Who writes records knows epochs, and not transactional ids, as being fenced by."""
+    """The produce path reports fencing as INVALID_PRODUCER_EPOCH, not PRODUCER_FENCED."""
     return ErrorCode.invalid_producer_epoch if error is ErrorCode.producer_fenced else error

@@ -1,4 +1,4 @@
-"""Markers: what the partitions of a transaction are told of how it ended, and the port for it."""
+"""Transaction markers, and the port that writes them to a transaction's partitions."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ Outcomes: TypeAlias = Mapping[TopicPartition, ErrorCode]
 SETTLED: Final = frozenset(
     {
         ErrorCode.none,
-        # A newer epoch wrote here: what this marker would end has ended.
+        # A newer epoch has written here, so this marker's transaction has already ended.
         ErrorCode.invalid_producer_epoch,
     }
 )
 
 
 class Marker(NamedTuple):
-    """What a partition is told: how a producer's transaction ended, and who says so."""
+    """The outcome of a producer's transaction, with the epoch of the deciding coordinator."""
 
     producer_id: int
     producer_epoch: int
@@ -47,14 +47,14 @@ class MarkerPort(Protocol):
     ) -> Outcomes | Awaitable[Outcomes]:
         """Write the marker to each partition; `none` once its outcome will survive a crash.
 
-        A partition whose topic was deleted has nothing to be told: `none`. Never raises for a
-        partition that cannot be written.
+        A partition whose topic was deleted needs no marker: `none`. Never raises for a partition
+        that cannot be written.
         """
         ...
 
 
 def marker_of(transaction: Transaction, coordinator_epoch: int) -> Marker:
-    """What the partitions of a transaction that ends are told."""
+    """Build the marker for a prepared transaction."""
     return Marker(
         transaction.producer_id,
         transaction.producer_epoch,
@@ -65,7 +65,7 @@ def marker_of(transaction: Transaction, coordinator_epoch: int) -> Marker:
 
 
 def partitions_to_retry(outcomes: Outcomes) -> Partitions:
-    """The partitions that have to be told again."""
+    """The partitions to which the marker must be resent."""
     refused = {key: code.name for key, code in outcomes.items() if code not in SETTLED}
     if refused:
         logger.warning("markers are sent again, partitions refused them: %s", refused)
@@ -73,7 +73,7 @@ def partitions_to_retry(outcomes: Outcomes) -> Partitions:
 
 
 WAIT_SECONDS: Final = 0.5
-"""How long a request is held back by an end that is under way, before it must be asked again."""
+"""How long a request waits for a completing transaction before the client must retry."""
 RETRY_SECONDS: Final = 0.1
 RETRY_SECONDS_MAX: Final = 5.0
 
@@ -81,7 +81,7 @@ FindShard: TypeAlias = Callable[[str], ShardRuntime[TransactionShard]]
 
 
 class Ending(NamedTuple):
-    """One transaction that ends, and what its partitions are told."""
+    """A prepared transaction and its marker."""
 
     transactional_id: str
     transaction: Transaction
@@ -89,17 +89,17 @@ class Ending(NamedTuple):
 
 
 class MarkerSender:
-    """Hands out markers and then writes down that it is done.
+    """Sends markers, then records the transaction as complete.
 
-    Where every partition can be written at once this takes no turn of the event loop; what has to
-    wait, or is refused, is finished by `run`.
+    Does not yield to the event loop if every partition can be written at once. `run` finishes
+    writes that must wait or were rejected.
     """
 
     def __init__(
         self, find_shard: FindShard, port: MarkerPort, coordinator_epoch: Callable[[str], int]
     ) -> None:
         """Args:
-        find_shard: who serves a transactional id; raises KafkaError when nobody does here.
+        find_shard: returns a transactional id's shard; raises KafkaError if not served here.
         coordinator_epoch: the leader epoch of the partition that holds a transactional id.
         """
         self._find_shard = find_shard
@@ -111,20 +111,20 @@ class MarkerSender:
         self._wake = anyio.Event()
 
     def add(self, transactional_id: str) -> None:
-        """Its outcome is certain; `send`, or `run`, sees to the rest."""
+        """Queue a transaction whose outcome is committed; `send` or `run` sends its markers."""
         self._new.append(transactional_id)
         self._over.setdefault(transactional_id, anyio.Event())
         self._wake.set()
 
     async def wait_for(self, transactional_id: str) -> None:
-        """Return when its end is over, or after a while."""
+        """Wait until the transaction completes, for at most `WAIT_SECONDS`."""
         over = self._over.get(transactional_id)
         if over is not None:
             with anyio.move_on_after(WAIT_SECONDS):
                 await over.wait()
 
     def send(self) -> None:
-        """Send out what is new, and finish what can be finished at once."""
+        """Send markers for newly queued transactions; complete those that need no waiting."""
         while self._new:
             transactional_id = self._new.pop()
             ending = self._current_ending(transactional_id)
@@ -138,7 +138,7 @@ class MarkerSender:
                 self._unfinished.append((ending, refused))
 
     async def run(self) -> None:
-        """Finish what could not be finished at once, until cancelled."""
+        """Complete the transactions that `send` left unfinished, until cancelled."""
         async with anyio.create_task_group() as tasks:
             while True:
                 self._wake = anyio.Event()
@@ -148,7 +148,7 @@ class MarkerSender:
                 await self._wake.wait()
 
     async def _finish(self, ending: Ending, partitions: Partitions | Awaitable[Outcomes]) -> None:
-        """Round after round, until every partition has its marker and that is written down."""
+        """Retry until every partition has its marker and the completion is recorded."""
         if isinstance(partitions, Awaitable):
             partitions = partitions_to_retry(await partitions)
         pause_seconds = RETRY_SECONDS
@@ -163,7 +163,7 @@ class MarkerSender:
             )
 
     def _current_ending(self, transactional_id: str) -> Ending | None:
-        """The end that is under way; None: somewhere else, or not any more."""
+        """The prepared transaction; None if it has completed or its coordinator has moved."""
         try:
             shard = self._find_shard(transactional_id)
             epoch = self._coordinator_epoch(transactional_id)
@@ -175,7 +175,7 @@ class MarkerSender:
         return Ending(transactional_id, transaction, marker_of(transaction, epoch))
 
     def _is_current(self, ending: Ending) -> bool:
-        """Whether it still has to be finished; a coordinator that comes back begins it anew."""
+        """Whether this completion is still needed; a reloaded coordinator starts it again."""
         current = self._current_ending(ending.transactional_id)
         if current is None:
             self._set_over(ending.transactional_id)
@@ -185,9 +185,9 @@ class MarkerSender:
         return self._port.write(ending.marker, partitions) if partitions else {}
 
     def _complete(self, ending: Ending) -> bool:
-        """Write down that every partition has its marker; False: that has to be tried again.
+        """Record that every partition has its marker; return False if this must be retried.
 
-        Does nothing where the coordinator has moved away, or has come to another transaction.
+        Does nothing if the coordinator has moved or another transaction has begun.
         """
         transactional_id = ending.transactional_id
         try:

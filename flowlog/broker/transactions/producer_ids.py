@@ -14,24 +14,24 @@ class ProducerIdSource(Protocol):
     """Gives ids that no other producer of the cluster ever had."""
 
     def take(self) -> int | None:
-        """The next id; None: there is none at hand, more are being fetched."""
+        """The next id, or None while more ids are being fetched."""
         ...
 
 
 class RefillableIds(ProducerIdSource, Protocol):
-    """A source that the shell can have filled up."""
+    """An id source that the coordinator can refill."""
 
     async def refill(self) -> None:
-        """Return when there are ids at hand.
+        """Wait until ids are available.
 
         Raises:
-            KafkaError: there will be none.
+            KafkaError: no ids can be fetched.
         """
         ...
 
 
 class NoProducerIdError(Exception):
-    """A decision needs a new producer id and there is none at hand; nothing was changed."""
+    """A decision needs a new producer id and none is available; nothing was changed."""
 
 
 def take_id(source: ProducerIdSource) -> int:
@@ -50,29 +50,29 @@ logger = logging.getLogger(__name__)
 
 
 class RefillingIds:
-    """A `RefillableIds` over another. Timers, which nobody waits for, need ids too."""
+    """Wraps a `RefillableIds` with background refills, because timers need ids too."""
 
     def __init__(self, ids: RefillableIds) -> None:
         self._ids = ids
         self._wanted = anyio.Event()
 
     def take(self) -> int | None:
-        """The next id; None: there is none at hand, more are being fetched."""
+        """The next id, or None while more ids are being fetched."""
         producer_id = self._ids.take()
         if producer_id is None:
             self._wanted.set()
         return producer_id
 
     async def refill(self) -> None:
-        """Return when there are ids at hand. Raises `KafkaError`: there will be none."""
+        """Wait until ids are available. Raises `KafkaError` if they cannot be fetched."""
         await self._ids.refill()
 
     async def run(self) -> None:
-        """Fetch ids whenever there were none, until cancelled."""
+        """Fetch ids whenever they run out, until cancelled."""
         while True:
             await self._wanted.wait()
             self._wanted = anyio.Event()
             try:
                 await self._ids.refill()
-            except (KafkaError, OSError) as error:  # whoever needs one asks again
+            except (KafkaError, OSError) as error:  # the next `take` triggers a retry
                 logger.warning("no producer ids: %s", error)

@@ -34,7 +34,7 @@ _PREVIOUS_ID, _NEXT_ID, _CLIENT_VERSION = 0, 1, 2
 
 
 class TransactionRecord(NamedTuple):
-    """A transactional id as it is from now on; None: it has expired."""
+    """The new state of a transactional id; None if it has expired."""
 
     transactional_id: str
     transaction: Transaction | None
@@ -105,7 +105,7 @@ def decode(record: CoordinatorRecord) -> TransactionRecord | None:
     """The record; None for a kind that we do not know.
 
     Raises:
-        ValueError: the bytes are not what their version says.
+        ValueError: the bytes do not match their version's format.
     """
     key = FieldReader(record.key)
     if key.int16() != KEY_VERSION:
@@ -115,7 +115,7 @@ def decode(record: CoordinatorRecord) -> TransactionRecord | None:
 
 
 def decode_value(data: bytes) -> Transaction:
-    """Raises `ValueError` for bytes that are no value of version 0 or 1."""
+    """Raises `ValueError` for bytes that are not a value of version 0 or 1."""
     fields = FieldReader(data)
     version = fields.int16()
     if not 0 <= version <= NEWEST_VALUE_VERSION:

@@ -1,4 +1,4 @@
-"""What producers ask of their coordinator and what they hear, free of protocol versions."""
+"""Transaction coordinator requests and responses, independent of protocol versions."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from .transaction import (
 class Initialize(NamedTuple):
     """InitProducerId with a transactional id.
 
-    `expected` is the producer that goes on after an error (KIP-360); None: a new life begins,
-    and whoever had the transactional id before is fenced.
+    `expected` is the producer that is recovering from an error (KIP-360). None starts a new
+    producer incarnation and fences the previous owner of the transactional id.
     """
 
     transactional_id: str
@@ -41,7 +41,7 @@ class Initialized(NamedTuple):
 
 
 class AddPartitions(NamedTuple):
-    """AddPartitionsToTxn and whatever else adds: all of the partitions, or none.
+    """Add partitions atomically, for AddPartitionsToTxn and other requests that add them.
 
     `client_version`: the transaction version that the client speaks.
     """
@@ -77,16 +77,16 @@ class TransactionView(NamedTuple):
 
 
 class Filters(NamedTuple):
-    """Which transactions are wanted; empty or None: all."""
+    """Filters for listing transactions; an empty or None filter matches all."""
 
     states: frozenset[str] = frozenset()
     producer_ids: frozenset[int] = frozenset()
     longer_than_ms: int | None = None
     matches: Callable[[str], bool] | None = None
-    """What the transactional id has to be like."""
+    """Predicate on the transactional id."""
 
     def accepts(self, view: TransactionView, now_ms: int) -> bool:
-        """Whether it is wanted; of one that never began, nobody knows how long it takes."""
+        """Whether the transaction matches; one that never began has no known duration."""
         transaction = view.transaction
         return (
             (not self.producer_ids or transaction.producer_id in self.producer_ids)
@@ -99,6 +99,6 @@ class Filters(NamedTuple):
 
 
 def unknown_states(names: Iterable[str]) -> list[str]:
-    """The names that are no state's, each once, in their order."""
+    """The names that are not transaction states, in order and without duplicates."""
     known = {*LABELS.values(), *FOREIGN_LABELS}
     return [name for name in dict.fromkeys(names) if name not in known]

@@ -1,8 +1,8 @@
 """`TransactionShard`: every transactional id of one partition of `__transaction_state`, pure.
 
-Durable is `transactions`, which only `replay` changes; timers are soft. A transaction whose
-outcome is committed is handed to `on_ended` for its markers; `complete` is called when it has
-them all.
+`transactions` is durable and only `replay` changes it; timers are in memory only. A transaction
+whose outcome is committed is handed to `on_ended` for its markers; `complete` is called when all
+are written.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ TOMBSTONES_MAX: Final = 1_000  # in one batch
 
 
 class TransactionShard:
-    """The machine of a shard of the transaction coordinator."""
+    """The state machine of one transaction coordinator shard."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class TransactionShard:
         """Args:
         server_version: the level of the feature transaction.version now.
         on_ended: told of each transactional id whose transaction has an outcome to hand out.
-        expiry: by which transactional ids grow old.
+        expiry: time source for expiring transactional ids.
         """
         self.config = config
         self.transactions: dict[str, Transaction] = {}
@@ -75,7 +75,7 @@ class TransactionShard:
             self.transactions[record.transactional_id] = record.transaction
 
     def on_loaded(self, now: Now) -> None:
-        """Ends that were under way are taken up again, and time runs for what is ongoing."""
+        """Resume prepared transactions and schedule the timeouts of ongoing ones."""
         for transactional_id, transaction in self.transactions.items():
             self._reschedule(transactional_id, transaction, now)
             if transaction.state.is_ending:
@@ -108,7 +108,7 @@ class TransactionShard:
     def _time_out(
         self, transactional_id: str, now: Now
     ) -> Decision[None, TransactionRecord] | None:
-        """Abort a transaction that took too long; where that fails it is tried again soon."""
+        """Abort a timed-out transaction; retry soon if that fails."""
         transaction = self.transactions.get(transactional_id)
         if transaction is None or transaction.state is not TransactionState.ONGOING:
             return None
@@ -141,7 +141,7 @@ class TransactionShard:
     def _reschedule(
         self, transactional_id: str, transaction: Transaction, now: Now, at_least_ms: int = 0
     ) -> None:
-        """The start is stored by the wall clock, time is then measured by the monotonic one."""
+        """Schedule the timeout, converting the stored wall-clock start to monotonic time."""
         deadline_ms = None
         if transaction.state is TransactionState.ONGOING:
             left_ms = min(transaction.deadline_ms - now.wall_ms, transaction.timeout_ms)
@@ -149,15 +149,15 @@ class TransactionShard:
         self._deadlines.schedule(transactional_id, deadline_ms)
 
     def _take_back(self, transactional_id: str, now: Now) -> None:
-        """A write failed: what was ongoing still is, and an abort is tried again."""
+        """Restore an ongoing transaction's timeout after a failed write, to retry any abort."""
         transaction = self.transactions.get(transactional_id)
         if transaction is not None:
             self._reschedule(transactional_id, transaction, now, at_least_ms=RETRY_MS)
 
-    # What producers ask.
+    # Producer requests.
 
     def is_ending(self, transactional_id: str) -> bool:
-        """Whether its transaction waits for markers, so that most requests would be put off."""
+        """Whether the transaction is waiting for markers, which defers most requests."""
         transaction = self.transactions.get(transactional_id)
         return transaction is not None and transaction.state.is_ending
 
@@ -204,12 +204,12 @@ class TransactionShard:
         after = decided.producer_after if decided.bumps_epochs else ()
         return self._written(request.transactional_id, decided, Ended(ErrorCode.none, *after), now)
 
-    # The end.
+    # Completion.
 
     def complete(
         self, transactional_id: str, ended: Transaction, now: Now
     ) -> Decision[None, TransactionRecord] | None:
-        """Every partition has the marker of `ended`; None: that was written down before."""
+        """Record that all markers of `ended` are written; None if already recorded."""
         if self.transactions.get(transactional_id) != ended:
             return None
         completed = complete(ended, now_ms=now.wall_ms)
@@ -218,7 +218,7 @@ class TransactionShard:
     def _written(
         self, transactional_id: str, transaction: Transaction, answer: R, now: Now
     ) -> Decision[R, TransactionRecord]:
-        """The decision to write the transaction down, and what follows when it is committed."""
+        """Build the decision that writes the transaction, with its commit callback."""
         self._reschedule(transactional_id, transaction, now)
 
         def on_written(error: ErrorCode, now: Now) -> None:

@@ -1,4 +1,4 @@
-"""`Transaction`: what is known of one transactional id, as its newest record says. Immutable."""
+"""`Transaction`: the immutable state of one transactional id, from its latest record."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class TransactionState(enum.IntEnum):
 
     @property
     def is_ending(self) -> bool:
-        """The outcome is decided, the partitions are being told."""
+        """The outcome is decided and the markers are being written."""
         return self in (TransactionState.PREPARE_COMMIT, TransactionState.PREPARE_ABORT)
 
     @property
@@ -45,7 +45,7 @@ LABELS: Final[Mapping[TransactionState, str]] = {
     _S.COMPLETE_ABORT: "CompleteAbort",
 }
 FOREIGN_LABELS: Final = frozenset({"Dead", "PrepareEpochFence"})
-"""Names of Kafka's that are known to clients, and that unknown transaction state: seen in."""
+"""Kafka state names that clients know but this coordinator never uses."""
 
 IDLE: Final[Set[TransactionState]] = frozenset({_S.EMPTY, _S.COMPLETE_COMMIT, _S.COMPLETE_ABORT})
 
@@ -53,7 +53,7 @@ PREVIOUS: Final[Mapping[TransactionState, Set[TransactionState]]] = {
     _S.EMPTY: IDLE,
     _S.ONGOING: IDLE | {_S.ONGOING},
     _S.PREPARE_COMMIT: frozenset({_S.ONGOING}),
-    # With transaction version 2 also a transaction in which nothing happened may be aborted.
+    # Transaction version 2 also allows aborting an empty transaction.
     _S.PREPARE_ABORT: IDLE | {_S.ONGOING},
     _S.COMPLETE_COMMIT: frozenset({_S.PREPARE_COMMIT}),
     _S.COMPLETE_ABORT: frozenset({_S.PREPARE_ABORT}),
@@ -69,13 +69,13 @@ LAST_USABLE_EPOCH: Final = EPOCH_MAX - 1
 """A client is never given the last epoch, so that there is always one left to fence it with."""
 
 EPOCH_BUMP_SINCE: Final = 2
-"""Transaction version from which on each end of a transaction raises the epoch (KIP-890)."""
+"""The first transaction version that bumps the epoch at every commit or abort (KIP-890)."""
 
 TopicPartition = tuple[str, int]
 
 
 class Producer(NamedTuple):
-    """Who writes: an id, and which of its lives. Only the newest epoch may."""
+    """A producer id and epoch. Only the latest epoch may write."""
 
     producer_id: int
     epoch: int
@@ -85,8 +85,8 @@ class Producer(NamedTuple):
 class Transaction:
     """A transactional id's producer and its transaction.
 
-    Times in milliseconds since 1970. `next_producer_id` is set while a transaction ends whose
-    producer has used up its epochs. `previous_producer_id` is the one before the last change.
+    Times in milliseconds since 1970. `next_producer_id` is set while a producer with exhausted
+    epochs completes a transaction. `previous_producer_id` is the one before the last change.
     """
 
     producer_id: int
@@ -101,8 +101,10 @@ class Transaction:
     client_version: int = 0
     """The transaction version that the client spoke when it last changed the state."""
     last_producer_epoch: int = field(default=NO_EPOCH, compare=False)
-    """The epoch before the newest, by which a retry is recognised. The log does not keep it, in
-    Kafka neither: a retry across a move of the coordinator is fenced."""
+    """The previous epoch, used to recognise retries.
+
+    As in Kafka it is not persisted, so a retry after the coordinator moves is fenced.
+    """
 
     @property
     def producer(self) -> Producer:
@@ -123,8 +125,10 @@ class Transaction:
 
     @property
     def producer_after(self) -> Producer:
-        """Who the producer will be when a transaction that ends has ended: the client is told at
-        once. Without such an end, who it is."""
+        """The producer id and epoch after a prepared transaction completes, else the current ones.
+
+        The client receives them without waiting for completion.
+        """
         if self.bumps_epochs and self.next_producer_id != NO_PRODUCER_ID:
             return Producer(self.next_producer_id, 0)
         return self.producer

@@ -29,9 +29,9 @@ from .transaction import (
 def add_partitions(
     transaction: Transaction | None, request: AddPartitions, *, now_ms: int
 ) -> Transaction | ErrorCode:
-    """The transaction with the partitions, or an error; `none` if it has them all.
+    """Return the transaction with the partitions added, or an error; `none` if already added.
 
-    The first ones begin it.
+    Adding the first partitions begins the transaction.
     """
     if not request.transactional_id:
         return ErrorCode.invalid_request
@@ -72,7 +72,7 @@ def verify(
 
 
 def _present_error(transaction: Transaction, producer: Producer) -> ErrorCode:
-    """Whether the producer may write now; while a transaction ends, who comes after it may not."""
+    """Whether the producer may write now; its next epoch must wait for pending markers."""
     error = producer_error(transaction, producer)
     if not transaction.state.is_ending:
         return error
@@ -99,7 +99,7 @@ def end(
     now_ms: int,
     producer_ids: ProducerIdSource,
 ) -> Transaction | ErrorCode:
-    """The transaction with its outcome, or an error; `none` for a retry of what is done.
+    """Return the prepared transaction, or an error; `none` for a retry of a completed one.
 
     Raises:
         NoProducerIdError: the producer's epochs are used up, and it needs a new id.
@@ -114,7 +114,7 @@ def end(
 
 
 def _end_in_epoch(transaction: Transaction, request: End, now_ms: int) -> Transaction | ErrorCode:
-    """By clients that keep their epoch: what is asked twice is known by the state alone."""
+    """EndTxn for clients that keep their epoch; retries are recognised by state alone."""
     error = producer_error(transaction, request.producer)
     if error is not ErrorCode.none:
         return error
@@ -137,7 +137,7 @@ def _end_in_epoch(transaction: Transaction, request: End, now_ms: int) -> Transa
 def _end_epoch(
     transaction: Transaction, request: End, now_ms: int, producer_ids: ProducerIdSource
 ) -> Transaction | ErrorCode:
-    """By clients of transaction version 2."""
+    """EndTxn for clients of transaction version 2."""
     state = transaction.state
     producer = request.producer
     if state.is_ending and producer == transaction.producer_after:
@@ -159,10 +159,10 @@ def _end_epoch(
 
 
 def _is_retried_end(transaction: Transaction, producer: Producer) -> bool:
-    """Whether the producer asks again for the end that has given it its next epoch, or a new id.
+    """Whether the producer is retrying the EndTxn that gave it its next epoch or a new id.
 
-    Kafka does not look at what kind of end the last one was. One of an older client keeps its
-    epoch: then who is an epoch behind is not the one that ended, but was fenced before.
+    Kafka does not check whether the last EndTxn bumped the epoch. An older client's does not, so a
+    producer that is one epoch behind is then not retrying: it was fenced earlier.
     """
     if not transaction.bumps_epochs:
         return False
@@ -186,7 +186,7 @@ def _prepared(
     now_ms: int,
     producer_ids: ProducerIdSource,
 ) -> Transaction:
-    """The outcome under the next epoch; used-up epochs bring a new producer id when it is done."""
+    """Prepare the outcome in the next epoch; exhausted epochs get a new id on completion."""
     epoch = transaction.producer_epoch
     return transaction.become(
         state,
@@ -227,7 +227,7 @@ def fence(
 
 
 def complete(transaction: Transaction, *, now_ms: int) -> Transaction:
-    """Every partition has its marker."""
+    """Complete the transaction, once every partition has its marker."""
     assert transaction.state.is_ending, transaction
     is_commit = transaction.state is _S.PREPARE_COMMIT
     producer = transaction.producer_after
@@ -242,7 +242,7 @@ def complete(transaction: Transaction, *, now_ms: int) -> Transaction:
 
 
 def request_error(request: Initialize, config: TransactionConfig) -> ErrorCode:
-    """What is wrong with the request, whatever the state is.
+    """Validate the request, independently of transaction state.
 
     Two-phase commit (KIP-939) is refused as Kafka does where it is not enabled.
     """
@@ -265,10 +265,10 @@ def initialize(
     producer_ids: ProducerIdSource,
     server_version: int,
 ) -> Transaction | ErrorCode:
-    """The transaction as it is to be written, or the error.
+    """Return the transaction to write, or an error.
 
-    One that comes out in `PREPARE_ABORT` was found ongoing: it is aborted under an epoch that
-    nobody is given, and the client has to ask again (CONCURRENT_TRANSACTIONS).
+    An ongoing transaction is returned in `PREPARE_ABORT`: it is aborted under an epoch that no
+    producer receives, and the client must retry (CONCURRENT_TRANSACTIONS).
 
     Raises:
         NoProducerIdError: a new producer id is needed.
@@ -306,8 +306,7 @@ def initialize(
 
 
 def _first(request: Initialize, producer_id: int, now_ms: int) -> Transaction:
-    """A transactional id that nobody knew. A producer that brings an old id gets a new one too:
-    its own has expired."""
+    """The state of a new transactional id. An old producer id has expired, so it is replaced."""
     return Transaction(
         producer_id,
         producer_epoch=0,
@@ -319,7 +318,7 @@ def _first(request: Initialize, producer_id: int, now_ms: int) -> Transaction:
 
 
 def _is_known(transaction: Transaction, expected: Producer) -> bool:
-    """Whether the producer has, or just had, the transactional id; its epoch is seen to later."""
+    """Whether the producer has, or just had, the transactional id; its epoch is checked later."""
     return expected.producer_id == transaction.producer_id or (
         expected.producer_id == transaction.previous_producer_id
         and expected.epoch >= LAST_USABLE_EPOCH
@@ -327,7 +326,7 @@ def _is_known(transaction: Transaction, expected: Producer) -> bool:
 
 
 def _is_retried_begin(transaction: Transaction, expected: Producer | None) -> bool:
-    """Whether the producer asks again for what it was given: its epoch is the last but one."""
+    """Whether the producer is retrying InitProducerId: it sends the previous epoch."""
     return (
         expected is not None
         and expected.epoch != transaction.producer_epoch
@@ -343,7 +342,7 @@ def _renewed(
     *,
     last_producer_epoch: int | None = None,
 ) -> Transaction:
-    """The transactional id with that producer, or with the one it has."""
+    """Reset the transaction to EMPTY, with the given producer or the current one."""
     given = producer or transaction.producer
     return transaction.become(
         TransactionState.EMPTY,
