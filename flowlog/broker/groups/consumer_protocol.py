@@ -1,10 +1,10 @@
-"""What consumers of the classic protocol say to each other, as far as a coordinator looks into it.
+"""The classic embedded consumer protocol, as far as the coordinator needs to parse it.
 
     subscription  version i16 | topics [] | user data bytes?
                   | v1: owned [] of topic, partitions [] | v2: generation i32 | v3: rack?
     assignment    version i16 | assigned [] of topic, partitions [] | user data bytes?
 
-A newer version begins as its elders do.
+Newer versions only append fields.
 Source: ConsumerProtocolSubscription.json and ConsumerProtocolAssignment.json in apache/kafka.
 """
 
@@ -42,7 +42,7 @@ class ClassicAssignment(NamedTuple):
 
 
 def decode_subscription(data: bytes) -> Subscription:
-    """Raises `ValueError` for bytes that are no consumer's subscription."""
+    """Raises `ValueError` for bytes that are not a consumer subscription."""
     fields = FieldReader(data)
     version = _version(fields)
     topics = frozenset(fields.string() for _ in range(fields.array_count()))
@@ -55,7 +55,7 @@ def decode_subscription(data: bytes) -> Subscription:
 
 
 def subscription_version(protocols: Iterable[MemberProtocol]) -> int:
-    """That of a member's first protocol which is a consumer's; it may offer others beside it."""
+    """The subscription version of the member's first protocol that decodes as a consumer's."""
     for protocol in protocols:
         try:
             return decode_subscription(protocol.metadata).version
@@ -65,8 +65,7 @@ def subscription_version(protocols: Iterable[MemberProtocol]) -> int:
 
 
 def decode_assignment(data: bytes) -> ClassicAssignment:
-    """Raises `ValueError` for bytes that are no consumer's assignment; none at all are an empty
-    one."""
+    """Raises `ValueError` if not a consumer assignment. Empty bytes are an empty assignment."""
     if not data:
         return ClassicAssignment({}, has_user_data=False)
     fields = FieldReader(data)
@@ -76,7 +75,7 @@ def decode_assignment(data: bytes) -> ClassicAssignment:
 
 
 def encode_assignment(partitions: ByName, version: int) -> bytes:
-    """For a consumer that subscribed with that version."""
+    """Encode an assignment for a consumer with the given subscription version."""
     parts = [min(version, NEWEST_VERSION).to_bytes(2, "big"), _INT32.pack(len(partitions))]
     for topic in sorted(partitions):
         numbers = sorted(partitions[topic])

@@ -1,4 +1,4 @@
-"""`GroupContext`: what the groups of a shard are given to work with."""
+"""`GroupContext`: the settings and dependencies shared by a shard's groups."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class MigrationPolicy(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class GroupSettings:
-    """What may be set for each group by its own; times in milliseconds. Defaults are Kafka's."""
+    """Per-group settings; times in milliseconds. Defaults are Kafka's."""
 
     consumer_session_timeout_ms: int = 45_000  # consumer.session.timeout.ms
     consumer_heartbeat_interval_ms: int = 5_000  # consumer.heartbeat.interval.ms
@@ -53,7 +53,7 @@ class GroupConfig:
     offset_metadata_max_bytes: int = 4_096  # offset.metadata.max.bytes
     offsets_retention_ms: int = 7 * 24 * 3_600_000  # offsets.retention.minutes
     offsets_retention_check_interval_ms: int = 600_000
-    new_member_join_timeout_ms: int = 300_000  # how long a parked new member is believed in
+    new_member_join_timeout_ms: int = 300_000  # how long a new member's join may stay parked
     consumer_max_size: int = 2**31 - 1  # group.consumer.max.size, members
     consumer_assignors: tuple[str, ...] = ("uniform", "range", "flowlog")
     """group.consumer.assignors: the ones that may be asked for; the first is the default."""
@@ -85,7 +85,7 @@ class Topics(Protocol):
 
 
 class FixedTopics:
-    """Topics that are given, for tests and for a shard without a cluster."""
+    """A fixed set of topics, for tests and for a shard without a cluster."""
 
     def __init__(self, topics: Iterable[Topic] = (), version: int = 0) -> None:
         self.version = version
@@ -116,7 +116,7 @@ _DEFAULTS: Final = GroupSettings()
 
 
 class MemberListener(Protocol):
-    """Told of a share group's member that was not heard of in time."""
+    """Called when a share group member's session times out."""
 
     def __call__(self, group_id: str, member_id: str) -> None: ...
 
@@ -127,7 +127,7 @@ def default_settings(group_id: str) -> GroupSettings:
 
 
 def ignore_member(group_id: str, member_id: str) -> None:
-    """Nobody wants to know."""
+    """The default listener, which does nothing."""
 
 
 @dataclass(slots=True)
@@ -139,8 +139,10 @@ class GroupContext:
     settings: SettingsSource = default_settings
     on_share_member_lost: MemberListener = ignore_member
     expiry: ExpiryTime = field(default_factory=ExpiryTime)
-    """By which committed offsets grow old."""
+    """The time source for expiring committed offsets."""
     unwritten_groups: dict[str, Group] = field(default_factory=dict)
-    """Groups that the decision in hand brings into being, with what is soft about them (sessions,
-    parked requests). The replay of its records, which follows at once, puts them in place; where
-    they cannot be written, they are forgotten."""
+    """Groups created by the current decision, with their sessions and parked requests.
+
+    Replaying the decision's records, which follows at once, installs them. They are discarded if
+    the write fails.
+    """

@@ -1,8 +1,8 @@
-"""`GroupCoordinator`: the shell around the group machines; what the handlers talk to.
+"""`GroupCoordinator`: the async shell around group state, called by request handlers.
 
-A method returns its answer, or an awaitable of it where the request is parked or the log commits
-later: a heartbeat costs a function call. No method raises for what a client did or for a shard
-that is away: every answer carries its error.
+A method returns its response, or an awaitable if the request is parked or the log commits later, so
+a heartbeat costs a function call. Client errors and unavailable shards are reported in the
+response, not raised.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ logger = logging.getLogger(__name__)
 
 
 class GroupCoordinator(Coordinator[GroupShard]):
-    """Every group of this broker."""
+    """Coordinates the groups assigned to this broker."""
 
     def __init__(
         self,
@@ -86,9 +86,9 @@ class GroupCoordinator(Coordinator[GroupShard]):
         """Args:
         share_persister: where share groups' states are kept.
         topics: the cluster's topics, which members of the newer protocols are assigned.
-        settings: what is set for each group by its own.
+        settings: the per-group settings.
         on_share_member_lost: frees what a silent member of a share group holds.
-        expiry: by which committed offsets grow old; without it time begins with each shard.
+        expiry: time source for expiring committed offsets; by default one per shard.
         """
         self.config = config
         topics = topics or no_topics()
@@ -105,10 +105,10 @@ class GroupCoordinator(Coordinator[GroupShard]):
         self.share = ShareGroupCoordinator(self._shard, topics, share_persister)
 
     async def topic_deleted(self, topic: str, topic_id: UUID | None = None) -> None:
-        """Remove every group's offsets in a topic that is gone; returns when that is committed.
+        """Remove every group's offsets in a deleted topic; return once that is committed.
 
-        With the topic's id, what is committed to a new topic of that name meanwhile stays. Where
-        it cannot be written the shard's log says so, and the offsets expire by age.
+        If the topic id is given, offsets committed meanwhile to a recreated topic are kept. If the
+        write fails, the shard logs the failure and the offsets expire by age.
         """
         for shard in self._shards:
             await shard.wait_loaded()
@@ -120,9 +120,9 @@ class GroupCoordinator(Coordinator[GroupShard]):
                     await self.share.topic_deleted(shard, topic_id)
 
     async def set_back(self, ends: Mapping[tuple[str, int], int]) -> None:
-        """Partitions end there now, by topic and index; groups may have been further.
+        """Rewind committed offsets that exceed `ends`, the log end offsets by topic and index.
 
-        They would leave out the next records, which get the same offsets once more.
+        Otherwise groups would skip the next records, which reuse the lost offsets.
         """
         for shard in self._shards:
             await shard.wait_loaded()
@@ -136,7 +136,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
     # Members.
 
     def join(self, request: Join) -> Answer[JoinResult]:
-        """JoinGroup; parked until the rebalance that it is part of has its members."""
+        """JoinGroup; parked until the join phase of the rebalance completes."""
 
         def failed(error: ErrorCode) -> JoinResult:
             return JoinResult(error, request.member_id)
@@ -165,7 +165,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
     def heartbeat(
         self, group_id: str, member_id: str, group_instance_id: str | None, generation_id: int
     ) -> ErrorCode:
-        """Heartbeat; while the group is being loaded it is simply believed, as in Kafka."""
+        """Heartbeat; always succeeds while the group is loading, as in Kafka."""
         if not group_id:
             return ErrorCode.invalid_group_id
         try:
@@ -177,7 +177,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
         answer = shard.machine.heartbeat(
             group_id, member_id, group_instance_id, generation_id, now_ms
         )
-        if answer is not ErrorCode.none:  # there may be less time now than before
+        if answer is not ErrorCode.none:  # the next deadline may now be earlier
             shard.write(Decision(answer))
         return answer
 
@@ -193,7 +193,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
         )
 
     def consumer_heartbeat(self, request: ConsumerHeartbeat) -> Answer[HeartbeatResult]:
-        """ConsumerGroupHeartbeat, of members that join, stay or go."""
+        """ConsumerGroupHeartbeat, for members that join, stay or leave."""
         try:
             shard = self._shard(request.group_id)
             answer = shard.write(shard.machine.consumer_heartbeat(request, shard.now()))
@@ -201,7 +201,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
             return HeartbeatResult(error.error_code, error.message)
         return answer_or_error(answer, HeartbeatResult)
 
-    # Offsets. The empty group id is one like any other here, as old clients expect.
+    # Offsets. The empty group id is valid here, as old clients expect.
 
     def commit_offsets(self, commit: CommitRequest) -> Answer[CommitResult]:
         """OffsetCommit; the rows' partitions are known to exist."""
@@ -221,7 +221,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
     ) -> Answer[FetchedOffsets]:
         """OffsetFetch, of some partitions by topic, or (None) of all that the group has.
 
-        What is answered is committed, whether or not the client asked for stable offsets.
+        Only committed state is returned, whether or not the client asked for stable offsets.
         """
         try:
             shard = self._shard(group_id)
@@ -232,7 +232,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
         return answer_or_error(answer, FetchedOffsets)
 
     def end_transaction(self, partition: int, marker: CoordinatorMarker) -> Answer[ErrorCode]:
-        """WriteTxnMarkers in a partition of `__consumer_offsets`: pending offsets count, or not."""
+        """WriteTxnMarkers in a `__consumer_offsets` partition: commit or abort pending offsets."""
         decision = offset_requests.end_transaction(marker)
         return write_or_error(self._shards.get, partition, lambda *_: decision, lambda error: error)
 
@@ -253,7 +253,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
 
     def delete_group(self, group_id: str) -> Answer[ErrorCode]:
         """DeleteGroups, one group."""
-        with suppress(KafkaError):  # `write_or_error` hears of it too, and says so
+        with suppress(KafkaError):  # `write_or_error` hits the same error and reports it
             if self.share.is_share_group(group_id):
                 return self.share.delete_group(group_id)
         return write_or_error(
@@ -281,7 +281,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
         """A KIP-848 group as it is now.
 
         Raises:
-            KafkaError: there is none, or it is not served here, or not yet.
+            KafkaError: the group does not exist, or it is not served here, or not yet.
         """
         group = self._shard(group_id).machine.groups.get(group_id)
         if group is None:

@@ -1,8 +1,8 @@
-"""What every kind of group has in common: `Group`, and the surroundings that it is given.
+"""`Group`: the interface and supporting types common to all group types.
 
-A kind has a folder of its own (`classic`, `consumer`, `share`); what the two newer ones share is in
-`modern`. It comes into the shard at three places: its records in `records.codec`, their replay in
-`shard.RULES`, and what time does to it in `shard.ON_TIMER`.
+Each type has its own folder (`classic`, `consumer`, `share`); code common to the two newer ones is
+in `modern`. A type plugs into the shard in three places: its records in `records.codec`, their
+replay in `shard.RULES`, and its timers in `shard.ON_TIMER`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Group(Protocol):
     def listing(self) -> GroupListing: ...
 
     def next_deadline_ms(self) -> int | None:
-        """When time next does something to the group; None: never, as things are.
+        """The group's next timer deadline, or None if it has none.
 
         Heartbeats and commits may only move it later, so that they need not tell the shard.
         """
@@ -62,7 +62,7 @@ class Group(Protocol):
 
     @property
     def is_disposable(self) -> bool:
-        """Whether it has no members and is forgotten with its last offset."""
+        """Whether it has no members and is deleted with its last offset."""
         ...
 
     def delete_error(self) -> ErrorCode:
@@ -96,8 +96,10 @@ class Group(Protocol):
         ...
 
     def unused_since_ms(self, committed: CommittedOffset) -> int | None:
-        """Since when (1970) an offset that nobody is subscribed to has been of no use; None: it
-        is of use, or we do not know."""
+        """When retention starts for an offset of an unsubscribed topic, in ms since 1970.
+
+        None if the offset is still in use or its use is unknown.
+        """
         ...
 
 

@@ -1,7 +1,7 @@
 """What consumer groups (KIP-848) and share groups (KIP-932) have in common: epochs and targets.
 
-`ModernState` is what the log knows of a group, `ModernGroup` has it with what is soft about the
-group: timers, and the reasons of rebalances. What is decided about one is a `ModernDraft`.
+`ModernState` is a group's durable state. `ModernGroup` adds the in-memory state: timers and
+rebalance reasons. A `ModernDraft` builds one decision about a group.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from .records.modern import (
 )
 
 FIRST_EPOCH: Final = 1
-"""Of Kafka's groups since 4.1: the first member raises it."""
+"""The initial group epoch in Kafka since 4.1; the first member bumps it."""
 
 
 class Subscriber(Protocol):
-    """What a member of either kind says of itself."""
+    """Member metadata common to consumer and share groups."""
 
     @property
     def topics(self) -> frozenset[str]: ...
@@ -43,13 +43,14 @@ Own = TypeVar("Own")
 
 
 class ModernState(Generic[M, A, Own]):
-    """Members by id, what they hold and what they are to have.
+    """Members by id, with their current and target assignments.
 
-    `M` is what a member says of itself, `A` what it holds, `Own` the record that only this kind has.
+    `M` is the member metadata, `A` the current assignment, `Own` the record specific to this group
+    type.
     """
 
     kind: GroupKind
-    joining: A  # what a member holds that has just been let in
+    joining: A  # the assignment of a member that has just joined
 
     def __init__(self) -> None:
         self.epoch = FIRST_EPOCH
@@ -98,7 +99,7 @@ class ModernState(Generic[M, A, Own]):
                 self.epoch, self.metadata_hash = (FIRST_EPOCH, 0) if epoch is None else epoch
 
     def tombstones(self, group_id: str) -> tuple[ModernRecord[M, A] | Own, ...]:
-        """In Kafka's order: what hangs on a member goes before the member, the group's epoch last."""
+        """In Kafka's order: a member's assignments before the member, the group epoch last."""
         kind = self.kind
         return (
             *(AssignmentRecord(kind, group_id, member_id, None) for member_id in self.current),
@@ -110,18 +111,18 @@ class ModernState(Generic[M, A, Own]):
         )
 
     def own_tombstones(self, group_id: str) -> Iterable[Own]:
-        """Of the records that only this kind has."""
+        """Tombstones for the records specific to this group type."""
         raise NotImplementedError
 
 
 def topic_ids(names: Iterable[str], topics: Topics) -> frozenset[UUID]:
-    """Of those topics that exist."""
+    """The ids of the named topics that exist."""
     found = map(topics.named, names)
     return frozenset(topic.topic_id for topic in found if topic is not None)
 
 
 def put(values: dict[str, V], key: str, value: V | None) -> None:
-    """Set, or take out where there is no value."""
+    """Set the key, or remove it if the value is None."""
     if value is None:
         values.pop(key, None)
     else:
@@ -131,7 +132,7 @@ def put(values: dict[str, V], key: str, value: V | None) -> None:
 class Waiting(enum.Enum):
     """What a member is expected to do; values say why it is removed when it does not.
 
-    Members of share groups have sessions alone; JOIN and SYNC are of the classic protocol.
+    Members of share groups use only SESSION; JOIN and SYNC belong to the classic protocol.
     """
 
     SESSION = "its session ended without a heartbeat"
@@ -142,11 +143,11 @@ class Waiting(enum.Enum):
 
 NOT_SESSION: Final = (Waiting.REVOCATION, Waiting.JOIN, Waiting.SYNC)
 RETRY_MS: Final = 500
-"""After a member's time is up: when it is removed again if that could not be written."""
+"""Delay before retrying a timed-out member's removal after a failed write."""
 
 
 class Overdue(NamedTuple):
-    """A member that did not do what it was expected to do."""
+    """A member that missed a deadline."""
 
     member_id: str
     waiting: Waiting
@@ -160,7 +161,7 @@ class Timers:
         self._others: dict[tuple[str, Waiting], int] = {}
 
     def start(self, member_id: str, waiting: Waiting, deadline_ms: int) -> None:
-        """Wait until then; a session is extended, other waits run from their first start."""
+        """Set a deadline. A session is extended; other timers keep their first deadline."""
         if waiting is Waiting.SESSION:
             self.sessions[member_id] = deadline_ms
         else:
@@ -170,7 +171,7 @@ class Timers:
         self._others.pop((member_id, waiting), None)
 
     def wait_for_session_only(self, member_id: str) -> None:
-        """Of a member that goes: its session runs on, in case its removal cannot be written."""
+        """Stop a leaving member's timers but keep its session, in case the removal write fails."""
         for waiting in NOT_SESSION:
             self._others.pop((member_id, waiting), None)
 
@@ -200,7 +201,7 @@ UNSEEN: Final = -1
 
 
 class ModernGroup(Generic[M, A, Own]):
-    """The durable state, and beside it timers and the reasons of rebalances."""
+    """A group's durable state, plus its timers and rebalance reasons."""
 
     state_type: type[ModernState[M, A, Own]]
 
@@ -222,7 +223,7 @@ class ModernGroup(Generic[M, A, Own]):
         return "Stable" if self.state.members else EMPTY_STATE
 
     def listing(self) -> GroupListing:
-        """Of these kinds the protocol type is the kind."""
+        """For these group types, the protocol type equals the group type."""
         return GroupListing(self.group_id, self.kind.value, self.state_name, self.kind.value)
 
     def next_deadline_ms(self) -> int | None:

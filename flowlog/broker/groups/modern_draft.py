@@ -1,4 +1,4 @@
-"""`ModernDraft`: one decision about a consumer group or a share group in the making.
+"""`ModernDraft`: builds one decision about a consumer group or a share group.
 
 Each record is replayed on a copy of the group's state as it is made, so every step sees what the
 ones before it decided; the group itself changes when the runtime replays the records.
@@ -50,10 +50,10 @@ HeartbeatDecision: TypeAlias = Decision[HeartbeatResult, GroupsRecord]
 
 
 class ModernDraft(Generic[M, A, Own]):
-    """The state as it will be, and the records that make it so."""
+    """The group's next state, and the records that produce it."""
 
     new_epoch_line: str
-    """For the log: the group's id, its new epoch and the reason."""
+    """Log message format; takes the group id, the new epoch and the reason."""
 
     def __init__(self, group: ModernGroup[M, A, Own], now: Now) -> None:
         self.group = group
@@ -109,19 +109,19 @@ class ModernDraft(Generic[M, A, Own]):
         self.add(EpochRecord(self.group.kind, self.group_id, GroupEpoch(epoch, metadata_hash)))
 
     def put_target_epoch(self, epoch: int) -> None:
-        """The target is that of `epoch` from now on."""
+        """Record `epoch` as the epoch of the target assignment."""
         made = TargetEpoch(epoch, self.now.wall_ms)
         self.add(TargetEpochRecord(self.group.kind, self.group_id, made))
 
     def raise_epoch(self, reason: str) -> None:
-        """Begin a rebalance: the target is made anew, by the next heartbeat at the latest."""
+        """Begin a rebalance: the target is recomputed, by the next heartbeat at the latest."""
         epoch = self.state.epoch + 1
         self.put_epoch(epoch, self.metadata_hash())
         self.group.rebalances.append(Rebalance(self.now.wall_ms, epoch - 1, reason))
         logger.info(self.new_epoch_line, self.group_id, epoch, reason)
 
     def make_target(self) -> None:
-        """Bring the target to the group's epoch."""
+        """Recompute the target assignment if it is behind the group epoch."""
         if self.state.target_epoch == self.state.epoch:
             return
         for member_id, target in self.compute_target().items():
@@ -129,7 +129,7 @@ class ModernDraft(Generic[M, A, Own]):
         self.put_target_epoch(self.state.epoch)
 
     def compute_target(self) -> Mapping[str, Target]:
-        """What each member is to have, by member id."""
+        """Compute the target assignment, by member id."""
         raise NotImplementedError
 
     def decision(
@@ -140,9 +140,9 @@ class ModernDraft(Generic[M, A, Own]):
         interval_ms: int = 0,
         assignment: Target | None = None,
     ) -> HeartbeatDecision:
-        """What was decided, and the member's answer.
+        """Build the decision with the member's response.
 
-        What could not be written is looked at again next time.
+        If the write fails, the next heartbeat checks the topics again.
         """
         group = self.group
         result = HeartbeatResult(
@@ -159,8 +159,8 @@ class ModernDraft(Generic[M, A, Own]):
 def metadata_hash(names: Iterable[str], topics: Topics) -> int:
     """64 bits, signed, over id and partition count of each topic that exists; 0 for none.
 
-    It changes when any of them does. Kafka stores a hash in the same place, of another kind: a
-    group that moves here from there has one more rebalance.
+    It changes when any of them does. Kafka stores a different hash in the same field, so a group
+    migrated from Kafka rebalances once more.
     """
     digest = hashlib.blake2b(digest_size=8)
     is_empty = True
@@ -172,7 +172,7 @@ def metadata_hash(names: Iterable[str], topics: Topics) -> int:
     return 0 if is_empty else int.from_bytes(digest.digest(), "big", signed=True)
 
 
-# What members hear, in Kafka's words.
+# Errors for members, with Kafka's messages.
 
 
 def check_not_blank(**fields: str | None) -> None:
@@ -187,7 +187,7 @@ def invalid(text: str) -> KafkaError:
 
 
 def fenced(kind: str, epoch: int, known: int, *, previous: str = "") -> KafkaError:
-    """Of a member whose epoch is another than the one that we know."""
+    """The error for a member whose epoch differs from the coordinator's."""
     word = "greater" if epoch > known else "smaller"
     return KafkaError(
         ErrorCode.fenced_member_epoch,

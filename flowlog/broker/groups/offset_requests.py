@@ -34,8 +34,8 @@ NO_EPOCH: Final = -1
 def commit(shard: GroupShard, commit: CommitRequest, now: Now) -> CommitDecision:
     """Decide an OffsetCommit or TxnOffsetCommit.
 
-    The first counts as a heartbeat where the group is not busy. The second knows no epochs of
-    members, so that one which is behind hears ILLEGAL_GENERATION.
+    An OffsetCommit may count as a heartbeat, depending on the group's state. TxnOffsetCommit has no
+    member epochs, so a stale member gets ILLEGAL_GENERATION.
     """
     group = shard.groups.get(commit.group_id)
     error = missing_group_error(commit) if group is None else group.commit_error(commit)
@@ -57,7 +57,7 @@ def commit(shard: GroupShard, commit: CommitRequest, now: Now) -> CommitDecision
 
 
 def end_transaction(marker: CoordinatorMarker) -> Decision[ErrorCode, GroupsRecord]:
-    """Decide what a producer's transaction did to the offsets of this shard's groups."""
+    """Commit or abort a producer's pending offsets in this shard."""
     return Decision(ErrorCode.none, (TransactionEnd(marker),))
 
 
@@ -68,10 +68,10 @@ def fetch(
     member_id: str | None = None,
     member_epoch: int = NO_EPOCH,
 ) -> FetchedOffsets:
-    """The group's offsets in the partitions wanted, by topic; None asks for all it has.
+    """The group's offsets in the requested partitions, by topic; None requests all.
 
-    Without a member id and epoch it is not a member that asks. Of a group that does not exist
-    everybody hears that it has no offsets, as in Kafka.
+    A request without a member id and epoch comes from a non-member. As in Kafka, an unknown group
+    is reported as having no offsets.
     """
     group = shard.groups.get(group_id)
     if group is not None:
@@ -122,7 +122,7 @@ def delete_group(shard: GroupShard, group_id: str) -> Decision[ErrorCode, Groups
 def forget_topic(
     shard: GroupShard, topic: str, topic_id: UUID | None
 ) -> Decision[None, GroupsRecord]:
-    """A topic was deleted: no group keeps an offset in it."""
+    """Delete every group's offsets in a deleted topic."""
     gone = dict.fromkeys(
         OffsetRecord(group_id, topic, partition, None)
         for group_id, partition, committed in shard.offsets.of_topic(topic)
@@ -134,7 +134,7 @@ def forget_topic(
 def set_back(
     shard: GroupShard, ends: Mapping[tuple[str, int], int]
 ) -> Decision[None, GroupsRecord]:
-    """Partitions have lost their ends: no group is further than there is anything."""
+    """Rewind committed offsets to the log end in partitions that lost records."""
     return Decision(
         None,
         tuple(
@@ -154,7 +154,7 @@ def set_back(
 def _of_topic(
     wanted: WantedOffsets, rows: Mapping[int, CommittedOffset]
 ) -> dict[int, CommittedOffset | None]:
-    """What is committed in the wanted partitions of the topic that has the name now."""
+    """Committed offsets of the requested partitions, ignoring earlier topics of the same name."""
     found = {partition: rows.get(partition) for partition in wanted.partitions}
     for partition, committed in found.items():
         if committed is not None and committed.is_of_another_topic(wanted.topic_id):

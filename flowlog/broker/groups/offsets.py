@@ -30,17 +30,17 @@ NO_PRODUCERS: Final[frozenset[int]] = frozenset()
 
 
 class Pending(NamedTuple):
-    """An offset, and where its record stands among all that were pending."""
+    """A pending offset and its serial number in log order."""
 
     serial: int
     offset: OffsetRecord
 
 
 class PendingOffsets:
-    """By producer id, as the log's records say so far.
+    """Offsets committed in open transactions, by producer id.
 
-    Readers who ask for stable offsets are put off by a pending one, also by one that a later
-    commit made worthless: `is_open` until the transaction ends.
+    A pending offset defers requests for stable offsets, even if a later commit has superseded it:
+    `is_open` holds until the transaction ends.
     """
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class PendingOffsets:
         rows.setdefault((offset.topic, offset.partition), set()).add(producer_id)
 
     def supersede(self, offset: OffsetRecord, before: int | None = None) -> None:
-        """Something newer was committed: what is pending from before (a serial) never counts."""
+        """Invalidate pending offsets after a newer commit; with `before`, only lower serials."""
         key = (offset.group_id, offset.topic, offset.partition)
         for producer_id in self._producers(*key):
             offsets = self._by_producer[producer_id]
@@ -66,7 +66,7 @@ class PendingOffsets:
                 offsets[key] = None
 
     def forget(self, offset: OffsetRecord) -> None:
-        """The offset was deleted, and with it whatever is pending."""
+        """Drop the pending commits of a deleted offset."""
         key = (offset.group_id, offset.topic, offset.partition)
         for producer_id in tuple(self._producers(*key)):
             offsets = self._by_producer[producer_id]
@@ -76,7 +76,7 @@ class PendingOffsets:
             self._close(key, producer_id)
 
     def end(self, producer_id: int) -> list[Pending]:
-        """The producer's transaction ended; what was pending in it, oldest first."""
+        """Remove and return the pending offsets of an ended transaction, oldest first."""
         offsets = self._by_producer.pop(producer_id, {})
         for key in offsets:
             self._close(key, producer_id)
@@ -141,7 +141,7 @@ class OffsetStore:
         self.pending.put(record.producer.producer_id, record.offset)
 
     def end_transaction(self, marker: CoordinatorMarker) -> None:
-        """Apply a marker that is in the log; what was committed later than it stays."""
+        """Apply a marker from the log; pending offsets do not overwrite newer commits."""
         for pending in self.pending.end(marker.producer.producer_id):
             if marker.is_commit and pending.offset.committed is not None:
                 self._put(pending.offset, pending.offset.committed)
@@ -174,11 +174,11 @@ class OffsetStore:
                 yield topic, partition, committed
 
     def group_ids(self) -> Iterator[str]:
-        """Every group with an offset, be it pending; some come twice."""
+        """Every group with a committed or pending offset; ids may repeat."""
         return chain(self._groups, self.pending.group_ids())
 
     def has_any(self, group_id: str, topic: str, partition: int) -> bool:
-        """Whether there is an offset to delete, be it pending."""
+        """Whether there is a committed or pending offset to delete."""
         return self.get(group_id, topic, partition) is not None or self.pending.is_open(
             group_id, topic, partition
         )
@@ -200,7 +200,7 @@ LATEST_MS: Final = 2**63 - 1
 
 
 def missing_group_error(commit: CommitRequest) -> ErrorCode:
-    """Whether a commit may bring a group into being: only one that claims no generation."""
+    """Whether a commit may create its group: only if it has no generation id."""
     if commit.generation_id < 0:
         return ErrorCode.none
     if commit.hears_of_missing_groups:
@@ -229,7 +229,7 @@ def to_record(commit: CommitRequest, row: CommitRow, now_ms: int) -> OffsetRecor
 def is_expired(
     group: Group, topic: str, committed: CommittedOffset, now_ms: int, retention_ms: int
 ) -> bool:
-    """Whether an offset has been of no use for longer than the retention time."""
+    """Whether an offset has been unused for longer than the retention time."""
     if group.is_subscribed_to(topic):
         return False
     since_ms = group.unused_since_ms(committed)
@@ -244,7 +244,7 @@ Records = tuple[GroupsRecord, ...]
 
 
 def tombstones(group: Group, offsets: OffsetStore) -> Records:
-    """What removes a group and all its offsets."""
+    """Tombstones for a group and all its offsets."""
     group_id = group.group_id
     rows = [OffsetRecord(group_id, topic, n, None) for topic, n, _ in offsets.rows(group_id)]
     rows += [OffsetRecord(group_id, *row, None) for row in offsets.pending_only(group_id)]
@@ -252,9 +252,9 @@ def tombstones(group: Group, offsets: OffsetStore) -> Records:
 
 
 def expired(group: Group, offsets: OffsetStore, *, now_ms: int, retention_ms: int) -> Records:
-    """What removes a group's expired offsets, and the group once it has neither members nor any.
+    """Tombstones for expired offsets, and for the group if it has no members or offsets left.
 
-    What an undecided transaction is about to move stays.
+    An offset with a pending transactional commit is kept.
 
     Args:
         now_ms: since 1970.

@@ -1,4 +1,4 @@
-"""What members ask of a classic group and what they hear, free of protocol versions."""
+"""Classic group requests and responses, independent of protocol versions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NO_RETENTION: Final = -1
 
 
 class MemberProtocol(NamedTuple):
-    """A way to share out work that a member supports, with its metadata for the leader."""
+    """An assignment protocol that a member supports, with its metadata for the leader."""
 
     name: str
     metadata: bytes
@@ -84,7 +84,7 @@ class SyncResult(NamedTuple):
 
 
 class LeavingMember(NamedTuple):
-    """One member that leaves; with an empty member id, whoever has the instance id."""
+    """A leaving member; identified by instance id if the member id is empty."""
 
     member_id: str
     group_instance_id: str | None = None
@@ -92,7 +92,7 @@ class LeavingMember(NamedTuple):
 
 
 class LeaveOutcome(NamedTuple):
-    """What became of one `LeavingMember`."""
+    """The outcome for one `LeavingMember`."""
 
     member_id: str
     group_instance_id: str | None

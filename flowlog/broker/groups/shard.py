@@ -1,6 +1,6 @@
 """`GroupShard`: every group of one partition of `__consumer_offsets`, as a pure machine.
 
-Durable are `stored` and `offsets`, which only `replay` changes; members, timers and parked
+`stored` and `offsets` are durable, and only `replay` changes them; members, timers and parked
 requests live in `groups`. A group exists from its first join or commit until a tombstone.
 """
 
@@ -59,7 +59,7 @@ ON_TIMER: Final[Mapping[GroupKind, Callable[[Any, Now], Iterable[GroupsRecord]]]
     GroupKind.CONSUMER: consumer_heartbeats.on_timer,
     GroupKind.SHARE: share_heartbeats.on_timer,
 }
-"""What is due at that moment: the records to write, in one decision."""
+"""Timer handlers by group type; each returns the records to write in one decision."""
 
 
 def replay_offset(shard: GroupShard, record: OffsetRecord) -> None:
@@ -69,7 +69,7 @@ def replay_offset(shard: GroupShard, record: OffsetRecord) -> None:
 
 
 def replay_transactional_offset(shard: GroupShard, record: TransactionalOffset) -> None:
-    """The group exists from then on, also where it turns out that nothing was committed."""
+    """Replay a pending offset. This creates the group, even if the transaction later aborts."""
     shard.offsets.replay_pending(record)
     group_id = record.offset.group_id
     if group_id not in shard.groups:
@@ -81,7 +81,7 @@ def replay_transaction_end(shard: GroupShard, record: TransactionEnd) -> None:
 
 
 def replay_classic(shard: GroupShard, record: GroupRecord) -> None:
-    """What is durable of a classic group; its members are taken up when the shard is loaded."""
+    """Replay a classic group's durable state; members are restored once the shard has loaded."""
     group_id = record.group_id
     if record.stored is None:
         shard.stored.pop(group_id, None)
@@ -104,13 +104,13 @@ MODERN_GROUPS: Final[Mapping[GroupKind, type[ConsumerGroup] | type[ShareGroup]]]
 
 
 def replay_modern(shard: GroupShard, record: Any) -> None:
-    """The first record of a group brings it into being, its epoch's tombstone ends it."""
+    """A group's first record creates it; the tombstone of its epoch record deletes it."""
     group_id, unwritten = record.group_id, shard.context.unwritten_groups
     group_type = MODERN_GROUPS[record.kind]
     group: Any = shard.groups.get(group_id)
     if not isinstance(group, group_type):
         if record[-1] is None:
-            return  # what is left of a group that is gone
+            return  # a leftover tombstone of a deleted group
         group = unwritten.pop(group_id, None)
         if not isinstance(group, group_type):
             group = group_type(group_id, shard.context)
@@ -137,7 +137,7 @@ Rec = TypeVar("Rec")
 
 
 class GroupShard:
-    """The machine of a shard of the group coordinator."""
+    """The state machine of one group coordinator shard."""
 
     def __init__(self, context: GroupContext) -> None:
         self.context = context
@@ -224,7 +224,7 @@ class GroupShard:
         self._deadlines.schedule(group.group_id, group.next_deadline_ms())
 
     def _reschedule_now(self, group_id: str) -> None:
-        """Keep the deadline of whatever group has that id now right."""
+        """Update the deadline of the group that currently has this id."""
         group = self.groups.get(group_id)
         if group is not None:
             self._reschedule(group)
@@ -232,7 +232,7 @@ class GroupShard:
     # Members.
 
     def join(self, request: Join, now: Now) -> JoinDecision:
-        """Decide a JoinGroup. A new member brings its group into being, even one that is refused."""
+        """Decide a JoinGroup. A new member creates its group, even if the join is rejected."""
         group = self.groups.get(request.group_id)
         if isinstance(group, ConsumerGroup):
             return self._join_consumer_group(group, request, now)
@@ -246,7 +246,7 @@ class GroupShard:
         return self._with_deadline(group.group_id, joining.join(group, request, now))
 
     def _join_consumer_group(self, group: ConsumerGroup, request: Join, now: Now) -> JoinDecision:
-        """One that is empty becomes a classic group again; its offsets stay."""
+        """Join a consumer group; an empty one becomes a classic group and keeps its offsets."""
         group_id = request.group_id
         if group.state.members:
             try:
@@ -312,10 +312,10 @@ class GroupShard:
         return Decision(LeaveResult(ErrorCode.none, left))
 
     def consumer_heartbeat(self, request: ConsumerHeartbeat, now: Now) -> HeartbeatDecision:
-        """Decide a ConsumerGroupHeartbeat; epoch 0 brings the group into being.
+        """Decide a ConsumerGroupHeartbeat; epoch 0 creates a missing group.
 
         Raises:
-            KafkaError: what the member hears instead.
+            KafkaError: the error to return to the member.
         """
         group = self.groups.get(request.group_id)
         if isinstance(group, ConsumerGroup):
@@ -327,10 +327,10 @@ class GroupShard:
             return self._with_deadline(request.group_id, decision)
 
     def share_heartbeat(self, request: ShareHeartbeat, now: Now) -> HeartbeatDecision:
-        """Decide a ShareGroupHeartbeat; epoch 0 brings the group into being.
+        """Decide a ShareGroupHeartbeat; epoch 0 creates a missing group.
 
         Raises:
-            KafkaError: what the member hears instead.
+            KafkaError: the error to return to the member.
         """
         group = self.groups.get(request.group_id)
         if isinstance(group, ShareGroup):
@@ -344,7 +344,7 @@ class GroupShard:
     def decide_share_states(
         self, group_id: str, decide: Callable[[ShareDraft], Decision[None, ShareRecord]], now: Now
     ) -> Decision[None, ShareRecord]:
-        """Decide about a share group's states; what is written brings the group into being.
+        """Decide a change to a group's share states; writing it creates a missing group.
 
         Raises:
             KafkaError: GROUP_ID_NOT_FOUND: it is of another kind.
@@ -356,7 +356,7 @@ class GroupShard:
 
     @contextmanager
     def _deciding(self) -> Iterator[None]:
-        """A group that came into being for a decision that is not made is forgotten."""
+        """Discard newly created groups if the decision raises `KafkaError`."""
         try:
             yield
         except KafkaError:
@@ -364,9 +364,9 @@ class GroupShard:
             raise
 
     def _with_deadline(self, group_id: str, decision: Decision[R, Rec]) -> Decision[R, Rec]:
-        """Keep the group's next deadline right, now and after what follows the write.
+        """Update the group's deadline, now and after the write's callback.
 
-        A group that came into being with a write that failed is forgotten.
+        Discard a new group when its first write fails.
         """
         self._reschedule_now(group_id)
         if not decision.records:

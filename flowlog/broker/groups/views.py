@@ -1,4 +1,4 @@
-"""What operators are shown of a group: rows without behaviour."""
+"""Plain data views of groups, for operators."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """`ClassicGroup`: the state of one group of the classic protocol, and the rules about membership.
 
-What members ask is decided in `joining` and `leaving`, which also has what time brings, the phases
-of a rebalance in `rebalancing`: all of them pure, over this state. Members and timers are soft: they
-live here and not in the log, as in Kafka. Durable is `StoredGroup`, which is written when a
+`joining` and `leaving` handle member requests, `leaving` also timeouts, and `rebalancing` the
+phases of a rebalance. All are pure functions over this state. Members and timers are soft: they
+live here and not in the log, as in Kafka. Only `StoredGroup` is durable; it is written when a
 generation becomes stable or empty.
 Source: `ClassicGroup` and `GroupMetadataManager` in apache/kafka, group-coordinator.
 """
@@ -43,8 +43,8 @@ class ClassicMember:
     """Times in milliseconds; deadlines on the monotonic clock.
 
     A member that awaits a join or a sync keeps its session without heartbeats. Only a new one can
-    run out even then: it has no member id yet that it could send heartbeats with, so a parked
-    join of a client that has gone would otherwise stay for ever.
+    expire even then: it has no member id yet that it could send heartbeats with, so a parked join
+    of a client that has gone would otherwise stay for ever.
     """
 
     member_id: str
@@ -66,11 +66,11 @@ class ClassicMember:
 
     @property
     def keeps_its_session(self) -> bool:
-        """Whether it may miss its deadline, because it is waiting for us."""
+        """Whether the session cannot expire because the member awaits a response."""
         return not self.is_new and (self.join_reply is not None or self.sync_reply is not None)
 
     def metadata(self, protocol_name: str) -> bytes:
-        """What it says about itself under that protocol, which it must support."""
+        """The member's metadata for the protocol, which it must support."""
         for protocol in self.protocols:
             if protocol.name == protocol_name:
                 return protocol.metadata
@@ -82,20 +82,20 @@ class ClassicMember:
 
 
 class Members:
-    """Members by id, in the order in which they came."""
+    """Members by id, in join order."""
 
     def __init__(self) -> None:
         self._by_id: dict[str, ClassicMember] = {}
         self._ids_by_instance: dict[str, str] = {}
         self._supporters: Counter[str] = Counter()  # members by protocol name
         self.awaiting_join_count = 0
-        self.pending: dict[str, int] = {}  # ids given out, not yet joined with: their deadlines
+        self.pending: dict[str, int] = {}  # join deadlines by pending member id
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     def __iter__(self) -> Iterator[ClassicMember]:
-        """Over a copy: members may be removed on the way."""
+        """Iterate over a copy, so that members can be removed meanwhile."""
         return iter(tuple(self._by_id.values()))
 
     def __contains__(self, member_id: str) -> bool:
@@ -138,7 +138,7 @@ class Members:
         return member
 
     def rename(self, member: ClassicMember, new_member_id: str) -> None:
-        """Give a static member a new id; whoever still uses the old one is fenced by that."""
+        """Give a static member a new member id, which fences the old one."""
         assert member.group_instance_id is not None, "only static members are replaced"
         del self._by_id[member.member_id]
         member.member_id = new_member_id
@@ -161,12 +161,12 @@ class Members:
 
     @property
     def all_joined(self) -> bool:
-        """Everyone is parked and no given id is outstanding."""
+        """Whether every member has a parked join and no member id is pending."""
         return self.awaiting_join_count == len(self._by_id) and not self.pending
 
     @property
     def rebalance_timeout_ms(self) -> int:
-        """The longest that any member asks for; 0 without members."""
+        """The largest rebalance timeout of any member; 0 without members."""
         return max((member.rebalance_timeout_ms for member in self._by_id.values()), default=0)
 
     # Protocols.
@@ -262,7 +262,7 @@ class ClassicGroup:
         self.state = state
         self.state_timestamp_ms = now.wall_ms
 
-    # What all kinds of groups have.
+    # The interface common to all group types.
 
     @property
     def kind(self) -> GroupKind:
@@ -291,7 +291,7 @@ class ClassicGroup:
     # Membership.
 
     def membership_error(self, member_id: str, group_instance_id: str | None) -> ErrorCode:
-        """Whether the sender is who it says: `none`, UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID."""
+        """Validate the sender's ids: `none`, UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID."""
         if group_instance_id is not None:
             current = self.members.id_of_instance(group_instance_id)
             if current is None:
@@ -318,7 +318,7 @@ class ClassicGroup:
         member.session_deadline_ms = now_ms + member.session_timeout_ms
 
     def supports(self, protocol_type: str, protocols: tuple[MemberProtocol, ...]) -> bool:
-        """Whether a member with these protocols can share work with those who are here."""
+        """Whether these protocols are compatible with those of the current members."""
         if self.state is GroupState.EMPTY:
             return bool(protocol_type and protocols)
         return protocol_type == self.protocol_type and self.members.support_one_of(protocols)
@@ -358,20 +358,20 @@ class ClassicGroup:
         return ErrorCode.none
 
     def on_commit(self, commit: CommitRequest, now_ms: int) -> None:
-        """A commit counts as a heartbeat where the group is not busy."""
+        """A commit counts as a heartbeat while the group is stable or preparing a rebalance."""
         if self.state in COMMITS_EXTEND_SESSIONS:
             self.extend_session(self.members[commit.member_id], now_ms)
 
     def fetch_error(self, member_id: str | None, member_epoch: int) -> ErrorCode:
-        """Anybody may read the offsets; what a client says of epochs is ignored, as in Kafka."""
+        """Any client may fetch offsets; the member epoch is ignored, as in Kafka."""
         return ErrorCode.none
 
     def unused_since_ms(self, committed: CommittedOffset) -> int | None:
-        """Since when an offset that nobody is subscribed to has been of no use.
+        """When the retention period starts for an offset of an unsubscribed topic.
 
         A group without members keeps its offsets for a time after it became empty. A group with
-        members loses some only while we know what they consume. A group that never had members
-        goes by the time of each commit.
+        members expires offsets only while their subscriptions are known. A group that never had
+        members goes by the time of each commit.
         Source: `ClassicGroup.offsetExpirationCondition` in apache/kafka.
         """
         if self.protocol_type is not None:
@@ -387,11 +387,11 @@ class ClassicGroup:
         return self.protocol_type == CONSUMER_PROTOCOL_TYPE
 
     def is_subscribed_to(self, topic: str) -> bool:
-        """Whether a member consumes the topic; assumed of consumers that we cannot read."""
+        """Whether a member consumes the topic; assumed if subscriptions cannot be decoded."""
         return self.is_consumer_group if self.topics is None else topic in self.topics
 
     def refresh_topics(self) -> None:
-        """Find out anew what the members subscribe to, after members or protocol changed."""
+        """Recompute the subscribed topics after the members or the protocol changed."""
         self.topics = self._read_topics()
 
     def _read_topics(self) -> frozenset[str] | None:
@@ -414,7 +414,7 @@ class ClassicGroup:
     def next_deadline_ms(self) -> int | None:
         """When `leaving.on_timer` next has work.
 
-        Heartbeats and commits only move it later, so whoever sleeps until it need not be told.
+        Heartbeats and commits only move it later, so they need not wake the timer.
         """
         deadlines = [m.session_deadline_ms for m in self.members]
         deadlines += (self.join_deadline_ms, self.sync_deadline_ms, *self.members.pending.values())
@@ -451,10 +451,10 @@ def _to_stored_member(member: ClassicMember, protocol: str, assignment: bytes) -
 
 
 def from_stored(group_id: str, stored: StoredGroup, config: GroupConfig, now: Now) -> ClassicGroup:
-    """The group as a new coordinator takes it up: every member's session starts now.
+    """Restore a group on a new coordinator; every member's session starts now.
 
-    Of a member's protocols only the selected one is known; one that rejoins with more of them
-    has changed, and the group rebalances.
+    Only the selected protocol is stored. A member that rejoins with more protocols counts as
+    changed and triggers a rebalance.
     """
     group = ClassicGroup(group_id, config)
     group.state = GroupState.STABLE if stored.members else GroupState.EMPTY

@@ -1,4 +1,4 @@
-"""JoinGroup, decided: who is let in, who has to wait, who is told the generation as it is.
+"""JoinGroup handling: admit a member, park it, or return the current generation.
 
 Source: `classicGroupJoinToClassicGroup` and what it calls, `GroupMetadataManager` in apache/kafka.
 KIP-394 (a member id before joining), KIP-345 (static members), KIP-814 (skipping the assignment).
@@ -56,7 +56,7 @@ def replace_static_member(
 
 
 class _Before:
-    """What a member was, in case its replacement cannot be written."""
+    """A static member's previous state, restored if its replacement cannot be written."""
 
     __slots__ = (
         "leader_id",
@@ -101,7 +101,7 @@ def _keep_stable(
     reply: Reply[JoinResult],
     before: _Before,
 ) -> JoinDecision:
-    """Write the group with the new id; then the member hears of the generation as it is."""
+    """Write the group with the new member id, then respond with the current generation."""
 
     def on_written(error: ErrorCode, now: Now) -> None:
         if member.join_reply is not reply:
@@ -119,9 +119,10 @@ def _keep_stable(
 def _unchanged(
     group: ClassicGroup, request: Join, member: ClassicMember, before: _Before
 ) -> JoinResult:
-    """The running generation. A leader must not assign again: it is told to skip that (KIP-814).
+    """Return the current generation, telling a leader to skip the assignment (KIP-814).
 
-    One whose version cannot be told is shown its old self as the leader, and so only follows.
+    A leader whose version lacks that flag is given its old member id as the leader id, so it acts
+    as a follower.
     """
     result = current_generation(group, member)
     if request.may_skip_assignment:
@@ -165,8 +166,8 @@ def refuse(request: Join, error: ErrorCode) -> JoinDecision:
 def _has_room_for(group: ClassicGroup, member_id: str) -> bool:
     """Whether group.max.size lets this member in.
 
-    While members are joining, those who have joined are counted and not those who are known: the
-    setting may have been lowered, and the last to rejoin are then the ones to go.
+    During the join phase only members that have rejoined count: the setting may have been lowered,
+    and the last to rejoin are then removed.
     """
     member = group.members.get(member_id)
     if group.state is GroupState.EMPTY:
@@ -199,7 +200,7 @@ def _join_new(group: ClassicGroup, request: Join, now: Now) -> JoinDecision:
 
 
 def _add(group: ClassicGroup, request: Join, member_id: str, now: Now) -> JoinDecision:
-    """Let a new member in and park it until the generation that it will be part of."""
+    """Add a new member and park its join until the next generation."""
     reply: Reply[JoinResult] = Reply()
     member = ClassicMember(
         member_id=member_id,
@@ -223,7 +224,7 @@ def _add(group: ClassicGroup, request: Join, member_id: str, now: Now) -> JoinDe
 
 
 def _rejoin(group: ClassicGroup, request: Join, member: ClassicMember, now: Now) -> JoinDecision:
-    """A known member: part of a rebalance, a reason for one, or a retry after a lost answer."""
+    """Handle a known member's join: it joins a rebalance, triggers one, or is a retry."""
     state = group.state
     changed = member.protocols != request.protocols
     if state is GroupState.EMPTY:

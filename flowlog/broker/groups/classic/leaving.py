@@ -1,4 +1,4 @@
-"""How members go: by LeaveGroup, or because their time is up (sessions, joining, syncing).
+"""Member removal: by LeaveGroup, or by a session, join or sync timeout.
 
 Source: `classicGroupLeaveToClassicGroup`, `GroupMetadataManager` in apache/kafka; KIP-345 (removal
 by instance id, batches), KIP-800 (reasons).
@@ -78,7 +78,7 @@ def on_timer(group: ClassicGroup, now: Now) -> Records:
 
 
 def _expire_pending(group: ClassicGroup, now: Now) -> Records:
-    """Member ids that were given out and never joined with are waited for no longer."""
+    """Expire pending member ids that were issued but never used to join."""
     pending = group.members.pending
     for member_id in [i for i, deadline_ms in pending.items() if deadline_ms <= now.monotonic_ms]:
         logger.info("group %s: %s never joined with its id", group.group_id, member_id)
@@ -93,7 +93,7 @@ def _expire_sessions(group: ClassicGroup, now: Now) -> Records:
         if deadline_ms is None or deadline_ms > now.monotonic_ms:
             continue
         if member.keeps_its_session:
-            member.session_deadline_ms = None  # starts again with the answer that it waits for
+            member.session_deadline_ms = None  # restarts when its parked request is answered
         elif member.member_id in group.members:  # else the join phase ended and dropped it
             records += _end_session(group, member, now)
     return records
@@ -127,7 +127,7 @@ def _end_join_phase(group: ClassicGroup, now: Now) -> Records:
 
 
 def _end_sync_phase(group: ClassicGroup, now: Now) -> Records:
-    """Members that got a generation and never asked for their part of it are taken out."""
+    """Remove the members that joined the generation but never sent SyncGroup."""
     deadline_ms = group.sync_deadline_ms
     if deadline_ms is None or deadline_ms > now.monotonic_ms:
         return NO_RECORDS

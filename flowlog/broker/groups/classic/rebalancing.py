@@ -24,12 +24,12 @@ Records = tuple[GroupRecord, ...]
 
 NO_RECORDS: Final[Records] = ()
 SHORTEST_WAIT_MS: Final = 1_000
-"""For anybody at all to rejoin, whatever rebalance timeout the members ask for."""
+"""Minimum wait when no member has rejoined, regardless of the rebalance timeouts."""
 REBALANCEABLE: Final = (GroupState.EMPTY, GroupState.COMPLETING_REBALANCE, GroupState.STABLE)
 
 
 def prepare_or_complete(group: ClassicGroup, reason: str, now: Now) -> Records:
-    """After a change of members: begin a rebalance, or see whether the one that runs is done."""
+    """After a membership change, start a rebalance or try to complete the join phase."""
     if group.state in REBALANCEABLE:
         return prepare(group, reason, now)
     return maybe_complete_join(group, now)
@@ -67,7 +67,7 @@ def _await_first_members(group: ClassicGroup, now: Now) -> Records:
 
 
 def extend_initial_delay(group: ClassicGroup, now: Now) -> bool:
-    """Wait once more if somebody new came, at most up to the rebalance timeout in all."""
+    """Extend the delay if a new member joined, up to the rebalance timeout in total."""
     left_ms = group.initial_delay_left_ms
     if not (left_ms and group.newcomers):
         return False
@@ -89,7 +89,7 @@ def maybe_complete_join(group: ClassicGroup, now: Now) -> Records:
 
 
 def complete_join(group: ClassicGroup, now: Now) -> Records:
-    """End the join phase with whoever is there; static members stay even when they are not."""
+    """End the join phase; remove dynamic members that did not rejoin, but keep static ones."""
     group.join_deadline_ms = None
     group.initial_delay_left_ms = None
     for member in group.members:
@@ -147,7 +147,7 @@ def _begin_generation(group: ClassicGroup, now: Now) -> None:
 
 
 def current_generation(group: ClassicGroup, member: ClassicMember) -> JoinResult:
-    """What a member hears that has joined; the leader hears who else has."""
+    """The join result for the current generation; the leader also gets the member list."""
     is_leader = group.is_leader(member.member_id)
     return JoinResult(
         ErrorCode.none,
@@ -161,7 +161,7 @@ def current_generation(group: ClassicGroup, member: ClassicMember) -> JoinResult
 
 
 def assign(group: ClassicGroup, assignments: dict[str, bytes], now: Now) -> None:
-    """The leader's assignment is committed: give it to all who wait; the group is stable."""
+    """Answer parked syncs with the leader's committed assignment; the group becomes stable."""
     for member in group.members:
         member.assignment = assignments.get(member.member_id, b"")
         result = SyncResult(
@@ -172,7 +172,7 @@ def assign(group: ClassicGroup, assignments: dict[str, bytes], now: Now) -> None
 
 
 def fail_assignment(group: ClassicGroup, error: ErrorCode, now: Now) -> None:
-    """No assignment of this generation holds; all who wait for one hear `error`."""
+    """Clear this generation's assignments and fail parked syncs with `error`."""
     assert group.state is GroupState.COMPLETING_REBALANCE, f"{group.group_id}: {group.state}"
     for member in group.members:
         member.assignment = b""
@@ -188,7 +188,7 @@ def answer_sync(group: ClassicGroup, member: ClassicMember, result: SyncResult, 
 
 
 def remove(group: ClassicGroup, member: ClassicMember) -> None:
-    """Take a member out; if it waits for something it hears that it is unknown, and may rejoin."""
+    """Remove a member; its parked requests fail with UNKNOWN_MEMBER_ID, and it may rejoin."""
     unknown = ErrorCode.unknown_member_id
     group.members.answer_join(member, JoinResult(unknown, UNKNOWN_MEMBER_ID))
     if member.sync_reply is not None:
@@ -201,7 +201,7 @@ def remove(group: ClassicGroup, member: ClassicMember) -> None:
 
 
 def park(group: ClassicGroup, request: Join, member: ClassicMember) -> Reply[JoinResult]:
-    """Take over what the member says now, and let it wait.
+    """Update the member from the request and park its join.
 
     A join of the same member that is still parked is superseded: its client has given up on it,
     or it would not ask again.
@@ -216,14 +216,14 @@ def park(group: ClassicGroup, request: Join, member: ClassicMember) -> Reply[Joi
 
 
 def display_name(member: ClassicMember) -> str:
-    """How reasons and log lines call a member."""
+    """The member's name in rebalance reasons and log lines."""
     if member.group_instance_id is None:
         return member.member_id
     return f"{member.member_id} (instance {member.group_instance_id})"
 
 
 def answer_all_parked(group: ClassicGroup, error: ErrorCode) -> None:
-    """The group is served elsewhere from now on: nobody may be left waiting here."""
+    """Fail all parked requests, because the group has moved to another coordinator."""
     for member in group.members:
         group.members.answer_join(member, JoinResult(error, member.member_id))
         if member.sync_reply is not None:

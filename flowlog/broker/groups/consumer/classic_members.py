@@ -1,9 +1,9 @@
 """Members of the classic protocol inside a KIP-848 group: JoinGroup, SyncGroup, Heartbeat and
 LeaveGroup, in terms of epochs.
 
-A join is a full heartbeat: the member epoch is its generation, and it is given what is free for
-it at once. It hears REBALANCE_IN_PROGRESS where a KIP-848 member would be told to give up or take
-partitions, and joins again. Nobody leads and nobody waits for others.
+A join is a full heartbeat: the member epoch is its generation, and it is given its free target
+partitions at once. It gets REBALANCE_IN_PROGRESS where a KIP-848 member would be told to give up or
+take partitions, and joins again. There is no leader, and members do not wait for each other.
 Source: `classicGroupJoinToConsumerGroup` and its neighbours, `GroupMetadataManager` in
 apache/kafka; KIP-848, "Supporting Online Consumer Group Upgrade".
 """
@@ -59,7 +59,7 @@ def join(draft: ConsumerDraft, request: Join) -> JoinDecision:
     """Decide a JoinGroup.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     member_id = request.member_id or request.new_member_id
     draft.check_room(member_id, draft.group.context.config.consumer_max_size)
@@ -101,7 +101,7 @@ def _subscription(draft: ConsumerDraft, request: Join) -> Subscription:
         try:
             return decode_subscription(request.protocols[0].metadata)
         except ValueError:
-            pass  # no consumer: nothing that we could assign to it
+            pass  # not a consumer, so nothing can be assigned to it
     raise KafkaError(
         ErrorCode.inconsistent_group_protocol,
         f"Member {request.member_id}'s protocols are not supported.",
@@ -109,7 +109,7 @@ def _subscription(draft: ConsumerDraft, request: Join) -> Subscription:
 
 
 def _take_place(draft: ConsumerDraft, request: Join, member_id: str) -> bool:
-    """Take over a static member's place; whether it has been one of KIP-848."""
+    """Replace a static member; return whether the old member used the KIP-848 protocol."""
     instance_id = request.group_instance_id
     if instance_id is None:
         return False
@@ -156,7 +156,7 @@ def sync(group: ConsumerGroup, request: Sync, now: Now) -> SyncResult:
     """Decide a SyncGroup.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     member_id = request.member_id
     classic = _check_member(group, member_id, request.group_instance_id, request.generation_id)
@@ -189,10 +189,10 @@ def heartbeat(
     generation_id: int,
     now_ms: int,
 ) -> ErrorCode:
-    """Decide a Heartbeat: REBALANCE_IN_PROGRESS where joining again brings the member on.
+    """Decide a Heartbeat: REBALANCE_IN_PROGRESS if the member must rejoin to make progress.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     classic = _check_member(group, member_id, instance_id, generation_id)
     group.timers.start(member_id, Waiting.SESSION, now_ms + classic.session_timeout_ms)
@@ -256,7 +256,7 @@ def leave(draft: ConsumerDraft, members: Sequence[LeavingMember]) -> LeaveDecisi
 
 
 def _find(draft: ConsumerDraft, leaving: LeavingMember) -> str:
-    """The member that is meant; an operator may name an instance id alone.
+    """Resolve the leaving member's id; an operator may name an instance id alone.
 
     Raises:
         KafkaError: UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.

@@ -1,4 +1,4 @@
-"""`ConsumerDraft`: one decision about a KIP-848 group in the making."""
+"""`ConsumerDraft`: builds one decision about a KIP-848 group."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from .reconciling import Goal, Reported, reconcile
 
 
 def preferred_assignor(state: ConsumerState, offered: tuple[str, ...]) -> str:
-    """The assignor that most members ask for; the first on offer where nobody asks.
+    """The assignor that most members request, or the first configured one if none do.
 
-    A broker that offers fewer than it did may find members that ask for one of the others.
+    Members may request an assignor that the broker no longer offers.
     """
     votes = Counter(m.assignor for m in state.members.values() if m.assignor in offered)
     return max(offered, key=lambda name: (votes[name], -offered.index(name)))
@@ -39,7 +39,7 @@ def preferred_assignor(state: ConsumerState, offered: tuple[str, ...]) -> str:
 def compute_target(
     state: ConsumerState, context: GroupContext, settings: GroupSettings
 ) -> Mapping[str, Target]:
-    """What each member is to have, by member id."""
+    """Compute the target assignment, by member id."""
     name = preferred_assignor(state, context.config.consumer_assignors)
     group = group_spec(state, context.topics)
     assignment = ASSIGNORS[name](group._replace(together=settings.topics_together))
@@ -47,7 +47,7 @@ def compute_target(
 
 
 def group_spec(state: ConsumerState, topics: Topics) -> GroupSpec:
-    """The group, without the topics that do not exist."""
+    """The assignor's input, omitting topics that do not exist."""
     found = {n: topic for n in state.subscribed_topics() if (topic := topics.named(n)) is not None}
     members = {
         member_id: MemberSpec(
@@ -74,7 +74,7 @@ MATCHING_STEPS_MAX: Final = 300_000  # of one decision: 10,000 topics, or about 
 
 
 class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord]):
-    """Adds static members, expressions, and partitions that are given up before others get them."""
+    """Adds static members, regex subscriptions, and revocation before reassignment."""
 
     group: ConsumerGroup
     state: ConsumerState
@@ -87,7 +87,7 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
     # Members.
 
     def replace_member(self, old_id: str, new_id: str) -> None:
-        """A static member is back under another id: it takes over everything (KIP-345)."""
+        """Move a returning static member's state to its new member id (KIP-345)."""
         metadata = self.state.members[old_id]
         target = self.state.targets.get(old_id, NOTHING)
         held = self.state.held_by(old_id)
@@ -100,7 +100,7 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
     # Topics.
 
     def follow_regexes(self, wanted: str) -> None:
-        """Resolve an expression that is new; forget one that nobody uses any more."""
+        """Resolve a new regex subscription and drop unused ones."""
         regexes = self.state.regexes
         if wanted and wanted not in regexes and not self._resolve(wanted):
             self.group.topics_version = UNSEEN
@@ -115,10 +115,10 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
             del self.group.matching_topics[regex]
 
     def _resolve(self, regex: str) -> bool:
-        """Find the topics that match; whether all were looked at.
+        """Find the topics that match; return whether all topics were checked.
 
         An expensive expression over many topics takes several heartbeats. Until it is done its
-        members have the topics of before, as in Kafka, which resolves them in the background.
+        members keep their previous topics, as in Kafka, which resolves them in the background.
         """
         matching = self.group.matching_topics.setdefault(regex, MatchingTopics(regex))
         names = matching.among(self.topics.names(), self._matching_budget)
@@ -147,10 +147,10 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
     def reconcile(
         self, member_id: str, owned: Reported | None, *, subscription_changed: bool
     ) -> CurrentAssignment:
-        """Take the member's next step; with the consumer protocol it has a time for giving up.
+        """Advance the member towards its target; in the consumer protocol revocation is timed.
 
         Raises:
-            KafkaError: it must start anew.
+            KafkaError: the member must rejoin.
         """
         state = self.state
         goal = Goal(
@@ -168,7 +168,7 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
         return self.state.owners.get((topic_id, partition), member_id) != member_id
 
     def time_revocation(self, member_id: str, current: CurrentAssignment) -> None:
-        """Start, or stop, the time that a member has to give partitions up."""
+        """Start or stop the member's revocation timeout."""
         timers = self.group.timers
         if current.state is not MemberState.UNREVOKED:
             timers.stop(member_id, Waiting.REVOCATION)

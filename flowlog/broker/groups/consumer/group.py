@@ -1,4 +1,4 @@
-"""`ConsumerGroup`: one group of KIP-848, with what is soft about it."""
+"""`ConsumerGroup`: one KIP-848 group, including its non-durable state."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ ConsumerRecord: TypeAlias = ModernRecord[MemberMetadata, CurrentAssignment] | Re
 
 
 class ConsumerState(ModernState[MemberMetadata, CurrentAssignment, RegexRecord]):
-    """Beside members and targets: static members, expressions, and who has which partition.
+    """Adds static members, resolved regexes and partition owners to the common state.
 
-    `owners` names for each partition the one member that holds it, or still has to give it up.
+    `owners` maps each partition to the one member that holds it or has yet to revoke it.
     """
 
     kind = GroupKind.CONSUMER
@@ -59,7 +59,7 @@ class ConsumerState(ModernState[MemberMetadata, CurrentAssignment, RegexRecord])
         return copied
 
     def topics_of(self, member: MemberMetadata) -> frozenset[str]:
-        """By name or by expression."""
+        """The topics that the member subscribes to, by name or by regex."""
         resolved = self.regexes.get(member.regex)
         if resolved is None:
             return member.topics
@@ -89,12 +89,12 @@ class ConsumerState(ModernState[MemberMetadata, CurrentAssignment, RegexRecord])
                 self.static_ids[metadata.instance_id] = member_id
 
     def _forget_instance(self, instance_id: str | None, member_id: str) -> None:
-        """Unless another member has taken its place meanwhile."""
+        """Drop the instance id's mapping, unless another member has taken it over."""
         if instance_id is not None and self.static_ids.get(instance_id) == member_id:
             del self.static_ids[instance_id]
 
     def _note_owner(self, member_id: str, current: CurrentAssignment | None) -> None:
-        """A compacted log may tell of a new owner before it tells that the old one let go."""
+        """Update `owners`. A compacted log may show the new owner before the revocation."""
         before = self.current.get(member_id)
         if before is not None:
             for partition in _partitions(before):
@@ -116,7 +116,7 @@ NO_PARTITIONS: Final[Mapping[int, int]] = {}
 
 
 class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord]):
-    """Its members commit offsets, and give partitions up before others get them."""
+    """A group whose members commit offsets and revoke partitions before reassignment."""
 
     state: ConsumerState
     state_type = ConsumerState
@@ -149,7 +149,7 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         return ErrorCode.none
 
     def on_loaded(self, now: Now) -> None:
-        """Every member's session starts now, and what it has to give up is waited for again."""
+        """Restart every member's session timeout and any pending revocation timeout."""
         settings = self.context.settings(self.group_id)
         for member_id, member in self.state.members.items():
             session_ms = settings.consumer_session_timeout_ms
@@ -198,7 +198,7 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         return None
 
     def on_commit(self, commit: CommitRequest, now_ms: int) -> None:
-        """A commit is no heartbeat here: those have a rhythm of their own."""
+        """A commit does not count as a heartbeat; heartbeats follow their own interval."""
 
     def fetch_error(self, member_id: str | None, member_epoch: int) -> ErrorCode:
         if member_id is None and member_epoch < 0:

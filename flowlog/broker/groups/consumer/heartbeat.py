@@ -1,7 +1,7 @@
-"""ConsumerGroupHeartbeat, decided: who is in, who has what, and what a member does next.
+"""ConsumerGroupHeartbeat handling: membership, target assignment and reconciliation.
 
     1. the member joins, or says what has changed; new subscriptions raise the group's epoch
-    2. a new epoch gets a target: who is to have what
+    2. a new epoch gets a target: an assignment for each member
     3. the member takes its next step towards the target
 
 Source: `GroupMetadataManager.consumerGroupHeartbeat` in apache/kafka, group-coordinator; KIP-848.
@@ -48,7 +48,7 @@ NOT_GIVEN: Final = -1
 
 
 class ConsumerHeartbeat(NamedTuple):
-    """ConsumerGroupHeartbeat; None (of the timeout: -1) for what has not changed."""
+    """ConsumerGroupHeartbeat; unchanged fields are None, or -1 for the timeout."""
 
     group_id: str
     member_id: str
@@ -65,7 +65,7 @@ class ConsumerHeartbeat(NamedTuple):
 
     @property
     def is_full(self) -> bool:
-        """Whether it says everything anew: the member joins, or has lost an answer."""
+        """Whether this is a full request: the member is joining or has lost a response."""
         return self.member_epoch == 0 or (
             self.rebalance_timeout_ms != NOT_GIVEN
             and (self.topics is not None or self.regex is not None)
@@ -74,7 +74,7 @@ class ConsumerHeartbeat(NamedTuple):
 
 
 def check_request(request: ConsumerHeartbeat, assignors: tuple[str, ...]) -> None:
-    """What can be said without knowing the group.
+    """Validate the request, independently of group state.
 
     Raises:
         KafkaError: INVALID_REQUEST or UNSUPPORTED_ASSIGNOR.
@@ -112,10 +112,10 @@ def _check_joining(request: ConsumerHeartbeat) -> None:
 
 
 def check_epoch(current: CurrentAssignment, epoch: int, owned: Reported | None) -> None:
-    """Whether a member is where we think it is; 0 is a member that starts anew.
+    """Validate the member epoch; 0 means that the member is joining or rejoining.
 
-    It may be one step behind, with nothing that it has lost since: the answer that told it to go
-    on may not have reached it.
+    The previous epoch is accepted if the member owns only partitions still assigned to it: the
+    response with the new epoch may have been lost.
 
     Raises:
         KafkaError: FENCED_MEMBER_EPOCH.
@@ -135,7 +135,7 @@ def _is_within(owned: Reported | None, assigned: Owned) -> bool:
 
 
 def check_static(state: ConsumerState, member_id: str, instance_id: str) -> None:
-    """Whether the static member is this one.
+    """Check that the instance id belongs to this member id.
 
     Raises:
         KafkaError: UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.
@@ -152,7 +152,7 @@ def check_static(state: ConsumerState, member_id: str, instance_id: str) -> None
 
 
 def check_released(state: ConsumerState, present: str, member_id: str, instance_id: str) -> None:
-    """Whether a static member's place is free: the one before has said that it goes for now.
+    """Check that the instance id's previous owner released it by leaving temporarily.
 
     Raises:
         KafkaError: UNRELEASED_INSTANCE_ID.
@@ -168,7 +168,7 @@ def check_released(state: ConsumerState, present: str, member_id: str, instance_
 def unchanged_heartbeat(
     group: ConsumerGroup, request: ConsumerHeartbeat, now_ms: int
 ) -> HeartbeatResult | None:
-    """The answer to a heartbeat that changes nothing, as nearly all do; None: look closer."""
+    """Fast path for the usual heartbeat that changes nothing; None if it needs full handling."""
     state = group.state
     current = state.current.get(request.member_id)
     if current is None or current.state is not MemberState.STABLE:
@@ -203,10 +203,10 @@ def unchanged_heartbeat(
 def decide(
     context: GroupContext, group: Group | None, request: ConsumerHeartbeat, now: Now
 ) -> HeartbeatDecision:
-    """Decide any heartbeat; epoch 0 brings the group into being.
+    """Decide any heartbeat; epoch 0 creates a missing group.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     check_request(request, context.config.consumer_assignors)
     joins = request.member_epoch == JOIN_EPOCH
@@ -218,7 +218,7 @@ def heartbeat(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDeci
     """Decide a heartbeat of a member that joins or stays.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     member_id = request.member_id
     draft.check_room(member_id, draft.group.context.config.consumer_max_size)
@@ -243,7 +243,7 @@ def heartbeat(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDeci
 
 
 def _check_identity(draft: ConsumerDraft, request: ConsumerHeartbeat) -> None:
-    """See that the sender may go on under its member id; take over a static member's place."""
+    """Validate the sender's ids and epoch, or let it replace a static member."""
     state, member_id = draft.state, request.member_id
     joins = request.member_epoch == 0
     if request.instance_id is None:
@@ -262,7 +262,7 @@ def _check_identity(draft: ConsumerDraft, request: ConsumerHeartbeat) -> None:
 
 
 def _updated(before: MemberMetadata, request: ConsumerHeartbeat) -> MemberMetadata:
-    """What the member is known to be now: what it says, else what it said before.
+    """Merge the request's fields into the member's previous metadata.
 
     Raises:
         KafkaError: INVALID_REGULAR_EXPRESSION.
@@ -290,7 +290,7 @@ def _updated(before: MemberMetadata, request: ConsumerHeartbeat) -> MemberMetada
 
 
 def update_member(draft: ConsumerDraft, member_id: str, metadata: MemberMetadata) -> bool:
-    """Note the member as it is now, and raise the group's epoch if that or the topics ask for it.
+    """Update the member; bump the group epoch if its subscription or the topics changed.
 
     Returns whether the member's own subscription changed.
     """
@@ -311,7 +311,7 @@ def update_member(draft: ConsumerDraft, member_id: str, metadata: MemberMetadata
 
 
 def leave(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDecision:
-    """Decide a heartbeat with one of the epochs of members that go.
+    """Decide a heartbeat that carries a leave epoch.
 
     Raises:
         KafkaError: UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID.
@@ -332,7 +332,7 @@ def leave(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDecision
 
 
 def remove(draft: ConsumerDraft, member_ids: Sequence[str], reason: str) -> None:
-    """Take members out; the next heartbeat shares out what they had."""
+    """Remove members; the next heartbeat reassigns their partitions."""
     state = draft.state
     was_classic = state.classic_count == len(state.members)
     names = [state.members[m].instance_id or m for m in member_ids]
@@ -348,9 +348,9 @@ def remove(draft: ConsumerDraft, member_ids: Sequence[str], reason: str) -> None
 
 
 def on_timer(group: ConsumerGroup, now: Now) -> tuple[GroupsRecord, ...]:
-    """Take out a member that did not do in time what was to be done; the next one follows.
+    """Remove one timed-out member; later calls remove the others.
 
-    It is gone when that is written; where it cannot be, it is tried again a little later.
+    The removal takes effect once written. A failed write is retried shortly afterwards.
     """
     overdue = group.timers.overdue(now.monotonic_ms)
     if overdue is None:

@@ -1,6 +1,6 @@
 """A classic group with members becomes a KIP-848 group while it runs.
 
-Its members go on with what they have, under the classic protocol: `classic_members` serves them.
+Its members keep their assignments and the classic protocol: `classic_members` serves them.
 Source: `convertToConsumerGroup` and `ConsumerGroup.fromClassicGroup` in apache/kafka.
 """
 
@@ -47,7 +47,7 @@ from .group import ConsumerGroup
 
 
 def upgrade(context: GroupContext, classic: ClassicGroup, now: Now) -> ConsumerDraft:
-    """The group with its members, as the draft that the first member of KIP-848 continues.
+    """Convert a classic group into a draft, which the first KIP-848 member then joins.
 
     Raises:
         KafkaError: GROUP_ID_NOT_FOUND: it may not or cannot be upgraded.
@@ -97,7 +97,7 @@ def _refused(classic: ClassicGroup, reason: str) -> KafkaError:
 def _upgraded_member(
     classic: ClassicGroup, member: ClassicMember, topics: Topics
 ) -> tuple[str, MemberMetadata, Owned]:
-    """The member as it is, and what it has of topics that exist.
+    """Convert a member: return its id, metadata and owned partitions of existing topics.
 
     Raises:
         ValueError: it does not speak the consumers' protocol.
@@ -126,7 +126,7 @@ def _upgraded_member(
 
 
 def can_downgrade(draft: ConsumerDraft) -> bool:
-    """Whether those who are left in the draft all speak the classic protocol, and may go back."""
+    """Whether all remaining members use the classic protocol and a downgrade is allowed."""
     state, config = draft.state, draft.group.context.config
     return (
         0 < len(state.members) == state.classic_count <= config.max_size
@@ -137,7 +137,7 @@ def can_downgrade(draft: ConsumerDraft) -> bool:
 def downgrade(draft: ConsumerDraft, *, reason: str, rebalances: bool = True) -> None:
     """Turn the draft into a classic group of its members.
 
-    They are asked to join again; without `rebalances` they go on with what they are to have.
+    They are asked to join again; without `rebalances` they continue with their target assignments.
     """
     group, now = draft.group, draft.now
     classic = ClassicGroup(group.group_id, group.context.config)
@@ -183,9 +183,9 @@ def _downgraded_member(
 
 
 def _held(draft: ConsumerDraft, member_id: str) -> Target:
-    """What a member has until it joins again: a KIP-848 member that comes before may not get it.
+    """The partitions a member holds until it rejoins; no new KIP-848 member may get them sooner.
 
-    Kafka takes what the member was to have, and may so give a partition a second owner.
+    Kafka uses the target assignment instead, which can give a partition two owners.
     """
     current = draft.state.held_by(member_id)
     assigned, revoking = partitions_of(current.assigned), partitions_of(current.revoking)
@@ -202,10 +202,10 @@ def by_name(target: Target, topics: Topics) -> ByName:
 def draft_for(
     context: GroupContext, group: Group | None, group_id: str, now: Now, *, joins: bool
 ) -> ConsumerDraft:
-    """A decision to be made about the group.
+    """Start a draft for the group, creating or upgrading it for a joining member.
 
     Raises:
-        KafkaError: GROUP_ID_NOT_FOUND: there is none, and nobody joins, or one of another kind.
+        KafkaError: GROUP_ID_NOT_FOUND: no such group and no member joining, or wrong type.
     """
     if isinstance(group, ConsumerGroup):
         return ConsumerDraft(group, now)
@@ -217,6 +217,6 @@ def draft_for(
         return upgrade(context, group, now)
     draft = ConsumerDraft(ConsumerGroup(group_id, context), now)
     context.unwritten_groups[group_id] = draft.group
-    if group is not None:  # empty: it is replaced without a word, and its offsets stay
+    if group is not None:  # an empty group is silently replaced, and its offsets stay
         draft.records.append(GroupRecord(group_id, None))
     return draft

@@ -1,4 +1,4 @@
-"""How a member moves from what it holds towards its target, one answer at a time.
+"""Reconciliation: a member moves towards its target assignment, one response at a time.
 
     stable ──► unrevoked: gives up first, stays in its epoch
        │           │ no longer reports what it was asked to give up
@@ -27,10 +27,10 @@ Reported: TypeAlias = Mapping[UUID, Set[int]]
 
 
 class Goal(NamedTuple):
-    """Where a member is to get to.
+    """The target that a member reconciles towards.
 
-    `subscribed` are the topics that it consumes now: it gives up others at once, also while the
-    target does not say so yet. `is_owned` says whether another member holds a partition.
+    `subscribed` are the topics that it consumes now: others are revoked at once, even before the
+    target changes. `is_owned` says whether another member holds a partition.
     """
 
     epoch: int
@@ -65,7 +65,7 @@ def reconcile(
 def _unsubscribed(
     current: CurrentAssignment, goal: Goal, reported: Reported | None
 ) -> CurrentAssignment:
-    """Ask back what the member does not consume any more."""
+    """Revoke the partitions of topics that the member no longer subscribes to."""
     if not goal.subscription_changed:
         return current
     gone = {t: owned for t, owned in current.assigned.items() if t not in goal.subscribed}
@@ -100,7 +100,7 @@ def _next(current: CurrentAssignment, goal: Goal, reported: Reported | None) -> 
 
 
 def _given(kept: Owned, goal: Goal) -> tuple[dict[UUID, set[int]], bool]:
-    """What of the target the member does not have and may take, and whether that is all."""
+    """The free target partitions that the member lacks, and whether they complete its target."""
     given: dict[UUID, set[int]] = {}
     is_complete = True
     for topic_id, partitions in goal.target.items():

@@ -61,7 +61,7 @@ def _encode_member(member: StoredMember) -> bytes:
 
 
 def decode_value(data: bytes) -> StoredGroup:
-    """Raises `ValueError` for bytes that are no group value of version 0 to 4."""
+    """Raises `ValueError` for bytes that are not a group value of version 0 to 4."""
     fields = FieldReader(data)
     version = fields.int16()
     if not 0 <= version <= NEWEST_VALUE_VERSION:

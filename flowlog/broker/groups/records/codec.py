@@ -54,7 +54,7 @@ _DECODERS: Final[Mapping[int, Callable[[FieldReader, bytes | None], GroupsRecord
     classic.KEY_VERSION: _decode_group,
     **{f.key_kind: f.decode for f in FORMATS},
 }
-"""Each is given the key behind its kind, and the value (None: a tombstone)."""
+"""Each decoder takes the key, read past its kind, and the value (None for a tombstone)."""
 
 
 def encode(record: GroupsRecord) -> LogEntry:
@@ -72,7 +72,7 @@ def decode(entry: LogEntry) -> GroupsRecord | None:
     """The record; None for a kind that we do not know.
 
     Raises:
-        ValueError: the bytes are not what their version says.
+        ValueError: the bytes do not match their version's format.
     """
     if isinstance(entry, CoordinatorMarker):
         return TransactionEnd(entry)

@@ -65,23 +65,23 @@ LEAVE_FOR_NOW_EPOCH: Final = -2  # of a static member that says it will be back 
 
 
 class MemberState(enum.Enum):
-    """Where a member is on its way to its target. Values are the numbers in the log."""
+    """A member's reconciliation state. Values are the numbers in the log."""
 
-    STABLE = 0  # it has what it was to have in its epoch
+    STABLE = 0  # it holds the target assignment of its epoch
     UNREVOKED = 1  # it has been asked to give up partitions and has not said that it did
     UNRELEASED = 2  # it waits for partitions that others have not given up yet
     UNKNOWN = 127  # a state of a newer broker
 
 
 class ClassicMetadata(NamedTuple):
-    """What a member that speaks the classic protocol said when it joined."""
+    """The JoinGroup metadata of a member that uses the classic protocol."""
 
     session_timeout_ms: int
     protocols: tuple[MemberProtocol, ...]
 
 
 class MemberMetadata(NamedTuple):
-    """What a member said of itself."""
+    """The metadata that a member reported."""
 
     instance_id: str | None = None
     rack_id: str | None = None
@@ -98,16 +98,16 @@ class MemberMetadata(NamedTuple):
 
 
 class CurrentAssignment(NamedTuple):
-    """What a member holds, and in which epoch."""
+    """A member's current assignment and epoch."""
 
     member_epoch: int = JOIN_EPOCH
     previous_epoch: int = JOIN_EPOCH  # before its last step
     state: MemberState = MemberState.STABLE
     assigned: Owned = NOTHING_OWNED
-    revoking: Owned = NOTHING_OWNED  # asked back, and not yet given up
+    revoking: Owned = NOTHING_OWNED  # pending revocation
 
     def in_epoch(self, member_epoch: int) -> CurrentAssignment:
-        """The same in that epoch, remembering this one: the answer that says so may be lost."""
+        """Move to `member_epoch`, keeping the previous epoch in case the response is lost."""
         return self._replace(member_epoch=member_epoch, previous_epoch=self.member_epoch)
 
 
@@ -115,12 +115,12 @@ JOINING: Final = CurrentAssignment()
 
 
 def partitions_of(owned: Owned) -> Target:
-    """What is owned, without the epochs."""
+    """The owned partitions, without the epochs."""
     return {topic_id: frozenset(partitions) for topic_id, partitions in owned.items()}
 
 
 class ResolvedRegex(NamedTuple):
-    """The topics that a regular expression stood for."""
+    """The topics that a regular expression matched."""
 
     topics: frozenset[str]
     version: int  # of the cluster's metadata then
@@ -240,7 +240,7 @@ def decode_current(data: bytes) -> CurrentAssignment:
 
 
 def _decode_owned(fields: FieldReader, member_epoch: int) -> Owned:
-    """Brokers before 4.3 wrote no epochs: the member's own is then as good as any."""
+    """Brokers before 4.3 wrote no assignment epochs; fall back to the member epoch."""
     owned: dict[UUID, dict[int, int]] = {}
     for _ in range(fields.array_count(compact=True)):
         topic_id = UUID(bytes=fields.raw(16))

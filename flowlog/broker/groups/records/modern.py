@@ -1,4 +1,4 @@
-"""The records that consumer groups and share groups both write: epochs, members, and who has what.
+"""The records that consumer groups and share groups both write: epochs, members, and assignments.
 
 Each kind writes them under keys of its own, and one more record that only this kind has.
 """
@@ -27,13 +27,13 @@ from flowlog.wire.record_fields import (
 )
 
 Target: TypeAlias = Mapping[UUID, frozenset[int]]
-"""Partitions by topic, none of them empty: what a member is to have."""
+"""A member's target assignment: non-empty partition sets by topic id."""
 
 NOTHING: Final[Target] = {}
 
 
 def each_partition(topics: Mapping[UUID, Iterable[int]]) -> Iterator[tuple[UUID, int]]:
-    """Every (topic id, partition) of them."""
+    """Iterate over all (topic id, partition) pairs."""
     return ((topic_id, partition) for topic_id, found in topics.items() for partition in found)
 
 
@@ -72,7 +72,7 @@ class TargetEpochRecord(NamedTuple):
 
 
 class MemberRecord(NamedTuple, Generic[M]):
-    """What a member said of itself."""
+    """The metadata that a member reported."""
 
     kind: GroupKind
     group_id: str
@@ -88,7 +88,7 @@ class TargetRecord(NamedTuple):
 
 
 class AssignmentRecord(NamedTuple, Generic[A]):
-    """What a member holds, and in which epoch."""
+    """A member's current assignment and epoch."""
 
     kind: GroupKind
     group_id: str
@@ -102,7 +102,7 @@ ModernRecord: TypeAlias = (
 
 
 class Format(NamedTuple):
-    """The bytes of a record: of a tuple with a kind of group, names that make the key, and a value."""
+    """The codec for a record, which is a tuple of group type, key names and value."""
 
     key_kind: int
     record_type: type[Any]

@@ -35,7 +35,7 @@ def encode_key(group_id: str, topic: str, partition: int) -> bytes:
 
 
 def decode_key(fields: FieldReader) -> tuple[str, str, int]:
-    """Group, topic and partition; `fields` stands behind the key's version."""
+    """Group, topic and partition; `fields` is positioned after the key's version."""
     return fields.string(), fields.string(), fields.int32()
 
 
@@ -52,7 +52,7 @@ def encode_value(committed: CommittedOffset) -> bytes:
 
 
 def decode_value(data: bytes) -> CommittedOffset:
-    """Raises `ValueError` for bytes that are no offset value of version 0 to 4."""
+    """Raises `ValueError` for bytes that are not an offset value of version 0 to 4."""
     fields = FieldReader(data)
     version = fields.int16()
     if not 0 <= version <= NEWEST_VALUE_VERSION:

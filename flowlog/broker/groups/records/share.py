@@ -52,11 +52,11 @@ from .modern import (
     encode_target_epoch,
 )
 
-STABLE: Final = 0  # the only state there is: what others have need not be given up first
+STABLE: Final = 0  # the only state: share groups need no revocation
 
 
 class ShareMember(NamedTuple):
-    """What a member said of itself."""
+    """The metadata that a member reported."""
 
     rack_id: str | None = None
     client_id: str = ""
@@ -65,7 +65,7 @@ class ShareMember(NamedTuple):
 
 
 class ShareAssignment(NamedTuple):
-    """What a member was given, and in which epoch."""
+    """A member's current assignment and epoch."""
 
     member_epoch: int = JOIN_EPOCH
     previous_epoch: int = JOIN_EPOCH  # before its last step
@@ -90,7 +90,7 @@ _NO_NAMES: Final[TopicNames] = {}
 
 
 class StatePartitions(NamedTuple):
-    """In which partitions the group has, or is to have, a state of its own (`SharePersister`)."""
+    """The partitions whose share state (`SharePersister`) exists or is being set up or deleted."""
 
     initializing: TopicStates = _NO_TOPICS
     initialized: TopicStates = _NO_TOPICS

@@ -1,4 +1,4 @@
-"""What the records of `__consumer_offsets` say, apart from their bytes."""
+"""The record types of `__consumer_offsets`, independent of their encoding."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ UNKNOWN_MS = -1
 
 
 class CommittedOffset(NamedTuple):
-    """Where a group is in a partition. Times in milliseconds since 1970; -1 for unknown."""
+    """A group's offset in a partition. Times in milliseconds since 1970; -1 for unknown."""
 
     offset: int
     leader_epoch: int = -1
@@ -35,7 +35,7 @@ class OffsetRecord(NamedTuple):
 
 
 class TransactionalOffset(NamedTuple):
-    """An offset that counts once its producer's transaction is committed, if it ever is."""
+    """An offset that takes effect only if its producer's transaction commits."""
 
     producer: RecordProducer
     offset: OffsetRecord

@@ -1,7 +1,7 @@
-"""`ShareGroupCoordinator`: the part of the group coordinator's shell that looks after share groups.
+"""`ShareGroupCoordinator`: the part of the group coordinator that handles share groups.
 
-A group's states are kept by another coordinator, so what touches them waits for it: one such
-piece of work for a group at a time, while its members' heartbeats go on.
+Another coordinator stores share state, so operations on that state wait for it. They run one at a
+time per group, while heartbeats continue.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class GroupLocks:
 
     @asynccontextmanager
     async def of(self, group_id: str) -> AsyncIterator[None]:
-        """Hold the group's lock; who comes first has it first."""
+        """Hold the group's lock; waiters acquire it in FIFO order."""
         lock, users = self._locks.get(group_id, (anyio.Lock(), 0))
         self._locks[group_id] = lock, users + 1
         try:
@@ -80,7 +80,7 @@ NOTHING_TO_DELETE: Final = "There is no offset information to delete."
 
 
 class ShareGroupCoordinator:
-    """Every share group of this broker. No method but `describe` raises `KafkaError`."""
+    """Coordinates this broker's share groups. No method but `describe` raises `KafkaError`."""
 
     def __init__(
         self, shard_of: Callable[[str], Shard], topics: Topics, persister: SharePersister
@@ -96,10 +96,10 @@ class ShareGroupCoordinator:
     # Members.
 
     def heartbeat(self, request: ShareHeartbeat) -> Answer[HeartbeatResult]:
-        """ShareGroupHeartbeat, of members that join, stay or go.
+        """ShareGroupHeartbeat, for members that join, stay or leave.
 
-        Where that makes the group consume something new, its states are made first, so that the
-        answer already says what to consume.
+        Share state for newly subscribed partitions is initialised first, so that the response can
+        already assign them.
         """
         try:
             check_group_id(request.group_id)
@@ -112,7 +112,7 @@ class ShareGroupCoordinator:
         return self._heartbeat_later(shard, request, answer)
 
     def _needs_states(self, shard: Shard, request: ShareHeartbeat) -> bool:
-        """Whether the sender stays, and its group lacks states of what it consumes."""
+        """Whether the member is staying and a subscribed partition has no share state."""
         if request.member_epoch == LEAVE_EPOCH:
             return False
         group = shard.machine.groups.get(request.group_id)
@@ -136,7 +136,7 @@ class ShareGroupCoordinator:
         )
 
     async def _make_states(self, shard: Shard, group_id: str) -> bool:
-        """Make the states that the group lacks; whether there is a point in looking again."""
+        """Initialise missing share states; return whether to rerun the heartbeat."""
         async with self._locks.of(group_id):
             group = shard.machine.groups.get(group_id)
             if not isinstance(group, ShareGroup):
@@ -163,7 +163,7 @@ class ShareGroupCoordinator:
         """A share group as it is now.
 
         Raises:
-            KafkaError: there is none, or it is not served here, or not yet.
+            KafkaError: the group does not exist, or it is not served here, or not yet.
         """
         return views.describe_share_group(share_group(self._group(group_id), group_id))
 
@@ -187,13 +187,13 @@ class ShareGroupCoordinator:
         return ErrorCode.none
 
     async def _delete_states(self, shard: Shard, group: ShareGroup, topics: set[UUID]) -> None:
-        """The group hears of it first: what is left after a crash is no state that it counts on."""
+        """Record the deletion in the group first, so it ignores state left over by a crash."""
         group_id, gone = group.group_id, states.to_delete(group, topics)
         await self._decide(shard, group_id, lambda draft: states.deleting(draft, topics))
         await change_all(gone, self._persister.delete)
 
     async def alter_offsets(self, group_id: str, wanted: Sequence[TopicOffsets]) -> Altered:
-        """AlterShareGroupOffsets: where an empty group goes on; one that is not there is made."""
+        """AlterShareGroupOffsets: set an empty group's start offsets; create it if missing."""
         if not group_id:
             return Altered(ErrorCode.invalid_group_id)
         try:
@@ -236,7 +236,7 @@ class ShareGroupCoordinator:
         return ErrorCode.none
 
     async def delete_offsets(self, group_id: str, topics: Sequence[str]) -> DeletedOffsets:
-        """DeleteShareGroupOffsets: an empty group forgets topics."""
+        """DeleteShareGroupOffsets: delete an empty group's state in these topics."""
         if not group_id:
             return DeletedOffsets(ErrorCode.invalid_group_id)
         try:
@@ -265,7 +265,7 @@ class ShareGroupCoordinator:
         return DeletedTopic(name, topic.topic_id, ErrorCode.none)
 
     def initialized_partitions(self, group_id: str) -> dict[UUID, frozenset[int]]:
-        """Where the group has a state; nowhere for one that does not exist.
+        """The partitions with initialised share state; empty for an unknown group.
 
         Raises:
             KafkaError: its shard is not served here, or not yet.
@@ -278,16 +278,16 @@ class ShareGroupCoordinator:
     async def summaries(
         self, keys: Iterable[SharePartitionKey]
     ) -> dict[SharePartitionKey, ShareStateSummary | KafkaError]:
-        """How far groups are."""
+        """Read the state summary of each share partition."""
         return await ask_for_all(keys, partial(self._persister.summary, leader_epoch=-1))
 
     async def topic_deleted(self, shard: Shard, topic_id: UUID) -> None:
-        """No group of the shard knows of states in that topic any more."""
+        """Remove a deleted topic from the state metadata of the shard's share groups."""
         for group_id, group in tuple(shard.machine.groups.items()):
             if isinstance(group, ShareGroup) and topic_id in states.known_topics(group):
                 await self._decide(shard, group_id, lambda d: states.deleted(d, {topic_id}))
 
-    # Inside.
+    # Internals.
 
     def _group(self, group_id: str) -> Any:
         return self._shard_of(group_id).machine.groups.get(group_id)
@@ -312,7 +312,7 @@ def _failed(error: KafkaError) -> HeartbeatResult:
 async def ask_for_all(
     keys: Iterable[SharePartitionKey], ask: Callable[[SharePartitionKey], Awaitable[R]]
 ) -> dict[SharePartitionKey, R | KafkaError]:
-    """What `ask` returns or raises for each. All wait together: another broker may have the states."""
+    """Collect each key's result or error, concurrently: the states may be on another broker."""
     answers: dict[SharePartitionKey, R | KafkaError] = {}
 
     async def one(key: SharePartitionKey) -> None:
@@ -332,7 +332,7 @@ async def ask_for_all(
 async def change_all(
     keys: Iterable[SharePartitionKey], change: Callable[[SharePartitionKey], Awaitable[None]]
 ) -> None:
-    """As `ask_for_all`; raises one of the errors, if there is any, once all are over."""
+    """Like `ask_for_all`, but raise one of the errors, if any, after all calls finish."""
     for answer in (await ask_for_all(keys, change)).values():
         if answer is not None:
             raise answer

@@ -1,4 +1,4 @@
-"""`ShareDraft`: one decision about a share group in the making."""
+"""`ShareDraft`: builds one decision about a share group."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from .simple_assignor import assign
 
 
 class ShareDraft(ModernDraft[ShareMember, ShareAssignment, StatePartitionsRecord]):
-    """Adds the states of partitions: members are given those that have one."""
+    """Adds share state tracking: only partitions with initialised state are assigned."""
 
     group: ShareGroup
     state: ShareGroupState
     new_epoch_line = "share group %s goes to epoch %d: %s"
 
     def step(self, member_id: str) -> ShareAssignment:
-        """Bring a member to the target; others may have the same, so nothing is waited for."""
+        """Give a member its target at once; shared partitions need no revocation."""
         state = self.state
         before = state.held_by(member_id)
         target = state.targets.get(member_id, NOTHING)
@@ -80,7 +80,7 @@ StatesDecision: TypeAlias = Decision[None, ShareRecord]
 
 
 def keys(group_id: str, topics: TopicStates) -> list[SharePartitionKey]:
-    """Each of the partitions, in order."""
+    """The share partition keys of `topics`, in order."""
     return [
         SharePartitionKey(group_id, topic_id, partition)
         for topic_id, named in topics.items()
@@ -89,7 +89,7 @@ def keys(group_id: str, topics: TopicStates) -> list[SharePartitionKey]:
 
 
 def initialized(draft: ShareDraft, made: TopicStates) -> StatesDecision:
-    """States have been made."""
+    """Record that these share states are initialised."""
     before = draft.state.states
     ready = dict(before.initialized)
     for topic_id, (name, numbers) in made.items():
@@ -105,7 +105,7 @@ def initialized(draft: ShareDraft, made: TopicStates) -> StatesDecision:
 
 
 def deleting(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
-    """The states in those topics are about to be deleted."""
+    """Record that the share states of these topics are about to be deleted."""
     before = draft.state.states
     gone = {t: named.name for t, named in _all(before).items() if t in topics}
     draft.put_states(
@@ -119,7 +119,7 @@ def deleting(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
 
 
 def deleted(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
-    """The states in those topics are no more."""
+    """Record that the share states of these topics are deleted."""
     before = draft.state.states
     draft.put_states(
         StatePartitions(
@@ -134,7 +134,7 @@ def deleted(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
 def to_delete(group: ShareGroup, topics: Set[UUID]) -> list[SharePartitionKey]:
     """Every state that the group may have in those topics.
 
-    Of one whose deletion was begun before, each partition that there is may still have one.
+    If an earlier deletion did not finish, any partition of that topic may still have state.
     """
     states = group.state.states
     found = {t: named.partitions for t, named in _all(states).items() if t in topics}
@@ -169,7 +169,7 @@ def _all(states: StatePartitions) -> dict[UUID, NamedPartitions]:
 
 
 def _without(topics: TopicStates, made: TopicStates) -> TopicStates:
-    """What is left of `topics`."""
+    """The partitions of `topics` that are not in `made`."""
     left = {
         topic_id: NamedPartitions(name, numbers - partitions_in(made, topic_id))
         for topic_id, (name, numbers) in topics.items()

@@ -1,4 +1,4 @@
-"""`ShareGroup`: one group of KIP-932, with what is soft about it."""
+"""`ShareGroup`: one KIP-932 group, including its non-durable state."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ ShareRecord: TypeAlias = ModernRecord[ShareMember, ShareAssignment] | StateParti
 
 
 class ShareGroupState(ModernState[ShareMember, ShareAssignment, StatePartitionsRecord]):
-    """Beside members and targets: where the group has a state."""
+    """Members and targets, plus the partitions that have share state."""
 
     kind = GroupKind.SHARE
     joining = JOINING
@@ -85,14 +85,14 @@ def partitions_in(states: TopicStates, topic_id: UUID) -> frozenset[int]:
 
 
 class ShareGroup(ModernGroup[ShareMember, ShareAssignment, StatePartitionsRecord]):
-    """Its members share partitions; what was delivered is kept elsewhere, in share states."""
+    """A group whose members share partitions. Delivery progress is stored in share states."""
 
     state: ShareGroupState
     state_type = ShareGroupState
 
     def __init__(self, group_id: str, context: GroupContext) -> None:
         super().__init__(group_id, context)
-        self._states_version = UNSEEN  # of the topics for which no state was lacking
+        self._states_version = UNSEEN  # last topics version with no share state missing
 
     @property
     def is_disposable(self) -> bool:
@@ -137,7 +137,7 @@ class ShareGroup(ModernGroup[ShareMember, ShareAssignment, StatePartitionsRecord
         raise AssertionError("a share group commits nothing")
 
     def fetch_error(self, member_id: str | None, member_epoch: int) -> ErrorCode:
-        """None: as for a group that does not exist, everybody hears that there are no offsets."""
+        """Never an error: like an unknown group, a share group reports no offsets."""
         return ErrorCode.none
 
     def offset_delete_error(self) -> ErrorCode:

@@ -1,7 +1,7 @@
-"""ShareGroupHeartbeat, decided: who is in, and who shares what.
+"""ShareGroupHeartbeat handling: membership and assignment.
 
     1. the member joins, or says what has changed; new subscriptions raise the group's epoch
-    2. a new epoch gets a target: who is to have what
+    2. a new epoch gets a target: an assignment for each member
     3. the member is given its target at once
 
 Source: `GroupMetadataManager.shareGroupHeartbeat` in apache/kafka, group-coordinator; KIP-932.
@@ -82,7 +82,7 @@ class DeletedOffsets(NamedTuple):
 
 
 def check_request(request: ShareHeartbeat) -> None:
-    """What can be said without knowing the group.
+    """Validate the request, independently of group state.
 
     Raises:
         KafkaError: INVALID_REQUEST.
@@ -96,9 +96,9 @@ def check_request(request: ShareHeartbeat) -> None:
 
 
 def check_epoch(current: ShareAssignment, epoch: int) -> None:
-    """Whether a member is where we think it is; 0 is a member that starts anew.
+    """Validate the member epoch; 0 means that the member is joining or rejoining.
 
-    It may be one step behind: the answer that told it to go on may not have reached it.
+    The previous epoch is accepted: the response with the new epoch may have been lost.
 
     Raises:
         KafkaError: FENCED_MEMBER_EPOCH.
@@ -113,10 +113,10 @@ def check_epoch(current: ShareAssignment, epoch: int) -> None:
 def draft_for(
     context: GroupContext, group: Group | None, group_id: str, now: Now, *, creates: bool
 ) -> ShareDraft:
-    """A decision to be made about the group.
+    """Start a draft for the group, creating the group if `creates` allows it.
 
     Raises:
-        KafkaError: GROUP_ID_NOT_FOUND: there is none and none is made, or one of another kind.
+        KafkaError: GROUP_ID_NOT_FOUND: the group is missing and not created, or has another type.
     """
     if group is None and creates:
         created = ShareGroup(group_id, context)
@@ -139,7 +139,7 @@ def share_group(group: Group | None, group_id: str) -> ShareGroup:
 def unchanged_heartbeat(
     group: ShareGroup, request: ShareHeartbeat, now_ms: int
 ) -> HeartbeatResult | None:
-    """The answer to a heartbeat that changes nothing, as nearly all do; None: look closer."""
+    """Fast path for the usual heartbeat that changes nothing; None if it needs full handling."""
     state = group.state
     current = state.current.get(request.member_id)
     if current is None or request.topics is not None or request.rack_id is not None:
@@ -164,10 +164,10 @@ def unchanged_heartbeat(
 def decide(
     context: GroupContext, group: Group | None, request: ShareHeartbeat, now: Now
 ) -> HeartbeatDecision:
-    """Decide any heartbeat; epoch 0 brings the group into being.
+    """Decide any heartbeat; epoch 0 creates a missing group.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     check_request(request)
     joins = request.member_epoch == JOIN_EPOCH
@@ -179,7 +179,7 @@ def heartbeat(draft: ShareDraft, request: ShareHeartbeat) -> HeartbeatDecision:
     """Decide a heartbeat of a member that joins or stays.
 
     Raises:
-        KafkaError: what the member hears instead.
+        KafkaError: the error to return to the member.
     """
     member_id = request.member_id
     draft.check_room(member_id, draft.group.context.config.share_max_size)
@@ -203,7 +203,7 @@ def heartbeat(draft: ShareDraft, request: ShareHeartbeat) -> HeartbeatDecision:
 
 
 def _update_member(draft: ShareDraft, request: ShareHeartbeat) -> None:
-    """Note the member as it is now, and raise the epoch if that or the topics ask for it."""
+    """Update the member; bump the group epoch if its subscription or the topics changed."""
     member_id = request.member_id
     before = draft.state.members.get(member_id)
     known = before or ShareMember()
@@ -236,10 +236,11 @@ def leave(draft: ShareDraft, request: ShareHeartbeat) -> HeartbeatDecision:
 
 
 def on_timer(group: ShareGroup, now: Now) -> tuple[ShareRecord, ...]:
-    """Remove every member that was not heard of in time.
+    """Remove every member whose session has timed out.
 
-    It is gone when that is written; where it cannot be, it is tried again a little later. What it
-    held is free at once. A member that leaves by itself may still acknowledge: librdkafka does.
+    The removal takes effect once written; a failed write is retried shortly afterwards. The
+    member's records are released at once. A member that leaves voluntarily may still acknowledge,
+    as librdkafka does.
     """
     sessions = group.timers.sessions
     overdue = sorted(m for m, until_ms in sessions.items() if until_ms <= now.monotonic_ms)

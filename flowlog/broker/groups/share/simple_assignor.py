@@ -1,4 +1,4 @@
-"""The assignor `simple`: who shares which partitions. Pure.
+"""The `simple` assignor for share groups. Pure.
 
 Each partition goes to as many members as it takes to give every member one, the same number for
 all; each member gets as many partitions as any other, or one more; and a member keeps what it has
@@ -26,7 +26,7 @@ def assign(
     partitions: Mapping[UUID, Iterable[int]],
     before: Mapping[str, Target],
 ) -> dict[str, Target]:
-    """The target of every member: of `partitions`, those of the topics that it subscribes to."""
+    """Compute each member's target from the `partitions` of its subscribed topics."""
     given: dict[str, dict[UUID, set[int]]] = {member_id: {} for member_id in subscriptions}
     for topic_ids in _together(subscriptions):
         members = sorted(m for m, topics in subscriptions.items() if topic_ids <= topics)
@@ -37,7 +37,7 @@ def assign(
 
 
 def _together(subscriptions: Mapping[str, Set[UUID]]) -> list[frozenset[UUID]]:
-    """The topics that are shared out together: all where every member has them all, else each."""
+    """The topic sets to assign together: all if subscriptions are equal, else one per topic."""
     distinct = {frozenset(topics) for topics in subscriptions.values()}
     if len(distinct) == 1:
         return [*distinct]
@@ -77,7 +77,7 @@ def _each(target: Target) -> Iterator[Partition]:
 def _fill(
     pairs: set[tuple[str, Partition]], load: Mapping[str, int], wanted: Mapping[Partition, int]
 ) -> None:
-    """Give each partition the members that it still wants, those who have least first."""
+    """Give each partition the members that it still needs, least loaded first."""
     idle = [(count, member_id) for member_id, count in load.items()]
     heapq.heapify(idle)
     for partition, count in wanted.items():
