@@ -1,7 +1,7 @@
-"""ShareFetch's waiting and taking: nothing is given to a member before its answer leaves.
+"""ShareFetch: wait for data, and acquire records only when about to respond.
 
-While a fetch waits, what could be read is only counted. When it is enough, or the time is over,
-the partitions are read one after the other, and what was read is acquired in the same step.
+A waiting fetch only counts readable bytes. Once there are enough or the wait times out, it reads
+the partitions in turn, acquiring each one's records in the same step as the read.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class SharedRecords:
 
 @dataclass(slots=True)
 class _Look:
-    """The partitions of a fetch as they are now."""
+    """A snapshot of the fetch's partitions."""
 
     live: list[SharePartitionRuntime] = field(default_factory=list)
     rows: dict[TopicPartition, SharedRecords] = field(default_factory=dict)  # errors alone
@@ -79,7 +79,7 @@ class ShareFetch:
         self._deadline_ms = service.clock.monotonic_ms() + wanted.max_wait_ms
 
     async def run(self) -> list[SharedRecords]:
-        """The records that the member has from now on, and the errors, by partition."""
+        """Return the acquired records and the errors, by partition."""
         if self._wanted.max_records <= 0 or self._wanted.max_bytes <= 0:
             return []
         while True:
@@ -96,7 +96,7 @@ class ShareFetch:
                 if is_last or rows:
                     return [*look.rows.values(), *rows]
                 await anyio.lowlevel.checkpoint()
-                continue  # nothing of it was a record for the group: look for more
+                continue  # the read had no deliverable records: look for more
             await self._wait(look.live, self._wanted.min_bytes - look.size_bytes, left_ms)
 
     @property
@@ -115,7 +115,7 @@ class ShareFetch:
         return look
 
     def _see(self, wanted: TopicPartition, look: _Look) -> bool:
-        """Note a partition as it is; False: its state has to be read first."""
+        """Add a partition to `look`; return False if its state must be loaded first."""
         try:
             live = self._service.find(SharePartitionKey(self._session.group_id, *wanted))
             if live is None:
@@ -157,10 +157,10 @@ class ShareFetch:
             for live in partitions:
                 live.unwatch(waiter)
 
-    # Taking.
+    # Acquiring.
 
     async def _take(self, look: _Look) -> list[SharedRecords]:
-        """Read and acquire, partition by partition, within the limits of the whole."""
+        """Read and acquire, partition by partition, within the request's overall limits."""
         rows: list[SharedRecords] = []
         left_bytes, left_records = self._wanted.max_bytes, self._wanted.max_records
         for live in look.live:
@@ -201,7 +201,7 @@ class ShareFetch:
         is_first: bool,
         check_max_bytes: int,
     ) -> SharedRecords | RangeCheck | None:
-        """In one step: nobody else can acquire between the reading and the acquiring."""
+        """Read and acquire atomically, so that no other member can acquire in between."""
         limits = self._settings.limits
         if not live.can_acquire(limits):
             return None

@@ -1,8 +1,8 @@
-"""`SharePartitions`: every share partition of this broker that somebody fetches, and its sessions.
+"""`SharePartitions`: this broker's active share partitions and share sessions.
 
-A share partition comes to life with the first fetch: its state is read, and where nobody said yet
-where the group begins, that is settled and written. It ends when its state is set anew or deleted,
-when the partition goes, or when another broker leads it; the next fetch reads it again.
+The first fetch loads a share partition's state and, if there is no start offset yet, resolves and
+writes one. It is unloaded when its state is reinitialised or deleted, the partition is removed, or
+leadership moves. The next fetch loads it again.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from .sessions import ShareSession, ShareSessions, TopicPartition
 async def starting_offset(partition: Partition, reset: ShareReset, now_ms: int) -> int:
     """The offset that share.auto.offset.reset means, at `now_ms` since 1970.
 
-    Where no record is as late as a duration says, the group begins with the next one.
+    If no record falls within a configured duration, the group starts at the high watermark.
 
     Raises:
-        KafkaError: CORRUPT_MESSAGE: a batch that has to be looked into cannot be.
+        KafkaError: CORRUPT_MESSAGE: a batch needed for the lookup cannot be read.
     """
     if reset.kind is ResetKind.EARLIEST:
         return partition.log.log_start_offset
@@ -53,7 +53,7 @@ async def starting_offset(partition: Partition, reset: ShareReset, now_ms: int) 
 
 
 class ShareSettings(NamedTuple):
-    """A group's own where it has any, else the broker's. Defaults are Kafka's."""
+    """A group's share settings, falling back to the broker's. Defaults are Kafka's."""
 
     limits: Limits = Limits()
     reset: ShareReset = ShareReset(ResetKind.LATEST)  # share.auto.offset.reset
@@ -80,7 +80,7 @@ _NOT_THERE: Final = (ErrorCode.unknown_topic_id, ErrorCode.unknown_topic_or_part
 
 
 class SharePartitions:
-    """`run` is its background task: it ends locks, and writes what no request waits for."""
+    """Manages share partitions. The `run` task expires locks and performs background writes."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ class SharePartitions:
         self._live: dict[SharePartitionKey, SharePartitionRuntime] = {}
         self._loading: dict[SharePartitionKey, anyio.Event] = {}
         self._resets: dict[SharePartitionKey, int] = {}
-        """How often the states that are being read were set anew meanwhile."""
+        """How often each state was reset while it was being loaded."""
         self._deadlines: DeadlineQueue[SharePartitionKey] = DeadlineQueue()
         self._timer = DeadlineTimer(clock, self._deadlines.next_deadline_ms)
         self._tasks: TaskGroup | None = None
@@ -124,7 +124,7 @@ class SharePartitions:
         return live
 
     def name(self, topic_id: UUID, index: int) -> str:
-        """A partition for log lines."""
+        """The partition's name for log lines."""
         return self._partitions.name(topic_id, index)
 
     async def load(self, key: SharePartitionKey) -> SharePartitionRuntime:
@@ -175,7 +175,7 @@ class SharePartitions:
         )
 
     async def _begin(self, key: SharePartitionKey, partition: Partition, state_epoch: int) -> int:
-        """Settle where the group begins. Written at once: a restart must not settle it again."""
+        """Resolve the start offset and write it at once, so a restart does not change it."""
         reset = self.settings(key.group_id).reset
         start_offset = await starting_offset(partition, reset, self.clock.now_ms())
         update = ShareStateUpdate(
@@ -185,7 +185,7 @@ class SharePartitions:
         return start_offset
 
     def on_reset(self, key: SharePartitionKey) -> None:
-        """The state was set anew, or deleted."""
+        """Invalidate a share partition whose state was reinitialised or deleted."""
         if key in self._resets:
             self._resets[key] += 1
         live = self._live.get(key)
@@ -193,7 +193,7 @@ class SharePartitions:
             live.mark_stale()
 
     def follow_leaders(self) -> None:
-        """The metadata has changed: give up what another broker leads now, or this one anew."""
+        """After a metadata change, drop share partitions whose leader or leader epoch changed."""
         for live in tuple(self._live.values()):
             if not live.is_led_here:
                 live.mark_stale()
@@ -215,10 +215,10 @@ class SharePartitions:
         connection: object,
         partitions: Sequence[TopicPartition],
     ) -> ShareSession:
-        """As `ShareSessions.open`.
+        """Like `ShareSessions.open`.
 
-        While nobody of the group was here, another broker may have set its states anew: who comes first
-        has them read again.
+        A group's first session forces its states to reload: another broker may have reinitialised
+        them while the group had no session here.
         """
         if not self.sessions.has_group(group_id):
             for live in [live for live in self._live.values() if live.key.group_id == group_id]:
@@ -226,18 +226,18 @@ class SharePartitions:
         return self.sessions.open(group_id, member_id, connection, partitions)
 
     def end_session(self, session: ShareSession) -> None:
-        """The member is done: what it holds is free for others."""
+        """Close the session and release the member's records."""
         self.sessions.close(session)
         self._release(session)
 
     def member_lost(self, group_id: str, member_id: str) -> None:
-        """The member was not heard of in time."""
+        """Close a timed-out member's session and release its records."""
         session = self.sessions.close_of_member(group_id, member_id)
         if session is not None:
             self._release(session)
 
     def connection_lost(self, connection: object) -> None:
-        """The client is gone without a word."""
+        """Close a lost connection's sessions and release their records."""
         for session in self.sessions.close_of_connection(connection):
             self._release(session)
 
@@ -251,7 +251,7 @@ class SharePartitions:
     # Time.
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Expire locks and run background writes until cancelled."""
         async with anyio.create_task_group() as tasks:
             self._tasks = tasks
             try:
@@ -279,12 +279,12 @@ class SharePartitions:
             self._timer.on_deadline(deadline_ms)
 
     def flush_later(self, live: SharePartitionRuntime) -> None:
-        """Have what no request waits for written, soon."""
+        """Schedule a background write of changes that no request waits for."""
         if self._tasks is not None:
             self._tasks.start_soon(live.flush)
 
     def shutdown(self) -> None:
-        """Answer what waits; the broker stops."""
+        """Wake all waiting fetches, because the broker is stopping."""
         self.is_closing = True
         for live in tuple(self._live.values()):
             live.wake()

@@ -1,9 +1,9 @@
-"""The port between share partitions and where their state is kept (KIP-932).
+"""The port between share partitions and their state storage (KIP-932).
 
-A share partition is one partition of a topic as one share group sees it. Its state is how far the
-group has come (`start_offset`), what became of the records from there on (`StateBatch`) and two
-epochs that fence: the state's, which grows whenever the state is set anew, and the partition
-leader's. What a method returns is committed in `__share_group_state`; it survives a crash.
+A share partition is one partition of a topic as one share group sees it. Its state is the group's
+progress (`start_offset`), the delivery state of the records from there on (`StateBatch`) and two
+fencing epochs: the state epoch, which grows whenever the state is reinitialised, and the leader
+epoch. What a method returns is committed in `__share_group_state`; it survives a crash.
 
 Source: `Persister` and `ShareCoordinatorShard` in apache/kafka.
 """
@@ -18,7 +18,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.errors import KafkaError
 
 UNINITIALIZED_START_OFFSET: Final = -1
-"""Nobody has said where the group begins: the reader asks share.auto.offset.reset."""
+"""No start offset is set yet: the reader applies share.auto.offset.reset."""
 
 NO_EPOCH: Final = -1
 UNKNOWN_COMPLETE_COUNT: Final = -1
@@ -39,7 +39,7 @@ def check_group_id(group_id: str) -> None:
 
 
 class SharePartitionKey(NamedTuple):
-    """Which share partition."""
+    """Identifies a share partition."""
 
     group_id: str
     topic_id: UUID
@@ -47,7 +47,7 @@ class SharePartitionKey(NamedTuple):
 
 
 class StateBatch(NamedTuple):
-    """Records from `first_offset` to `last_offset`, both inclusive, that had the same fate."""
+    """Records from `first_offset` to `last_offset`, both inclusive, with one state and count."""
 
     first_offset: int
     last_offset: int
@@ -56,7 +56,7 @@ class StateBatch(NamedTuple):
 
 
 class ShareState(NamedTuple):
-    """What a share partition begins with. Batches do not overlap and ascend by offset."""
+    """A share partition's loaded state. Batches do not overlap and ascend by offset."""
 
     state_epoch: int
     start_offset: int  # UNINITIALIZED_START_OFFSET before the first initialization or write
@@ -65,10 +65,10 @@ class ShareState(NamedTuple):
 
 
 class ShareStateUpdate(NamedTuple):
-    """What has changed since the last write; it is laid over the state that is there.
+    """The changes since the last write, applied on top of the stored state.
 
-    `delivery_complete_count` is how many records from the start offset on need no delivery any
-    more (acknowledged, archived or gaps); it is what tells a group's lag.
+    `delivery_complete_count` counts the records from the start offset on that need no further
+    delivery (acknowledged, archived or gaps). It is used to compute the group's lag.
     """
 
     state_epoch: int
@@ -98,7 +98,7 @@ class SharePersister(Protocol):
     async def initialize(
         self, key: SharePartitionKey, *, state_epoch: int, start_offset: int
     ) -> None:
-        """Set the state anew, without batches, where the state's epoch is not older.
+        """Initialise or reset the state, without batches, unless `state_epoch` is stale.
 
         Raises:
             KafkaError: FENCED_STATE_EPOCH: `state_epoch` is older than the state's.
@@ -115,20 +115,20 @@ class SharePersister(Protocol):
         ...
 
     async def write(self, key: SharePartitionKey, update: ShareStateUpdate) -> None:
-        """Lay an update over the state; returns once it is committed.
+        """Apply an update to the state; returns once it is committed.
 
         Updates of one partition are applied in the order in which `write` was called, whether or
         not earlier ones have been awaited.
 
         Raises:
             KafkaError: INVALID_REQUEST: there is no state, or none any more; FENCED_STATE_EPOCH,
-                FENCED_LEADER_EPOCH: the state was set anew, or a newer leader has taken over. This
+                FENCED_LEADER_EPOCH: the state was reset, or a newer leader has taken over. This
                 share partition must be read again, or given up.
         """
         ...
 
     async def delete(self, key: SharePartitionKey) -> None:
-        """Forget the state; one that is not there is no error."""
+        """Delete the state; a missing state is not an error."""
         ...
 
     async def summary(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareStateSummary:
@@ -148,6 +148,6 @@ _OF_PERSISTER: Final = {
 
 
 def fetch_error(error: KafkaError) -> KafkaError:
-    """The error as a consumer can act on it."""
+    """Map a persister error to one that a consumer can handle."""
     code = _OF_PERSISTER.get(error.error_code)
     return error if code is None else KafkaError(code, error.message)

@@ -1,8 +1,8 @@
-"""`SharePartitionRuntime`: a share partition with its log, and its way into the durable state.
+"""`SharePartitionRuntime`: connects a share partition to its log and its persister.
 
-A change is written with all others that came before the write began; who brings the first one
-writes for all. A write that fails for a moment is taken back; one that is fenced means that the
-state was set anew: this share partition is over, and is read again.
+Each write includes all changes made before it began; the first caller writes for all. A transient
+failure rolls the write back. A fenced write means that the state was reinitialised: the share
+partition is stale and must be reloaded.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ from .persister import SharePartitionKey, SharePersister, ShareStateUpdate
 
 
 class Place(NamedTuple):
-    """Where a batch lies in what was read, in bytes, and the last offset that it has."""
+    """A batch's last offset, and the byte position of its end in the data read."""
 
     last_offset: int
     position: int
 
 
 class ReadRecords(NamedTuple):
-    """Bytes of whole batches, and what they are to the group."""
+    """The bytes of whole batches, and which of their offsets are deliverable."""
 
     records: bytes
     places: tuple[Place, ...]
@@ -69,7 +69,7 @@ def read(
     min_one_batch: bool,
     check_max_bytes: int,
 ) -> ReadRecords | RangeCheck | None:
-    """Read from `start_offset` on; None where nothing is, or nothing that fits.
+    """Read from `start_offset` on; None if there is no data or no batch fits.
 
     A `RangeCheck` has to be run first, in a thread: its checksums take too long here.
 
@@ -101,7 +101,7 @@ def read(
 def interpret(
     records: bytes, start_offset: int, aborted: Sequence[AbortedTransaction] = ()
 ) -> ReadRecords:
-    """What the bytes are to a group that reads from `start_offset` on."""
+    """Find the deliverable batches for a group that reads from `start_offset` on."""
     places, extents = [], []
     end_offset = start_offset
     for batch in iter_batches(records):
@@ -129,11 +129,11 @@ OVER: Final = frozenset(
         ErrorCode.unknown_topic_or_partition,
     }
 )
-"""What a write says when the state that we know is not the one that is there."""
+"""Write errors which mean that the in-memory state is stale."""
 
 
 class _Write:
-    """One write of the durable state, and those who wait for it."""
+    """One write of the durable state, and its waiters."""
 
     def __init__(self) -> None:
         self.done = anyio.Event()
@@ -157,7 +157,7 @@ class SharePartitionRuntime:
     ) -> None:
         """Args:
         on_deadline: told when `next_deadline_ms` may have become earlier.
-        on_stale: told once the durable state is another's.
+        on_stale: called once this runtime no longer owns the durable state.
         """
         self.key = key
         self.partition = partition
@@ -177,7 +177,7 @@ class SharePartitionRuntime:
 
     @property
     def machine(self) -> SharePartition:
-        """For looking only."""
+        """The state machine; read-only."""
         return self._machine
 
     @property
@@ -189,7 +189,7 @@ class SharePartitionRuntime:
 
     @property
     def fetch_offset(self) -> int:
-        """Where to read next, after what retention has done to the log."""
+        """The next offset to read, skipping records deleted by retention."""
         if self._machine.move_log_start(self.partition.log.log_start_offset):
             self.wake()
         return self._machine.fetch_offset
@@ -200,7 +200,7 @@ class SharePartitionRuntime:
     def acquire(
         self, found: ReadRecords, wanted: Acquisition, limits: Limits, now_ms: int
     ) -> list[Acquired]:
-        """Give a member of what was just read from `fetch_offset` on."""
+        """Acquire records for a member from a read that starts at `fetch_offset`."""
         acquired = self._machine.acquire(found.reading, wanted, limits, now_ms)
         if acquired:
             self._on_deadline(self)
@@ -215,7 +215,7 @@ class SharePartitionRuntime:
         limits: Limits,
         now_ms: int,
     ) -> None:
-        """Take in what a member says; returns once it is durable.
+        """Apply a member's acknowledgements; return once they are durable.
 
         Raises:
             KafkaError: INVALID_RECORD_STATE, INVALID_REQUEST, or what the write says; all of it
@@ -227,11 +227,11 @@ class SharePartitionRuntime:
             self._on_deadline(self)
 
     def release(self, member_id: str, limits: Limits) -> bool:
-        """The member is gone; whether `flush` has something to write now."""
+        """Release a departed member's records; return whether a `flush` is needed."""
         return self._freed(self._machine.release(member_id, limits))
 
     def on_timer(self, limits: Limits, now_ms: int) -> bool:
-        """End the locks whose time is over; whether `flush` has something to write now."""
+        """Release expired locks; return whether a `flush` is needed."""
         return self._freed(self._machine.on_timer(limits, now_ms))
 
     def next_deadline_ms(self) -> int | None:
@@ -245,7 +245,7 @@ class SharePartitionRuntime:
     # Waiting fetches.
 
     def watch(self, waiter: FetchWaiter) -> None:
-        """Tell `waiter` of records that can be read, be they new or released."""
+        """Notify `waiter` when new or released records can be read."""
         self._waiters.add(waiter)
         self.partition.watch(waiter)
 
@@ -264,7 +264,7 @@ class SharePartitionRuntime:
         return not self.is_stale and self._machine.has_unwritten
 
     async def flush(self) -> None:
-        """Write what nobody waits for; what cannot be written goes with the next."""
+        """Write changes that no request waits for; on failure, the next write includes them."""
         if self.has_unwritten:
             try:
                 await self._written(self._next_write)
@@ -272,14 +272,14 @@ class SharePartitionRuntime:
                 logger.info("%r: not written yet: %s", self, error)
 
     def mark_stale(self) -> None:
-        """The durable state is not ours any more; what was not written is refused."""
+        """Give up ownership of the durable state; unwritten changes are rejected."""
         if not self.is_stale:
             self.is_stale = True
             self._on_stale(self)
             self.wake()
 
     async def _written(self, write: _Write) -> None:
-        """Return once that write is done, be it by us or by somebody else."""
+        """Wait until this task or another one has performed the write."""
         while not write.done.is_set():
             if self._writing is not None:
                 await self._writing.done.wait()
@@ -321,6 +321,6 @@ class SharePartitionRuntime:
             write.done.set()
 
     def _check_ours(self) -> None:
-        """Raises KafkaError FENCED_STATE_EPOCH once the state was set anew."""
+        """Raises KafkaError FENCED_STATE_EPOCH once the state was reinitialised."""
         if self.is_stale:
             raise KafkaError(ErrorCode.fenced_state_epoch)

@@ -1,7 +1,7 @@
 """Share sessions (KIP-932): a member names its partitions once, and is known by a growing epoch.
 
 Pure. A session ends with the member's last request (epoch -1), its connection, or its membership;
-what the member holds is released then.
+the member's records are released then.
 
 Source: `ShareSessionCache`, `SharePartitionManager.newContext` in apache/kafka.
 """
@@ -29,7 +29,7 @@ class TopicPartition(NamedTuple):
 
 
 class ShareSession:
-    """What one member of one group fetches. `is_closed`: nothing may be given to it any more."""
+    """One member's share session. Once `is_closed`, it may acquire no more records."""
 
     __slots__ = (
         "_partitions",
@@ -48,7 +48,7 @@ class ShareSession:
         self.epoch = INITIAL_EPOCH + 1  # what the next request must carry
         self.is_closed = False
         self.on_closed: Callable[[], None] | None = None
-        """Set by a fetch that waits: there is nobody to wait for any more."""
+        """Set by a waiting fetch, so that closing the session wakes it."""
         self._partitions: dict[TopicPartition, None] = {}
 
     def update(self, added: Iterable[TopicPartition], gone: Iterable[TopicPartition] = ()) -> None:
@@ -62,15 +62,15 @@ class ShareSession:
             self.on_closed()
 
     def advance(self) -> None:
-        """A request of the expected epoch came in; after the last epoch comes the first again."""
+        """Increment the epoch after a valid request, wrapping around after `EPOCH_MAX`."""
         self.epoch = self.epoch + 1 if self.epoch < EPOCH_MAX else INITIAL_EPOCH + 1
 
     def partitions(self) -> list[TopicPartition]:
-        """In the order in which they were named."""
+        """The partitions, in the order they were added."""
         return list(self._partitions)
 
     def in_turn(self) -> list[TopicPartition]:
-        """In an order that begins elsewhere in each epoch, so that none is starved."""
+        """The partitions, rotated by the epoch so that none is starved."""
         partitions = list(self._partitions)
         if not partitions:
             return partitions
@@ -99,7 +99,7 @@ class ShareSessions:
         connection: object,
         partitions: Sequence[TopicPartition],
     ) -> ShareSession:
-        """Begin anew; an older session of the member is over, though not what it holds.
+        """Open a session. Any previous one is closed, but the member keeps its records.
 
         Raises:
             KafkaError: SHARE_SESSION_LIMIT_REACHED.
@@ -134,21 +134,21 @@ class ShareSessions:
         return session
 
     def close(self, session: ShareSession) -> None:
-        """It is over; does nothing if it is already."""
+        """Close the session; does nothing if it is already closed."""
         session.close()
         key = session.group_id, session.member_id
         if self._sessions.get(key) is session:
             del self._sessions[key]
 
     def close_of_member(self, group_id: str, member_id: str) -> ShareSession | None:
-        """The member is gone; what was its session, if it had one."""
+        """Close and return the member's session, if it has one."""
         session = self._sessions.get((group_id, member_id))
         if session is not None:
             self.close(session)
         return session
 
     def close_of_connection(self, connection: object) -> list[ShareSession]:
-        """The client's connection is lost; what were its sessions."""
+        """Close and return the sessions of a lost connection."""
         closed = [s for s in self._sessions.values() if s.connection is connection]
         for session in closed:
             self.close(session)

@@ -1,4 +1,4 @@
-"""Delivering records: which of a reading become a member's, and what is known of the others.
+"""Record acquisition: which records of a log read a member acquires, and the state of the rest.
 
 Released records come before new ones. Where whole batches of the log may be delivered, the last of
 them comes whole, so that the client need not be sent the same bytes twice.
@@ -29,7 +29,7 @@ def data_in(reading: Reading, first: int, last: int) -> Iterator[tuple[int, int]
 
 
 def holes_in(reading: Reading) -> Iterator[tuple[int, int]]:
-    """The stretches of the reading that have no record for the group. Both offsets inclusive."""
+    """The read's offset ranges (inclusive) that contain no deliverable record."""
     position = reading.start_offset
     for extent in reading.extents:
         if extent.first_offset > position:
@@ -54,7 +54,7 @@ def _last(extent: Extent) -> int:
 
 THROTTLED_COUNT_MIN: Final = 2
 ALONE_LIMIT_MIN: Final = 3
-"""With fewer deliveries allowed, the last attempt is no special one."""
+"""Below this delivery limit, the last attempt gets no special treatment."""
 
 
 def is_throttled(run: Run, delivery_limit: int) -> bool:
@@ -74,7 +74,7 @@ def _throttled_from(delivery_limit: int) -> int:
 
 
 class Delivery:
-    """One look at a reading on a member's behalf."""
+    """One member's attempt to acquire records from a log read."""
 
     def __init__(
         self, window: Window, reading: Reading, wanted: Acquisition, limits: Limits, now_ms: int
@@ -87,7 +87,7 @@ class Delivery:
         self._left = wanted.max_records
         self.acquired: list[Acquired] = []
         self.archived: list[StateBatch] = []
-        """Of what had been delivered before and is not in the log any more."""
+        """Previously delivered records that are no longer in the log."""
 
     def run(self) -> None:
         if self._reading.end_offset <= self._window.start_offset:
@@ -97,7 +97,7 @@ class Delivery:
             self._deliver_new()
 
     def _archive_holes(self) -> None:
-        """What was released and is no record any more is never delivered again."""
+        """Archive available offsets that no longer hold a record, so they are not redelivered."""
         for first, last in holes_in(self._reading):
             for run in self._window.cut(max(first, self._window.start_offset), last):
                 if run.state == AVAILABLE:
@@ -106,7 +106,7 @@ class Delivery:
                         self.archived.append(run.batch(ARCHIVED))
 
     def _redeliver(self) -> bool:
-        """Acquire what was released; whether there is a point in going on to new records."""
+        """Acquire released records; return whether to continue with new records."""
         together: int | None = None  # the most that may come with a record that keeps failing
         for run in list(self._window.overlapping(self._reading.start_offset, self._last_offset)):
             if run.state != AVAILABLE:
@@ -136,7 +136,7 @@ class Delivery:
         return self._reading.end_offset - 1
 
     def _acquire(self, run: Run, most: int | None) -> int:
-        """Acquire what the reading has of an available run, up to the limits; how many it was."""
+        """Acquire the part of an available run that was read, within limits; return the count."""
         first = max(run.first, self._reading.start_offset)
         last = min(run.last, self._last_offset)
         exact = self._wanted.mode is AcquireMode.RECORD_LIMIT or most is not None
@@ -175,7 +175,7 @@ class Delivery:
         exact = self._wanted.mode is AcquireMode.RECORD_LIMIT
         for first, extent_last in data_in(self._reading, position, self._last_offset):
             if room <= 0:
-                return first - 1  # what is between is no record: it may go with the others
+                return first - 1  # the gap before this batch holds no records: include it
             last = min(extent_last, first + room - 1) if exact else extent_last
             room -= last - first + 1
             if last < extent_last:
@@ -183,7 +183,7 @@ class Delivery:
         return self._last_offset
 
     def _stretches(self, first: int, last: int) -> Iterator[tuple[int, int, bool]]:
-        """The offsets in turn, data and holes: neighbouring batches are one stretch of data."""
+        """Yield data and gap ranges in offset order; adjacent batches form one data range."""
         position = first
         data_from: int | None = None
         for extent_first, extent_last in data_in(self._reading, first, last):

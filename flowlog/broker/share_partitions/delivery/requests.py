@@ -1,4 +1,4 @@
-"""What a share partition is asked for, and what it answers: rows without behaviour."""
+"""Plain data types for share partition requests and results."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 
 class AcknowledgeType(enum.IntEnum):
-    """What became of a record; the number is the one on the wire."""
+    """How a record is acknowledged; the number is the one on the wire."""
 
     GAP = 0  # there is no record
     ACCEPT = 1
@@ -17,16 +17,16 @@ class AcknowledgeType(enum.IntEnum):
 
 
 class AcquireMode(enum.IntEnum):
-    """Whether the greatest number of records may be exceeded for the sake of whole batches."""
+    """Whether the record limit may be exceeded to deliver whole batches."""
 
     BATCH_OPTIMIZED = 0
     RECORD_LIMIT = 1
 
 
 class Acknowledgement(NamedTuple):
-    """Of the records from `first_offset` to `last_offset`, both inclusive.
+    """Acknowledges the records from `first_offset` to `last_offset`, both inclusive.
 
-    One type holds for all of them; otherwise there is one for each.
+    `types` has either one entry for all records or one per record.
     """
 
     first_offset: int
@@ -42,10 +42,10 @@ class Extent(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """What the log has from `start_offset` to `end_offset` (exclusive).
+    """The result of reading the log from `start_offset` to `end_offset` (exclusive).
 
-    Whatever lies outside of the `extents`, which ascend, is no record for this group: compacted
-    away, a marker, or of a transaction that was aborted.
+    `extents` are in ascending order. Offsets outside them are not deliverable: they are compacted
+    away, markers, or part of an aborted transaction.
     """
 
     start_offset: int
@@ -54,16 +54,16 @@ class Reading(NamedTuple):
 
 
 class Acquisition(NamedTuple):
-    """How much a member wants. Both counts are at least 1."""
+    """A member's request to acquire records. Both counts are at least 1."""
 
     member_id: str
     max_records: int
-    batch_size: int  # so many records are acknowledged together at best
+    batch_size: int  # preferred number of records per acknowledgement
     mode: AcquireMode = AcquireMode.BATCH_OPTIMIZED
 
 
 class Acquired(NamedTuple):
-    """Records that are the member's from now on. Offsets inclusive."""
+    """Records that a member has acquired. Offsets inclusive."""
 
     first_offset: int
     last_offset: int

@@ -1,9 +1,9 @@
-"""`SharePartition`: what became of the records of one partition in one share group. Pure.
+"""`SharePartition`: the delivery state of one partition's records in one share group. Pure.
 
-Records are AVAILABLE, then ACQUIRED by a member under a lock, then back, or ACKNOWLEDGED or
-ARCHIVED for good. What is to be durable is written elsewhere: `begin_write` says what, and
-`end_write` whether it is; there is one write at a time. An acknowledgement counts once it is
-written. Locks that end do not wait: they change things at once, and are written with the next.
+An AVAILABLE record is ACQUIRED by a member under a lock, then becomes AVAILABLE again or
+permanently ACKNOWLEDGED or ARCHIVED. The caller persists changes, one write at a time:
+`begin_write` returns them and `end_write` takes the result. An acknowledgement takes effect once
+written. A lock release or expiry takes effect at once and is included in the next write.
 
 Source: `SharePartition` in apache/kafka, core; KIP-932.
 """
@@ -31,7 +31,7 @@ OUTCOMES: Final = {
 
 
 class Part(NamedTuple):
-    """A stretch of records of which one thing was said. Offsets inclusive."""
+    """A range of records with the same acknowledge type. Offsets inclusive."""
 
     first: int
     last: int
@@ -44,7 +44,7 @@ def checked(
     acknowledgements: Sequence[Acknowledgement],
     limits: Limits,
 ) -> list[Part]:
-    """The parts that are to be carried out; nothing is left of what the window is past.
+    """Validate acknowledgements; return the parts to apply, from the start offset on.
 
     Raises:
         KafkaError: INVALID_RECORD_STATE: the member does not hold one of them, or has spoken of it
@@ -66,18 +66,18 @@ def checked(
 
 
 def held(window: Window, part: Part) -> Iterator[Run]:
-    """The records of a part that was checked, without what is no record."""
+    """The acquired runs of a validated part, skipping gaps."""
     return (run for run in window.cut(part.first, part.last) if run.state == ACQUIRED)
 
 
 def outcome_of(run: Run, type_: AcknowledgeType, limits: Limits) -> int:
-    """The state that the acknowledgement makes of the run."""
+    """The run's state after the acknowledgement."""
     outcome = OUTCOMES[type_]
     return released(run, limits) if outcome == AVAILABLE else outcome
 
 
 def released(run: Run, limits: Limits) -> int:
-    """The state of a record whose holder gives it back: it may have been its last chance."""
+    """The state of a released record: ARCHIVED at the delivery limit, else AVAILABLE."""
     return ARCHIVED if run.delivery_count >= limits.delivery_count else AVAILABLE
 
 
@@ -91,7 +91,7 @@ def _check_known(window: Window, acknowledgement: Acknowledgement) -> None:
 def _check_held(window: Window, member_id: str, part: Part) -> None:
     for run in window.overlapping(part.first, part.last):
         if run.state == ARCHIVED and not run.was_delivered:
-            continue  # no record: whatever is said of it, there is nothing to do
+            continue  # a gap: any acknowledgement of it is a no-op
         if run.state != ACQUIRED:
             raise _invalid_state("The record is not acquired.")
         if run.member_id != member_id:
@@ -101,7 +101,7 @@ def _check_held(window: Window, member_id: str, part: Part) -> None:
 
 
 def _parts(acknowledgement: Acknowledgement, start_offset: int) -> Iterator[Part]:
-    """Its stretches of one type, from the start offset on."""
+    """Split an acknowledgement into ranges of one type, from the start offset on."""
     first, last, types = acknowledgement
     if len(types) == 1:
         yield Part(max(first, start_offset), last, types[0])
@@ -119,7 +119,7 @@ def _invalid_state(message: str) -> KafkaError:
 
 
 class Unwritten(NamedTuple):
-    """A change of the durable state, laid over what was written before."""
+    """An update to apply on top of the persisted state."""
 
     start_offset: int
     batches: tuple[StateBatch, ...]
@@ -134,7 +134,7 @@ class SharePartition:
     """
 
     def __init__(self, start_offset: int, batches: Iterable[StateBatch] = ()) -> None:
-        """`batches`: what had been written when the group was last served, ascending."""
+        """`batches`: the persisted state batches, in ascending order."""
         self._window = Window(start_offset, batches)
         self._window.trim()
         self._written_start = start_offset  # or it is being written
@@ -142,14 +142,14 @@ class SharePartition:
         """Nothing before it is available."""
         self._changes = NO_CHANGE  # the number of the last one
         self._writing: int | None = None  # the last change of the write that is under way
-        self._immediate: list[StateBatch] = []  # what is unwritten of changes that did not wait
+        self._immediate: list[StateBatch] = []  # applied changes that are not yet written
         self._is_doubtful = False
-        """Whether a write failed: it may have been done in part, so the next one says all."""
+        """Whether a write failed, perhaps partially, so the next must include the full state."""
         self._locks_end_ms: int | None = None
 
     @property
     def start_offset(self) -> int:
-        """Every record before it has come to its end."""
+        """Delivery is complete for every record before this offset."""
         return self._window.start_offset
 
     @property
@@ -159,7 +159,7 @@ class SharePartition:
 
     @property
     def runs(self) -> Sequence[Run]:
-        """The records in between; for looking only."""
+        """The runs between the start and end offsets; read-only."""
         return self._window.runs
 
     # Delivery.
@@ -172,13 +172,13 @@ class SharePartition:
         return self._available_from
 
     def can_acquire(self, limits: Limits) -> bool:
-        """Whether there is a point in reading: new records have to wait for a place."""
+        """Whether released records exist or the record lock limit leaves room for new ones."""
         return self.fetch_offset < self.end_offset or len(self._window) < limits.record_locks
 
     def acquire(
         self, reading: Reading, wanted: Acquisition, limits: Limits, now_ms: int
     ) -> list[Acquired]:
-        """Give a member records of what was read from `fetch_offset` on; perhaps none."""
+        """Acquire records, possibly none, from a read that starts at `fetch_offset`."""
         delivery = Delivery(self._window, reading, wanted, limits, now_ms)
         delivery.run()
         self._immediate += delivery.archived
@@ -190,7 +190,7 @@ class SharePartition:
         return delivery.acquired
 
     def move_log_start(self, log_start_offset: int) -> bool:
-        """The log begins there now: whatever comes before needs no delivery any more."""
+        """Drop the records before the log start offset; return whether the start moved."""
         moved = self._window.drop_before(log_start_offset)
         self._window.trim()
         return moved
@@ -204,7 +204,7 @@ class SharePartition:
         limits: Limits,
         now_ms: int,
     ) -> bool:
-        """Take in what a member says; whether there is something to be written of it.
+        """Register a member's acknowledgements; return whether they need a write.
 
         Raises:
             KafkaError: INVALID_RECORD_STATE or INVALID_REQUEST; nothing has changed then.
@@ -221,7 +221,7 @@ class SharePartition:
         return self._changes == change
 
     def release(self, member_id: str, limits: Limits) -> bool:
-        """The member is gone: whether it held anything that is free again."""
+        """Release a departed member's records; return whether there were any."""
         return self._release(
             [run for run in self.runs if run.is_free and run.member_id == member_id], limits
         )
@@ -231,7 +231,7 @@ class SharePartition:
         return self._locks_end_ms
 
     def on_timer(self, limits: Limits, now_ms: int) -> bool:
-        """End the locks whose time is over; whether there were any."""
+        """Release expired locks; return whether there were any."""
         if self._locks_end_ms is None or now_ms < self._locks_end_ms:
             return False
         over = [run for run in self.runs if run.is_free and run.locked_until_ms <= now_ms]
@@ -253,7 +253,7 @@ class SharePartition:
 
     @property
     def has_unwritten(self) -> bool:
-        """Whether `begin_write` has something new to say."""
+        """Whether `begin_write` has changes to write."""
         return (
             bool(self._immediate)
             or self._is_doubtful
@@ -262,7 +262,7 @@ class SharePartition:
         )
 
     def begin_write(self) -> Unwritten:
-        """All that is not durable yet, as it will be once it is."""
+        """Start a write; return all changes that are not yet durable."""
         assert self._writing is None, "one write at a time"
         self._writing = self._changes
         changing = [run for run in self.runs if run.change != NO_CHANGE]
@@ -274,11 +274,11 @@ class SharePartition:
         return Unwritten(start_offset, batches, complete_count)
 
     def _settled(self) -> list[StateBatch]:
-        """All that is known, but for locks and what is changing."""
+        """State batches for all runs that are not locked or being acknowledged."""
         return [run.batch(run.state) for run in self.runs if run.state != ACQUIRED]
 
     def _when_written(self) -> tuple[int, int]:
-        """Once every change counts: the start offset, and how many behind it are final."""
+        """The start offset and the count of final records after it, once all changes apply."""
         start_offset, complete_count, is_start = self.start_offset, 0, True
         for run in self.runs:
             state = run.state if run.change == NO_CHANGE else run.outcome
@@ -292,9 +292,9 @@ class SharePartition:
         return start_offset, complete_count
 
     def end_write(self, *, is_written: bool) -> bool:
-        """What was written counts now, or was never said; whether anything is free again.
+        """Apply or roll back the write's changes; return whether records became available.
 
-        Members hold what could not be written until its lock ends.
+        After a failed write, members keep their records until the locks expire.
         """
         assert self._writing is not None, "no write was begun"
         last, self._writing = self._writing, None
@@ -318,7 +318,7 @@ class SharePartition:
         if self._locks_end_ms is None or until_ms < self._locks_end_ms:
             self._locks_end_ms = until_ms
 
-    # Inside.
+    # Internals.
 
     def _settle(self, run: Run, state: int) -> None:
         run.settle(state)

@@ -1,7 +1,7 @@
-"""`Window`: the runs of a share partition from its start offset to what was looked at last.
+"""`Window`: the runs of a share partition from its start offset to the last offset examined.
 
-Every offset in between is in exactly one run. The window grows at its end as records are
-delivered, and shrinks at its start as they come to their end.
+Every offset in between is in exactly one run. The window grows at its end as records are delivered,
+and shrinks at its start as they reach a final state.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ class Run:
 
     @property
     def is_free(self) -> bool:
-        """Acquired, and no acknowledgement is on its way: a lock that may be taken away."""
+        """Whether the run is acquired with no pending acknowledgement, so it can be released."""
         return self.state == ACQUIRED and self.change == NO_CHANGE
 
     @property
     def was_delivered(self) -> bool:
-        """False for what is no record at all: gaps, markers, aborted records."""
+        """False for undeliverable offsets: gaps, markers, aborted records."""
         return self.delivery_count > 0
 
     def split(self, offset: int) -> Run:
@@ -79,14 +79,14 @@ class Run:
         self.member_id, self.locked_until_ms = member_id, locked_until_ms
 
     def settle(self, state: int) -> None:
-        """Leave ACQUIRED, or be archived as what is not there any more."""
+        """Set the state and clear the lock; also archives records that no longer exist."""
         assert not self.is_final, (self, state)
         self.state = state
         self.member_id, self.locked_until_ms = "", 0
         self.change, self.outcome = NO_CHANGE, AVAILABLE
 
     def may_join(self, after: Run) -> bool:
-        """Whether this and the next run may be one from now on."""
+        """Whether this run can be merged with the next."""
         if self.state != after.state or self.state == ACQUIRED:
             return False
         if self.is_final:
@@ -94,7 +94,7 @@ class Run:
         return self.delivery_count == after.delivery_count and self.together == after.together
 
     def batch(self, state: int) -> StateBatch:
-        """What is written of the records once they are in that state."""
+        """The state batch to persist for this run in the given state."""
         return StateBatch(self.first, self.last, state, self.delivery_count)
 
 
@@ -102,7 +102,7 @@ class Window:
     """Dense runs over [`start_offset`, `end_offset`)."""
 
     def __init__(self, start_offset: int, batches: Iterable[StateBatch] = ()) -> None:
-        """Of the offsets between `batches` nothing is known: they are available, never delivered."""
+        """Offsets between `batches` have no stored state: they are available, never delivered."""
         self.start_offset = start_offset
         self.runs: list[Run] = []
         for batch in batches:
@@ -139,7 +139,7 @@ class Window:
                 yield run
 
     def cut(self, first: int, last: int) -> list[Run]:
-        """The runs that make up exactly what there is from `first` to `last`."""
+        """Split runs at the bounds; return the runs from `first` to `last`."""
         self._cut_at(first)
         self._cut_at(last + 1)
         return list(self.overlapping(first, last))
@@ -176,7 +176,7 @@ class Window:
         return True
 
     def join(self) -> None:
-        """Make neighbours of one fate one run."""
+        """Merge adjacent runs with equivalent state."""
         joined: list[Run] = []
         for run in self.runs:
             if joined and joined[-1].may_join(run):
@@ -192,7 +192,7 @@ class Window:
             self.runs.insert(index + 1, self.runs[index].split(offset))
 
     def _index(self, offset: int) -> int:
-        """Of the run that has the offset; 0 before the window, the last run's behind it."""
+        """Index of the run containing the offset; 0 before the window, the last after it."""
         return max(bisect_right(self.runs, offset, key=_first) - 1, 0)
 
 

@@ -1,6 +1,6 @@
 """`ShareStateCoordinator`: the shell around the states of share partitions, a `SharePersister`.
 
-Its shards are those of `__share_group_state`, which is made when a state is first asked for.
+Its shards are those of `__share_group_state`, which is created on first use.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ _KIND_SIZE = 2
 
 
 class SnapshotOffsets:
-    """Where each state was last written whole."""
+    """The log offset of each state's latest snapshot."""
 
     def __init__(self) -> None:
         self._last: dict[bytes, int] = {}  # by the key without its kind, oldest first
 
     def note(self, entry: LogEntry, offset: int) -> None:
-        """An entry is in the log at that offset."""
+        """Track an entry that is in the log at this offset."""
         if not isinstance(entry, CoordinatorRecord):
             return
         if int.from_bytes(entry.key[:_KIND_SIZE], "big") != SNAPSHOT:
@@ -59,18 +59,18 @@ class SnapshotOffsets:
             self._last[name] = offset
 
     def superseded_before(self, end_offset: int) -> int:
-        """The offset (exclusive) before which nothing counts in a log that ends there."""
+        """The offset (exclusive) before which all records are obsolete; at most `end_offset`."""
         return next(iter(self._last.values()), end_offset)
 
 
 class PrunableLog:
-    """A `CommitLog` that knows where its states were last written whole.
+    """A `CommitLog` that tracks the offset of each state's latest snapshot.
 
     Its records are dense: one entry, one offset.
     """
 
     def __init__(self, log: CommitLog, first_offset: Callable[[], int]) -> None:
-        """`first_offset`: of what `log.read_all` gives first; asked for when that is read."""
+        """`first_offset`: returns the offset of `log.read_all`'s first entry; called on read."""
         self._log = log
         self._first_offset = first_offset
         self._end_offset = 0
@@ -115,13 +115,13 @@ Decide = Callable[[ShareStateShard, Now], Decision[R, StateRecord]]
 
 
 def coordinator_key(key: SharePartitionKey) -> str:
-    """What FindCoordinator is asked for: `group:topic id:partition`. Raises KafkaError."""
+    """The FindCoordinator key: `group:topic id:partition`. Raises KafkaError."""
     check_group_id(key.group_id)
     return f"{key.group_id}:{encode_topic_id(key.topic_id)}:{key.partition}"
 
 
 def is_coordinator_key(text: str) -> bool:
-    """Whether it names a share partition, of a group whose name may itself have colons."""
+    """Whether `text` is a share partition key. The group id may contain colons."""
     parts = text.rsplit(":", 2)
     if len(parts) < 3 or not parts[0].strip() or not parts[2].isdecimal():
         return False
@@ -133,7 +133,7 @@ def is_coordinator_key(text: str) -> bool:
 
 
 class ShareStateCoordinator(Coordinator[ShareStateShard]):
-    """Every share partition's state of this broker."""
+    """Coordinates the share partition states assigned to this broker."""
 
     def __init__(
         self,
@@ -170,13 +170,13 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
         super().__init__(shards, partition_count, config.partition_count)
 
     def add_reset_listener(self, listener: Callable[[SharePartitionKey], None]) -> None:
-        """Be told, once it is committed, of each state that was set anew or deleted."""
+        """Call `listener` after each state reinitialisation or deletion is committed."""
         self._reset_listeners.append(listener)
 
     # Lifecycle.
 
     async def run(self) -> None:
-        """Serve timers and commits, and delete what was superseded, until cancelled."""
+        """Serve timers and commits, and delete superseded records, until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._shards.run)
             while True:
@@ -184,7 +184,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                 self.prune()
 
     def prune(self) -> None:
-        """Delete what was superseded from the log of every shard that is served."""
+        """Delete superseded records from the log of every shard that is served."""
         for partition, log in self._logs.items():
             with suppress(KafkaError):
                 self._shards.get(partition)
@@ -196,7 +196,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                     )
 
     async def topic_deleted(self, topic_id: UUID) -> None:
-        """Forget every group's states in a topic that is gone."""
+        """Delete every group's share state for a deleted topic."""
         for shard in self._shards:
             await shard.wait_loaded()
             with suppress(KafkaError):
@@ -207,7 +207,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                     self._tell(record.key)
 
     async def set_back(self, ends: Mapping[tuple[UUID, int], int]) -> None:
-        """Partitions end there now, by topic id and index; groups may have been further."""
+        """Truncate states that exceed `ends`, the log end offsets by topic id and index."""
         for shard in self._shards:
             with suppress(KafkaError):
                 decision = shard.machine.set_back(ends, shard.now())
@@ -247,14 +247,14 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
         shard = await self._loaded_shard(key)
         return await result_of(shard.read(shard.machine.summary(key)))
 
-    # Inside.
+    # Internals.
 
     async def _write(self, key: SharePartitionKey, decide: Decide[R]) -> R:
         shard = await self._loaded_shard(key)
         return await result_of(shard.write(decide(shard.machine, shard.now())))
 
     async def _loaded_shard(self, key: SharePartitionKey) -> ShardRuntime[ShareStateShard]:
-        """The shard that holds the state, once it is loaded; nothing suspends where it is."""
+        """Wait for the state's shard to load; does not suspend if it is already loaded."""
         index = self.partition_for(coordinator_key(key))
         try:
             return self._shards.get(index)

@@ -1,4 +1,4 @@
-"""The records of `__share_group_state`: whole states, and changes to be laid over them.
+"""The records of `__share_group_state`: snapshots, and updates applied on top of them.
 
     key    kind i16 | group, topic id 16 bytes, partition i32
     value of kind 0, a whole state    snapshot epoch i32, state epoch i32, leader epoch i32,
@@ -43,7 +43,7 @@ from flowlog.wire.record_fields import (
 )
 
 Batches: TypeAlias = tuple[StateBatch, ...]
-"""Ascending by offset, none overlapping, neighbours of one fate made one."""
+"""Ascending by offset, non-overlapping, with equal adjacent batches merged."""
 
 
 def combine(before: Batches, updates: Sequence[StateBatch], start_offset: int) -> Batches:
@@ -55,7 +55,7 @@ def combine(before: Batches, updates: Sequence[StateBatch], start_offset: int) -
     fresh = [b for b in updates if b.last_offset >= start_offset]
     if not fresh:
         return before
-    first = min(b.first_offset for b in fresh) - 1  # a neighbour may become one with them
+    first = min(b.first_offset for b in fresh) - 1  # an adjacent batch may merge with them
     last = max(b.last_offset for b in fresh) + 1
     low = bisect_left(before, first, key=_last_offset)
     high = bisect_right(before, last, key=_first_offset)
@@ -82,7 +82,7 @@ def _last_offset(batch: StateBatch) -> int:
 
 
 def _merged(batches: list[StateBatch], start_offset: int) -> list[StateBatch]:
-    """What the batches say together, by a sweep over the offsets at which that changes."""
+    """Merge overlapping batches by sweeping over their boundaries."""
     batches = [b._replace(first_offset=max(b.first_offset, start_offset)) for b in batches]
     batches.sort(key=_first_offset)
     merged: list[StateBatch] = []
@@ -99,9 +99,9 @@ def _are_one(left: StateBatch, right: StateBatch) -> bool:
 
 
 def _pieces(batches: Sequence[StateBatch]) -> Iterator[StateBatch]:
-    """The ranges between two changes, each with the fate that counts there."""
+    """The ranges between batch boundaries, each with the winning delivery count and state."""
     edges = sorted(_edges(batches))
-    open_ones: list[tuple[int, int, int]] = []  # a heap: the one that counts first, and its end
+    open_ones: list[tuple[int, int, int]] = []  # heap of open batches, the winning one first
     position = 0
     for start, end in pairwise(edges):
         while position < len(batches) and batches[position].first_offset <= start:
@@ -130,9 +130,9 @@ _BATCH: Final = struct.Struct(">qqbh")
 
 
 class StoredState(NamedTuple):
-    """All that is durable of a share partition. Times are milliseconds since 1970."""
+    """The durable state of a share partition. Times are milliseconds since 1970."""
 
-    snapshot_epoch: int  # how often it has been written whole
+    snapshot_epoch: int  # incremented with each snapshot
     state_epoch: int
     leader_epoch: int
     start_offset: int
@@ -143,9 +143,9 @@ class StoredState(NamedTuple):
 
 
 class StoredUpdate(NamedTuple):
-    """A change; -1 for a leader epoch or start offset that stays."""
+    """A state update; -1 leaves the leader epoch or start offset unchanged."""
 
-    snapshot_epoch: int  # of the whole state that it belongs to
+    snapshot_epoch: int  # of the snapshot that it belongs to
     leader_epoch: int
     start_offset: int
     batches: Batches = ()
@@ -153,7 +153,7 @@ class StoredUpdate(NamedTuple):
 
 
 class SnapshotRecord(NamedTuple):
-    """The whole state; None: it is forgotten."""
+    """A snapshot of the state; None deletes it."""
 
     key: SharePartitionKey
     state: StoredState | None
@@ -181,7 +181,7 @@ def decode(entry: CoordinatorRecord) -> StateRecord | None:
     """The record; None for a kind that we do not know.
 
     Raises:
-        ValueError: the bytes are not what their version says.
+        ValueError: the bytes do not match their version's format.
     """
     fields = FieldReader(entry.key)
     kind = fields.int16()

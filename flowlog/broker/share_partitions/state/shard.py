@@ -1,8 +1,8 @@
 """`ShareStateShard`: the states in one partition of `__share_group_state`, as a pure machine.
 
-A state is written whole when it is initialised and after so many changes; in between only changes
-are written. Whole states also let what came before them be deleted, so a quiet share partition's
-is written anew from time to time, as long as there is something to delete.
+A snapshot is written on initialisation and after a configured number of updates; in between, only
+updates are written. Snapshots let earlier records be pruned, so idle share partitions get periodic
+snapshots as long as there is something to prune.
 
 Source: `ShareCoordinatorShard` in apache/kafka.
 """
@@ -93,16 +93,16 @@ PartitionExists: TypeAlias = Callable[[UUID, int], bool]
 
 
 class ShareStateShard:
-    """The machine of a shard of the share coordinator.
+    """The state machine of one share coordinator shard.
 
-    `states` is what is durable; it is ordered by when each was last written whole, oldest first.
+    `states` is the durable state, ordered by latest snapshot, oldest first.
     """
 
     def __init__(self, config: ShareStateConfig, partition_exists: PartitionExists) -> None:
         self.config = config
         self._partition_exists = partition_exists
         self.states: dict[SharePartitionKey, StoredState] = {}
-        self._updates: dict[SharePartitionKey, int] = {}  # since the state was written whole
+        self._updates: dict[SharePartitionKey, int] = {}  # count since the latest snapshot
         self._snapshot_at: dict[SharePartitionKey, int] = {}  # how many records were before it
         self._record_count = 0
         self._look_at_cold_ms: int | None = None
@@ -118,7 +118,7 @@ class ShareStateShard:
     def replay(self, record: StateRecord) -> None:
         key = record.key
         if isinstance(record, UpdateRecord):
-            if key in self.states:  # else its whole state is gone, and so is the group's progress
+            if key in self.states:  # else its snapshot is gone, and so is the group's progress
                 self.states[key] = _updated(self.states[key], record.update)
                 self._updates[key] += 1
         else:
@@ -144,7 +144,7 @@ class ShareStateShard:
 
     @property
     def _has_superseded(self) -> bool:
-        """Whether the log has more than whole states behind the oldest that is of use."""
+        """Whether anything but current snapshots follows the oldest current one in the log."""
         if not self._snapshot_at:
             return False
         oldest = next(iter(self._snapshot_at.values()))
@@ -161,7 +161,7 @@ class ShareStateShard:
             yield Decision(None, (SnapshotRecord(key, again),))
 
     def _cold(self, before_ms: int) -> Iterator[SharePartitionKey]:
-        """What was last written whole before then (since 1970)."""
+        """The keys whose latest snapshot is no newer than `before_ms` (since 1970)."""
         for key in self._snapshot_at:
             if self.states[key].written_ms > before_ms:
                 return
@@ -172,7 +172,7 @@ class ShareStateShard:
     def initialize(
         self, key: SharePartitionKey, *, state_epoch: int, start_offset: int, now: Now
     ) -> Decision[None, StateRecord]:
-        """Set the state anew. A leader that was fenced before stays so."""
+        """Initialise or reset the state. Fenced leaders stay fenced."""
         before = self.states.get(key)
         if before is not None:
             check_state_epoch(before, state_epoch)
@@ -206,7 +206,7 @@ class ShareStateShard:
             update.delivery_complete_count,
         )
         state_epoch = max(state.state_epoch, update.state_epoch)
-        if state_epoch > state.state_epoch:  # a change has no place for it
+        if state_epoch > state.state_epoch:  # an update record has no state epoch field
             return Decision(None, (_whole(key, state, stored, now, state_epoch=state_epoch),))
         return Decision(None, (self._record(key, state, stored, now),))
 
@@ -232,14 +232,14 @@ class ShareStateShard:
         return Decision(None, (SnapshotRecord(key, None),) if key in self.states else ())
 
     def forget_topic(self, topic_id: UUID) -> Decision[None, StateRecord]:
-        """A topic was deleted: no group has a state in it any more."""
+        """Delete every group's share state for a deleted topic."""
         gone = (key for key in self.states if key.topic_id == topic_id)
         return Decision(None, tuple(SnapshotRecord(key, None) for key in gone))
 
     def set_back(
         self, ends: Mapping[tuple[UUID, int], int], now: Now
     ) -> Decision[None, StateRecord]:
-        """Partitions lost their ends: forget the offsets that new records will get again."""
+        """Truncate states after partitions lost records, as new records reuse those offsets."""
         snapshots = []
         for key, state in self.states.items():
             end_offset = ends.get((key.topic_id, key.partition))
@@ -260,7 +260,7 @@ class ShareStateShard:
     def _record(
         self, key: SharePartitionKey, state: StoredState, update: StoredUpdate, now: Now
     ) -> StateRecord:
-        """The change, or the state that it makes once there have been enough changes."""
+        """An update record, or a snapshot once `updates_per_snapshot` is reached."""
         if self._updates[key] < self.config.updates_per_snapshot:
             return UpdateRecord(key, update)
         return _whole(key, state, update, now, state_epoch=state.state_epoch)
@@ -279,7 +279,7 @@ class ShareStateShard:
 
 
 def _updated(state: StoredState, update: StoredUpdate) -> StoredState:
-    """The state with a change laid over it."""
+    """The state with the update applied."""
     start_offset = update.start_offset
     if start_offset == UNINITIALIZED_START_OFFSET:
         start_offset = state.start_offset
