@@ -1,4 +1,4 @@
-"""InitProducerId: a producer takes over its transactional id, and fences whoever had it.
+"""The transitions of a transaction: initializing its producer, adding partitions, and ending it.
 
 Source: `TransactionCoordinator.prepareInitProducerIdTransit` in apache/kafka; KIP-360.
 """

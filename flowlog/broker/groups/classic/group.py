@@ -231,7 +231,7 @@ COMMITS_EXTEND_SESSIONS: Final = (GroupState.STABLE, GroupState.PREPARING_REBALA
 
 
 class ClassicGroup:
-    """One group. `_become` is the only way to change its state.
+    """One group. `become` is the only way to change its state.
 
     Deadlines are on the monotonic clock; None means that nothing is due.
     """
