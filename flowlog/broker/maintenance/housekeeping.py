@@ -133,6 +133,7 @@ class Housekeeping:
             self._unchecked = [log for log in self._node.directory.all() if log.has_files]
         for _ in range(min(len(self._unchecked), FILES_CHECKED_AT_ONCE)):
             self._unchecked.pop().stop_writes_if_replaced()
+            await checkpoint()  # requests go first
 
     async def _flush_by_time(self) -> None:
         now_ms = self._clock.now_ms()
