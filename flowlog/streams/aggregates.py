@@ -173,7 +173,8 @@ class ReadyAggregation:
         if self.cannot_undo:
             raise ConfigError(
                 f"{table}: {', '.join(self.cannot_undo)} cannot be undone when a row changes",
-                hint="of a table's rows: count, sum, mean and quantile; the others of a stream",
+                hint="a table's rows support count, sum, mean and quantile; the others need a"
+                " stream",
             )
         return self._subtract
 
@@ -327,7 +328,7 @@ class _Generator:
                 raise ConfigError(f"{column}: {type_name(self._value_type)} has no field {of!r}")
             if not isinstance(of, str):
                 raise ConfigError(
-                    f"{column}: cannot tell the type of what its function gives",
+                    f"{column}: cannot infer the return type of its function",
                     hint="use a function with an annotated result",
                 )
             kind = Any

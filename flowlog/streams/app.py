@@ -39,7 +39,7 @@ from .stream import StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 if TYPE_CHECKING:
-    from flowlog.streams.runtime.queries.local import Questions
+    from flowlog.streams.runtime.queries.local import QueryService
     from flowlog.streams.runtime.worker_processes import Workers
     from flowlog.streams.testing import TopologyTestDriver
 
@@ -97,7 +97,7 @@ class App:
         self._global_tables: dict[str, GlobalTableNode] = {}
         self._topic_tables: list[TopicTable[Any, Any]] = []
         self._topology: Topology | None = None
-        self._answering: Questions | None = None
+        self._query_service: QueryService | None = None
 
     def __repr__(self) -> str:
         return f"<app {self.name}>"
@@ -174,7 +174,7 @@ class App:
         if name in self._topics:
             raise ConfigError(
                 f"topic {name!r} is declared twice",
-                hint="keep what app.topic() gave, and use it in both places",
+                hint="call app.topic() once, and use the result in both places",
             )
         topic: Topic[Any, Any] = Topic(
             self,
@@ -245,7 +245,7 @@ class App:
         if on_error is not None:
             policies.checked(on_error)
         if concurrency is not None and concurrency < 1:
-            raise ConfigError("concurrency is at least 1")
+            raise ConfigError("concurrency must be at least 1")
         if ordered not in (None, "key", "partition", "none"):
             raise ConfigError(f"ordered={ordered!r}", hint='"key", "partition" or "none"')
         sources = (source, *more)
@@ -415,7 +415,8 @@ class App:
         if isinstance(source, str):
             if ttl is not None:
                 raise ConfigError(
-                    f"{source}: a topic as a table has no ttl=: what is in it is its writers' matter",
+                    f"{source}: a topic read as a table has no ttl=: its producers decide what it"
+                    " holds",
                     hint="fold it: @app.table(topic, ttl=...)",
                 )
             return Table(self, self._table_of(self._declared(source, key, value)))
@@ -767,9 +768,9 @@ class App:
 
     # For the parts of an app
 
-    def answer_with(self, questions: Questions | None) -> None:
+    def set_query_service(self, queries: QueryService | None) -> None:
         """Set the object that serves table queries; the runtime calls this."""
-        self._answering = questions
+        self._query_service = queries
 
     def _count(
         self,
@@ -821,10 +822,10 @@ class App:
         if isinstance(source, StreamLike) and source._app is not self:
             raise ConfigError(
                 f"{source!r} belongs to {source._app!r}, not to {self!r}",
-                hint="apps meet in topics: declare the topic in both",
+                hint="apps share data through topics: declare the topic in both",
             )
         if not isinstance(source, str | StreamLike):
-            raise ConfigError(f"{source!r} is no topic, stream or table", hint=usage)
+            raise ConfigError(f"{source!r} is not a topic, stream or table", hint=usage)
 
     def _input(self, sources: Sequence[str | StreamLike[Any, Any]], value_type: Any) -> Node:
         """The step whose records a function gets.
@@ -856,7 +857,7 @@ class App:
         if isinstance(topic, Topic):
             return topic
         if not isinstance(topic, str):
-            raise ConfigError(f"{topic!r} is no topic", hint="app.topic(...), or its name")
+            raise ConfigError(f"{topic!r} is not a topic", hint="app.topic(...), or its name")
         known = self._topics.get(topic)
         if isinstance(known, Topic):
             return known
@@ -875,13 +876,13 @@ class App:
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)
 
-    def _questions(self) -> Questions:
-        if self._answering is None:
+    def _queries(self) -> QueryService:
+        if self._query_service is None:
             raise ConfigError(
                 f"{self.name} does not run in this process",
-                hint="tables answer inside a worker, in app.test() and after app.start()",
+                hint="tables can be queried inside a worker, in app.test() and after app.start()",
             )
-        return self._answering
+        return self._query_service
 
     def _declared(
         self, source: str | DeclaredTopic[Any, Any], key: Any, value: Any

@@ -147,19 +147,19 @@ class StreamDecorator(Generic[K, V]):
         is_async = read.form is Form.COROUTINE
         if not is_async and (self._concurrency is not None or self._ordered is not None):
             raise ConfigError(
-                f"{read.name} is no async def: its calls run one after the other",
+                f"{read.name} is not an async def: its calls run one after the other",
                 hint=f"async def {read.name}, or leave out concurrency= and ordered=",
             )
         if is_async and read.state_type is not UNSET:
             raise ConfigError(
                 f"{read.name} is an async def and has no state",
-                hint="keep the state in a plain function before or behind it",
+                hint="keep the state in a plain function before or after it",
             )
         if read.state_type is Any:
             raise TopologyError(
-                f"{read.name} does not say what its state is",
+                f"{read.name} does not declare the type of its state",
                 code="TYPE_UNKNOWN",
-                hint="fl.State[Account], with the class of what is remembered",
+                hint="fl.State[Account], with the class of the state",
             )
 
 
@@ -261,7 +261,7 @@ def add_fold(
     read = read_function(function, caller_locals(2))
     if read.form is not Form.PLAIN:
         raise ConfigError(
-            f"{read.name} is no fold: a fold is a plain function of state and value",
+            f"{read.name} is not a fold: a fold is a plain function of state and value",
             hint="return the next state; @app.stream takes generators and async functions",
         )
     name = checked_name(options.name or step_name(function), "table")
@@ -287,7 +287,7 @@ def add_aggregation(
 ) -> FoldNode:
     """Add a table of aggregates."""
     if options.name is None:
-        raise ConfigError("a table of fl.agg() has no function to be named by", hint='name="..."')
+        raise ConfigError("a table made with fl.agg() needs a name", hint='name="..."')
     name = checked_name(options.name, "table")
     parent = source._as_node()
     if parent.value_serde is None:
@@ -318,7 +318,7 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
     folds_rows = isinstance(parent, TableKeyNode)
     if folds_rows and options.window is not None:
         raise ConfigError(
-            f"{name}: the rows of a table change and go, and cannot be taken out of a window again",
+            f"{name}: table rows can be updated or deleted, and a window cannot undo that",
             hint="leave out window=, or fold the changes: begin with @app.stream(table)",
         )
     key_serde = parent.key_serde or STR
@@ -352,16 +352,18 @@ def _ttl_ms(name: str, options: TableOptions, *, folds_rows: bool) -> int | None
     if options.window is not None:
         raise ConfigError(
             f"{name}: a table with windows has no ttl=",
-            hint="windows go by themselves: retention= says when",
+            hint="windows expire on their own: set retention=",
         )
     if folds_rows:
         raise ConfigError(
             f"{name}: a table that folds the rows of another has no ttl=",
-            hint="give it to the other: rows that go there are taken out here",
+            hint="set ttl= on the source table: rows that expire there are removed here too",
         )
     ttl_ms = to_ms(options.ttl)
     if ttl_ms == 0:
-        raise ConfigError(f"{name}: with ttl=0 nothing would stay", hint='as in ttl="7d"')
+        raise ConfigError(
+            f"{name}: with ttl=0 every row would expire at once", hint='as in ttl="7d"'
+        )
     return ttl_ms
 
 
@@ -401,7 +403,7 @@ def _init(
     """The factory for a new key's state; tried here so that a mistake shows early."""
     if init is not None:
         if not callable(init):
-            raise ConfigError("init is a function without arguments", hint="init=lambda: 0")
+            raise ConfigError("init must be a function without arguments", hint="init=lambda: 0")
         first = init()
         if first is init() and not isinstance(first, Hashable):
             raise ConfigError(

@@ -26,7 +26,7 @@ class ProcessingError(FlowlogError):
         super().__init__(
             message,
             code="PROCESSING_FAILED",
-            hint=f'{raised}on_error="skip" or on_error=fl.dlq() goes on without such records',
+            hint=f'{raised}on_error="skip" or on_error=fl.dlq() continues past such records',
         )
 
 
@@ -77,7 +77,7 @@ class RecordTimeError(FlowlogError):
 
     def __init__(self, topic: str, timestamp_ms: int) -> None:
         super().__init__(
-            f"topic {topic} does not take a record of the time {timestamp_ms} ms: too far from now",
+            f"topic {topic} rejects a record with timestamp {timestamp_ms} ms: too far from now",
             code="RECORD_TIME",
             hint="change the topic's message.timestamp.after.max.ms or message.timestamp.before.max.ms",
         )

@@ -120,11 +120,11 @@ def join_decorator(
     if fk is not None:
         raise ConfigError(
             "fk= joins two tables",
-            hint="a stream goes by another key: stream.by(..., name=...)",
+            hint="to join a stream by another key: stream.by(..., name=...)",
         )
     if how == "outer":
         raise ConfigError(
-            "a stream and a table have no outer join: rows of the table come out with a record",
+            "a stream and a table have no outer join: only stream records produce results",
             hint='how="left", or join two tables',
         )
     return JoinDecorator(app, left, right, options)
@@ -227,8 +227,8 @@ class JoinDecorator(Generic[K, A, B]):
         if read.form is not Form.PLAIN:
             what = "two streams" if options.history is None else "with history="
             raise ConfigError(
-                f"{name} joins {what}: it is a plain function of the two values",
-                hint="do the rest in a step of its own behind it",
+                f"{name} joins {what}: it must be a plain function of the two values",
+                hint="do the rest in a separate step after the join",
             )
         key_serde = left.key_serde or right.key_serde or STR
         common: dict[str, Any] = {
@@ -280,12 +280,14 @@ class TableJoinDecorator(Generic[K, A, B]):
         left, right = self._left._as_node(), self._right._as_node()
         name = checked_name(self._options.name or step_name(function), "table")
         if read.form is not Form.PLAIN:
-            raise ConfigError(f"{name} joins two tables: it is a plain function of the two values")
+            raise ConfigError(
+                f"{name} joins two tables: it must be a plain function of the two values"
+            )
         _check_function(read, left, right, self._options, has_context=False)
         serde = result_serde(read)
         if serde is None:
             raise TopologyError(
-                f"the type of what {name} returns is not known",
+                f"the return type of {name} is not known",
                 code="TYPE_UNKNOWN",
                 hint="annotate its result: the table keeps it",
             )
@@ -432,7 +434,7 @@ def _check_keys(left: Node, right: Node) -> None:
     if one is not None and other is not None and one != other:
         raise TopologyError(
             f"{left.name} has keys of type {type_name(one.type)}, {right.name} of type"
-            f" {type_name(other.type)}: no record would find its partner",
+            f" {type_name(other.type)}: no record would match",
             code="TYPE_MISMATCH",
             hint=f'give one of them the other\'s keys: .by(lambda value: ..., name="{left.name}-by-...")',
         )
@@ -448,7 +450,7 @@ def _value_serde(node: Node) -> Serde[Any]:
     """The serde of one side; required because the join stores records until they match."""
     if node.value_serde is None:
         raise TopologyError(
-            f"the type of what {node.name} gives is not known",
+            f"the output type of {node.name} is not known",
             code="TYPE_UNKNOWN",
             hint="annotate the result of its function",
         )

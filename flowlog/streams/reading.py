@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.queries.local import WAIT_S, Questions, ReadOptions
+from flowlog.streams.runtime.queries.local import WAIT_S, QueryService, ReadOptions
 from flowlog.streams.runtime.queries.paging import Rows
-from flowlog.streams.runtime.queries.question import (
+from flowlog.streams.runtime.queries.query import (
     Page,
-    Question,
+    Query,
     Row,
-    key_question,
-    key_range_question,
+    key_query,
+    key_range_query,
 )
 from flowlog.streams.runtime.queries.texts import Time, time_span
 from flowlog.streams.topology.nodes import StoreNode
@@ -94,42 +94,42 @@ class Scan(AsyncIterator[T]):
 class Reader(Generic[K, V]):
     """Builds queries for one table and decodes its rows into Python values."""
 
-    def __init__(self, node: StoreNode, questions: Questions) -> None:
+    def __init__(self, node: StoreNode, queries: QueryService) -> None:
         self.node = node
-        self.questions = questions
+        self.queries = queries
         self._key_of = node.state_key_serde.decode
         self._value_of = node.result_serde.decode
 
-    def question(self, key: K, since: Time | None = None, until: Time | None = None) -> Question:
+    def query(self, key: K, since: Time | None = None, until: Time | None = None) -> Query:
         """A query for all rows of one key. Raises `ConfigError` if the key has the wrong type."""
-        since_ms, until_ms = time_span(since, until, self.questions.now_ms())
-        return key_question(self.node.name, self._encode(key), since_ms=since_ms, until_ms=until_ms)
+        since_ms, until_ms = time_span(since, until, self.queries.now_ms())
+        return key_query(self.node.name, self._encode(key), since_ms=since_ms, until_ms=until_ms)
 
-    def range_question(
+    def range_query(
         self,
         prefix: str | bytes,
         from_key: K | None,
         to_key: K | None,
         since: Time | None = None,
         until: Time | None = None,
-    ) -> Question:
-        """A query for a key range; see `key_range_question`."""
-        question = key_range_question(
+    ) -> Query:
+        """A query for a key range; see `key_range_query`."""
+        query = key_range_query(
             self.node,
             prefix.encode() if isinstance(prefix, str) else prefix,
             None if from_key is None else self._encode(from_key),
             None if to_key is None else self._encode(to_key),
         )
-        since_ms, until_ms = time_span(since, until, self.questions.now_ms())
-        return replace(question, since_ms=since_ms, until_ms=until_ms)
+        since_ms, until_ms = time_span(since, until, self.queries.now_ms())
+        return replace(query, since_ms=since_ms, until_ms=until_ms)
 
     async def find(
-        self, question: Question, options: ReadOptions, limit: int | None = None
+        self, query: Query, options: ReadOptions, limit: int | None = None
     ) -> tuple[list[Row], Page]:
         """The rows of a key, and the page that tells where they came from."""
 
         def find() -> tuple[list[Row], Page]:
-            found = self.questions.find(question, options)
+            found = self.queries.find(query, options)
             rows = list(islice(found, limit))
             return rows, found.pages.popitem()[1]
 
@@ -153,7 +153,7 @@ class Reader(Generic[K, V]):
 
     def _warn_of_key(self, key: bytes, error: Exception) -> None:
         log.warning(
-            "%s: rows are left out whose keys are not %s, the first is %r: %s",
+            "%s: skipping rows whose keys are not %s, the first is %r: %s",
             self.node.name,
             self.node.state_key_serde.name,
             key,
@@ -198,7 +198,7 @@ class Reader(Generic[K, V]):
             is_key = False
         if not is_key:
             raise ConfigError(
-                f"{key!r} is no key of table {self.node.name}", hint=f"its keys are {serde.name}"
+                f"{key!r} is not a key of table {self.node.name}", hint=f"its keys are {serde.name}"
             )
         return encoded
 
@@ -234,15 +234,15 @@ class LocalView(Generic[K, V]):
     def get(self, key: K, default: V | None = None) -> V | None:
         """The value, or the default."""
         reader = self._reader
-        row = next(reader.questions.find_here(reader.question(key)), None)
+        row = next(reader.queries.find_here(reader.query(key)), None)
         return default if row is None else reader.value(row)
 
     def scan(
         self, prefix: str | bytes = "", *, from_key: K | None = None, to_key: K | None = None
     ) -> Iterator[tuple[K, V]]:
         """Keys and values in the order of the keys' bytes; see `Table.scan`."""
-        question = self._reader.range_question(prefix, from_key, to_key)
-        rows = self._reader.questions.scan_here(question)
+        query = self._reader.range_query(prefix, from_key, to_key)
+        rows = self._reader.queries.scan_here(query)
         return map(self._reader.item, self._reader.with_keys(rows))
 
     def items(self) -> Iterator[tuple[K, V]]:
@@ -264,8 +264,8 @@ class LocalWindows(Generic[K, V]):
         Raises:
             NotHereError: this process does not own the key's partition.
         """
-        question = self._reader.question(key, since, until)
-        return list(map(self._reader.window, self._reader.questions.find_here(question)))
+        query = self._reader.query(key, since, until)
+        return list(map(self._reader.window, self._reader.queries.find_here(query)))
 
     def scan(
         self,
@@ -277,6 +277,6 @@ class LocalWindows(Generic[K, V]):
         until: Time | None = None,
     ) -> Iterator[tuple[K, Window[V]]]:
         """Keys and windows, the oldest windows first; see `WindowedTable.scan`."""
-        question = self._reader.range_question(prefix, from_key, to_key, since, until)
-        rows = self._reader.questions.scan_here(question)
+        query = self._reader.range_query(prefix, from_key, to_key, since, until)
+        rows = self._reader.queries.scan_here(query)
         return map(self._reader.window_item, self._reader.with_keys(rows))

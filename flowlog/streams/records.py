@@ -61,7 +61,7 @@ def refuse_timestamp(timestamp_ms: int) -> None:
     Raises:
         ValueError: always.
     """
-    raise ValueError(f"{timestamp_ms} is no time in ms since 1970")
+    raise ValueError(f"{timestamp_ms} is not a timestamp in ms since 1970")
 
 
 def timestamp_ms_of(value: int | datetime) -> int:

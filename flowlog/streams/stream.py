@@ -294,7 +294,9 @@ def read_mapper(
     """
     read = read_function(function)
     if read.form is not Form.PLAIN:
-        raise ConfigError("map takes a plain function", hint="@app.stream takes the others")
+        raise ConfigError(
+            "map takes a plain function", hint="use @app.stream for other kinds of function"
+        )
     check_arguments(read, [given_by(parent)])
     check_returns(read, wants_result=True)
     result = read.result_type if value_type is None else value_type
@@ -333,7 +335,8 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
     is_alike = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
     if has_results and not (is_alike and handler.may_give_rec <= own.may_give_rec):
         raise TopologyError(
-            f"the results of {handler.name} go where those of {own.name} go, but differ in type",
+            f"{handler.name} and {own.name} emit to the same stream, but their results differ in"
+            " type",
             code="TYPE_MISMATCH",
             hint=f"annotate both alike, as -> {shown(handler.result_type)} | None, or use ctx.send",
         )
@@ -368,7 +371,7 @@ def _same(
             f"{first.name} has {what} of type {type_name(one.type)}, {second.name} of type"
             f" {type_name(other.type)}: they cannot be merged",
             code="TYPE_MISMATCH",
-            hint="bring one of them to the type of the other with map() first",
+            hint="convert one of them to the type of the other with map() first",
         )
     return next(iter(known), None)
 
@@ -427,7 +430,8 @@ def add_key(
     """
     if not callable(key_of):
         raise ConfigError(
-            f"{name}: {key_of!r} is no function of the value", hint="as in lambda click: click.page"
+            f"{name}: {key_of!r} is not a function of the value",
+            hint="as in lambda click: click.page",
         )
     node = KeyNode(
         name=checked_name(name, "step"),
@@ -471,9 +475,9 @@ def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: 
         key_type = key_type_of(key_of, parent.value_serde.type)
     if key_type is UNSET:
         raise TopologyError(
-            f"cannot tell the type of the keys that {name} makes",
+            f"cannot infer the type of the keys that {name} makes",
             code="TYPE_UNKNOWN",
-            hint="say it: key=str",
+            hint="declare it: key=str",
         )
     return serde_for(key_type)
 
@@ -485,7 +489,7 @@ def checked_emit(emit: EmitOption, window: WindowKind | None, late: Any, idle_cl
         ConfigError: an invalid value, or window options without a window.
     """
     if window is not None and not isinstance(window, WindowKind):
-        raise ConfigError(f"window={window!r} is no window", hint='fl.tumbling("1m")')
+        raise ConfigError(f"window={window!r} is not a window", hint='fl.tumbling("1m")')
     needs_window = emit_of(emit).when in (When.CLOSE, When.CHANGE)
     if window is None and (needs_window or late is not None or idle_close is not None):
         raise ConfigError(

@@ -54,7 +54,7 @@ class _TableBase(StreamLike[K, V]):
         return self._made
 
     def _reader(self) -> Reader[Any, V]:
-        return Reader(self._as_node(), self._app._questions())
+        return Reader(self._as_node(), self._app._queries())
 
 
 class Table(_TableBase[K, V]):
@@ -88,7 +88,7 @@ class Table(_TableBase[K, V]):
             )
         if serde is None:
             raise TopologyError(
-                f"the type of what {name} returns is not known",
+                f"the return type of {name} is not known",
                 code="TYPE_UNKNOWN",
                 hint="annotate its result, or pass value=",
             )
@@ -150,12 +150,12 @@ class Table(_TableBase[K, V]):
     ) -> Answer[V | None]:
         """Like `get`, but also report where the value comes from and how stale it is."""
         reader = self._reader()
-        question = reader.question(key)
+        query = reader.query(key)
         try:
-            found = reader.questions.find_here(question)  # quick enough for an event loop
+            found = reader.queries.find_here(query)  # quick enough for an event loop
             rows, page = list(found), found.pages.popitem()[1]
         except NotHereError:
-            rows, page = await reader.find(question, read_options(wait, stale_ok))
+            rows, page = await reader.find(query, read_options(wait, stale_ok))
         value = reader.value(rows[0]) if rows else None
         return Answer(value, page.partition, page.position, page.lag)
 
@@ -181,8 +181,8 @@ class Table(_TableBase[K, V]):
             stale_ok, wait: as for `get`; `wait` applies to each unavailable partition.
         """
         reader = self._reader()
-        question = reader.range_question(prefix, from_key, to_key)
-        rows = reader.questions.scan(question, read_options(wait, stale_ok))
+        query = reader.range_query(prefix, from_key, to_key)
+        rows = reader.queries.scan(query, read_options(wait, stale_ok))
         return Scan(reader, rows, reader.item, limit)
 
 
@@ -225,7 +225,7 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         if isinstance(node, FoldNode) and not node.emits_on_close:
             raise TopologyError(
                 f"the windows of {node.name} change until they close: each would count several times",
-                hint='emit="close" hands each on once; for the changes, @app.stream(table)',
+                hint='emit="close" emits each window once; for the changes, @app.stream(table)',
             )
 
     @property
@@ -272,8 +272,8 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
     ) -> Answer[list[Window[V]]]:
         """Like `windows`, but also report where they come from and how stale they are."""
         reader = self._reader()
-        question = reader.question(key, since, until)
-        rows, page = await reader.find(question, read_options(wait, stale_ok), limit)
+        query = reader.query(key, since, until)
+        rows, page = await reader.find(query, read_options(wait, stale_ok), limit)
         return Answer(list(map(reader.window, rows)), page.partition, page.position, page.lag)
 
     def scan(
@@ -294,8 +294,8 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         of `windows` and of `Table.scan`.
         """
         reader = self._reader()
-        question = reader.range_question(prefix, from_key, to_key, since, until)
-        rows = reader.questions.scan(question, read_options(wait, stale_ok))
+        query = reader.range_query(prefix, from_key, to_key, since, until)
+        rows = reader.queries.scan(query, read_options(wait, stale_ok))
         return Scan(reader, rows, reader.window_item, limit)
 
 
@@ -320,9 +320,9 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
         assert isinstance(node, FoldNode), node
         if not node.folds_rows:
             raise ConfigError(
-                f"{node.name} folds records, and those are never taken back: nothing would call this",
-                hint="leave it out; only the rows of a table by another key are:"
-                " @app.table(table, by=...)",
+                f"{node.name} folds stream records, which are never retracted: nothing would call"
+                " this",
+                hint="remove it; undo is only for a regrouped table: @app.table(table, by=...)",
             )
         read = read_function(function, caller_locals(1))
         check_returns(read, wants_result=True)
@@ -396,4 +396,4 @@ class GlobalTable(Generic[K, V]):
             yield key_serde.decode(key), value_serde.decode(value)
 
     def _rows(self) -> Mapping[bytes, bytes]:
-        return self._app._questions().rows_of(self.name)
+        return self._app._queries().rows_of(self.name)

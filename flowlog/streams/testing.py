@@ -61,13 +61,13 @@ class TopologyTestDriver:
         self._waits = False
 
     def __enter__(self) -> Self:
-        self._app.answer_with(self._sandbox.tables)
+        self._app.set_query_service(self._sandbox.tables)
         self._sandbox.start()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._sandbox.close()
-        self._app.answer_with(None)
+        self._app.set_query_service(None)
 
     # Records
 

@@ -228,7 +228,9 @@ def test_an_unknown_app_is_an_error(flowlog_broker: Broker, run: Run) -> None:
 
 def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, ask: Ask) -> None:
     ran.change("(total: int, cost: int) -> int:", "(total: list[int], cost: int) -> list[int]:")
-    with pytest.raises(FlowlogError, match="table spent holds a state that is no list") as caught:
+    with pytest.raises(
+        FlowlogError, match="table spent holds a state that is not of type list"
+    ) as caught:
         ran.run_until_it_stops()
     assert caught.value.code == "STATE_TYPE_CHANGED"
     ask(*caught.value.try_command.split()[1:], "--yes")
@@ -324,7 +326,7 @@ def test_a_topic_made_anew_can_be_read_into_the_tables_as_they_are(visited: Shop
         ask("topics", "delete", f"{visited.name}-visits", "--yes")
         ask("topics", "create", f"{visited.name}-visits", "-p", "2")
 
-    with pytest.raises(FlowlogError, match="was deleted and made anew") as caught:
+    with pytest.raises(FlowlogError, match="was deleted and recreated") as caught:
         visited.run_until_it_stops(replace)
     visited.send("visits", 1)
     _, _, command = caught.value.hint.partition(": flowlog ")
@@ -353,7 +355,7 @@ def test_a_topic_made_anew_behind_a_workers_back_is_noticed(ran: Shop, ask: Ask)
         for _ in range(5):
             ran.send("orders", 5)
 
-    with pytest.raises(FlowlogError, match="was deleted and made anew") as caught:
+    with pytest.raises(FlowlogError, match="was deleted and recreated") as caught:
         ran.run_until_it_stops(replace)
     assert caught.value.code == "TOPIC_REPLACED"
     ask("app", "reset", ran.name, "--yes")
@@ -378,11 +380,11 @@ def test_a_table_that_comes_back_says_that_it_has_missed_records(
     shop.change(SIZES, "")
     with shop.worker():
         pass
-    assert "is missing" not in caplog.text
+    assert "are missing" not in caplog.text
     shop.change(SIZES, 'sizes = orders.count(name="sizes")\n')
     with shop.worker():
         pass
-    assert "what it read is missing" in caplog.text
+    assert "without this table are missing from it" in caplog.text
 
 
 def test_damaged_state_is_restored_from_the_changelog(ran: Shop) -> None:

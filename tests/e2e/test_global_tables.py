@@ -51,5 +51,5 @@ def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(
             lambda: dict(rates.items()) == {f"new-{number}": number for number in range(4)},
             "what the new topic holds",
         )
-        assert f"global table {rates.name} is read again" in caplog.text
+        assert f"reloading global table {rates.name}" in caplog.text
         assert dict(prices.items()) == {"apple": 7}

@@ -142,7 +142,7 @@ def test_a_key_of_another_type_is_refused(
     workers: list[tuple[RunningWorker, dict[str, Any]]], kind: str, key: Any
 ) -> None:
     for _, tables in workers:
-        with pytest.raises(ConfigError, match=f"is no key of table {kind}"):
+        with pytest.raises(ConfigError, match=f"is not a key of table {kind}"):
             anyio.run(tables[kind].get, key)
 
 

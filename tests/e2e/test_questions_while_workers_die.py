@@ -64,7 +64,7 @@ def pair(flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
             [task] = here.worker.running()
             copies = [(table, 1 - task.partition) for table in ("counts", "hourly")]
             here.wait_until(
-                lambda: all((here.worker.copy_of(*copy) or (0, 1))[1] == 0 for copy in copies),
+                lambda: all((here.worker.standby_of(*copy) or (0, 1))[1] == 0 for copy in copies),
                 "copies that have all",
             )
             yield Pair(here, other, tables)
@@ -85,7 +85,7 @@ def test_copies_answer_at_once_and_the_heir_later(pair: Pair) -> None:
         rows = pair.tables[table].scan(stale_ok=True, wait=0)
         return [key async for key, _ in rows], rows.lag
 
-    with pytest.raises(TableMovingError, match=f"its worker {pair.other.http} does not answer"):
+    with pytest.raises(TableMovingError, match=f"its worker {pair.other.http} does not respond"):
         anyio.run(lambda: ask(wait=0))
     assert pair.here.ask(f"/v1/tables/counts/{key}?wait=0s") == 503
     assert pair.here.ask("/v1/tables/counts?wait=0s") == 503

@@ -398,7 +398,9 @@ def test_a_worker_outlasts_a_broker_that_is_away_for_longer_than_its_transaction
             words.send(100)
             broker.kill()
             wait_until(
-                lambda: "no transactions yet" in caplog.text or worker.error is not None,
+                lambda: (
+                    "cannot initialize transactions yet" in caplog.text or worker.error is not None
+                ),
                 what="without a broker for long",
             )
             assert worker.error is None, worker.error

@@ -154,7 +154,10 @@ class Other:
         (lambda: fl.agg(n=fl.mean("page")).for_values(Click), "page is text"),
         (lambda: fl.agg(Other, n=fl.count()).for_values(Click), "Other does not take"),
         (lambda: fl.quantile("ms", 95), "not between 0 and 1"),
-        (lambda: fl.agg(n=fl.min(lambda c: max(c, c))).for_values(Click), "cannot tell the type"),
+        (
+            lambda: fl.agg(n=fl.min(lambda c: max(c, c))).for_values(Click),
+            "cannot infer the return type",
+        ),
     ],
 )
 def test_mistakes_are_named_before_anything_runs(make: Any, message: str) -> None:

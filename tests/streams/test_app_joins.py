@@ -367,7 +367,7 @@ def test_a_join_that_cannot_be_is_refused_with_the_fix() -> None:
         def one(order: int) -> int:
             return order
 
-    with pytest.raises(TopologyError, match="no record would find its partner"):
+    with pytest.raises(TopologyError, match="no record would match"):
 
         @app.join(users, other)
         def both(user: User, another: User) -> str:
@@ -479,7 +479,7 @@ def test_topics_that_place_their_keys_differently_are_not_joined_silently(is_rek
         for n in range(100):
             t.send(orders, Order(f"{n}", n), key=f"{n}")
             t.send(app.topics["users"], User("ada"), key=f"{n}", partition=crc32(b"%d" % n) % 3)
-        with pytest.raises(StateError, match="find no partner") as caught:
+        with pytest.raises(StateError, match="would not match") as caught:
             t.restart()
     assert caught.value.hint.startswith("delete users, ")
     assert "partitioner=murmur2_random" in caught.value.hint

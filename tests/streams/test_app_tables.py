@@ -319,7 +319,7 @@ def test_a_key_set_by_rec_is_repartitioned_before_state() -> None:
 def test_a_key_whose_type_cannot_be_told_must_be_said() -> None:
     app = fl.App("app")
     clicks = app.topic("clicks", value=Click)
-    with pytest.raises(TopologyError, match="cannot tell the type of the keys"):
+    with pytest.raises(TopologyError, match="cannot infer the type of the keys"):
         clicks.group_by(lambda c: max(c.page, c), name="odd")
     clicks.group_by(lambda c: max(c.page, "/"), name="fine", key=str)
 
@@ -390,7 +390,7 @@ def test_records_without_a_key_are_left_out_and_that_is_said_once(
             t.send(lines, "a")
         assert t.table(seen).get("ada") == 1
     [said] = caplog.messages
-    assert said.startswith("seen leaves out records of lines that have no key")
+    assert said.startswith("seen skips records of lines that have no key")
     assert "by=" in said
 
 
@@ -404,7 +404,7 @@ def test_records_that_get_no_key_are_left_out_and_that_is_said_once(
         for line in ("a", "", "", "a"):
             t.send(lines, line)
         assert t.table(seen).get("a") == 2
-    assert caplog.messages == ["by-line leaves out records for which it gives None as the key"]
+    assert caplog.messages == ["by-line skips records for which it returns None as the key"]
 
 
 def test_tables_can_be_asked_before_the_first_record_and_by_time() -> None:

@@ -108,7 +108,7 @@ def test_results_of_timers_are_not_late_when_time_jumps() -> None:
     [
         ("other", {"after": 1}, "no function handles"),
         ("again", {}, "either at= or after="),
-        ("again", {"at": 10**18}, "no time in ms"),
+        ("again", {"at": 10**18}, "not a timestamp in ms"),
         ("again", {"after": 0}, "must be later"),
     ],
 )

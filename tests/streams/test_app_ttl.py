@@ -115,7 +115,7 @@ def test_tables_that_cannot_forget_keys_say_so() -> None:
         app.table(names, agg=fl.agg(n=fl.count()), name="n", window=fl.tumbling("1m"), ttl="1h")  # type: ignore[call-overload]
     with pytest.raises(ConfigError, match="as a table has no ttl"):
         app.table("people", value=str, ttl="1h")  # type: ignore[call-overload]
-    with pytest.raises(ConfigError, match="nothing would stay"):
+    with pytest.raises(ConfigError, match="every row would expire at once"):
         app.table(names, agg=fl.agg(n=fl.count()), name="n", ttl=0)
 
 

@@ -269,7 +269,7 @@ def test_a_crash_at_any_point_of_a_commit_changes_no_window(
 
 
 def test_sessions_without_a_merge_function_are_refused() -> None:
-    with pytest.raises(TopologyError, match="how two sessions become one") as caught:
+    with pytest.raises(TopologyError, match="no function to merge two sessions") as caught:
         Visits(merges=False).app.topology()
     assert "@visits.merge" in caught.value.hint
 

@@ -103,7 +103,7 @@ def merge_without_return(w: World) -> None:
         earlier.n += later.n
 
 
-@mistake("greet is no async def", "async def greet")
+@mistake("greet is not an async def", "async def greet")
 def concurrency_of_a_plain_function(w: World) -> None:
     @w.app.stream(w.names, concurrency=8)
     def greet(name: str) -> str:
@@ -138,7 +138,7 @@ def left_join_that_forgets_none(w: World) -> None:
         return user.name
 
 
-@mistake("visits is no fold", "return the next state")
+@mistake("visits is not a fold", "return the next state")
 def generator_as_a_fold(w: World) -> None:
     @w.app.table(w.clicks)
     def visits(stats: Stats, click: Click) -> Iterator[Stats]:
@@ -159,7 +159,7 @@ def emit_without_a_window(w: World) -> None:
     w.app.table(w.clicks, emit="close")
 
 
-@mistake("window='1m' is no window", "fl.tumbling")
+@mistake("window='1m' is not a window", "fl.tumbling")
 def window_as_text(w: World) -> None:
     w.app.table(w.clicks, window="1m")
 
@@ -169,12 +169,12 @@ def lambda_without_a_name(w: World) -> None:
     w.app.stream(w.names)(lambda name: name)
 
 
-@mistake("'names' is declared twice", "keep what app.topic")
+@mistake("'names' is declared twice", "call app.topic")
 def topic_declared_twice(w: World) -> None:
     w.app.topic("names", value=str)
 
 
-@mistake("is no topic, stream or table", "@app.stream")
+@mistake("is not a topic, stream or table", "@app.stream")
 def decorator_without_parentheses(w: World) -> None:
     @w.app.stream
     def greet(name: str) -> str:
@@ -186,7 +186,7 @@ def topic_of_another_app(w: World) -> None:
     w.app.stream(fl.App("other").topic("x", value=str))
 
 
-@mistake("'page' is no function", "lambda click: click.page")
+@mistake("'page' is not a function", "lambda click: click.page")
 def key_as_text(w: World) -> None:
     w.clicks.by("page", name="by-page")
 
@@ -238,7 +238,7 @@ def two_steps_of_one_name(w: World) -> None:
     w.app.topology()
 
 
-@mistake("does not say what its state is", "fl.State")
+@mistake("does not declare the type of its state", "fl.State")
 def state_without_a_type(w: World) -> None:
     @w.app.stream(w.names)
     def greet(name: str, seen: fl.State) -> str:  # type: ignore[type-arg]
@@ -250,12 +250,12 @@ def aggregate_of_rows_that_cannot_be_undone(w: World) -> None:
     w.app.table(w.users, by=lambda u: u.tier, name="tiers", agg=fl.agg(greatest=fl.max("name")))
 
 
-@mistake("tiers: the rows of a table change and go", "@app.stream")
+@mistake("tiers: table rows can be updated or deleted", "@app.stream")
 def window_over_rows(w: World) -> None:
     w.users.by(lambda u: u.tier, name="by-tier").count(name="tiers", window=fl.tumbling("1m"))
 
 
-@mistake("pages folds records, and those are never taken back", "leave it out")
+@mistake("pages folds stream records, which are never retracted", "remove it")
 def undo_of_records(w: World) -> None:
     @w.app.table(w.clicks)
     def pages(n: int, click: Click) -> int:
@@ -273,7 +273,7 @@ def state_of_an_async_function(w: World) -> None:
         return name
 
 
-@mistake("state does not stand right behind the values", "parameters with defaults come last")
+@mistake("state must come right after the values", "parameters with defaults come last")
 def state_behind_a_default(w: World) -> None:
     @w.app.stream(w.names)
     def greet(name: str, greeting: str = "hello", state: fl.State[int] = None) -> str:  # type: ignore[assignment]

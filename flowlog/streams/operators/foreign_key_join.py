@@ -256,7 +256,7 @@ class ForeignKeyResults:
         """Take answers: rows by left key whose values are `Answer`s."""
         latest = self._latest
         for key, (encoded, version), timestamp_ms, _, _ in rows:
-            assert key is not None, "an answer belongs to a left key"
+            assert key is not None, "a response must have a left key"
             known = latest[key][1] if key in latest else self._version_of(key)
             if known is None or version >= known:
                 latest[key] = encoded, version, timestamp_ms

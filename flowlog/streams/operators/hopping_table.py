@@ -24,7 +24,7 @@ class HoppingTable(WindowTable):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         assert self._fold.merges_exactly, f"{self._fold.name}: parts would not add up"
-        assert not self._notes_changes, "a single change cannot be told from a part"
+        assert not self._notes_changes, "partial aggregates cannot emit single changes"
         self._part_ms = gcd(self._window.size_ms, self._window.every_ms)
         self._parts: dict[int, dict[bytes, Entry]] = {}
 

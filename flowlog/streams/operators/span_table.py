@@ -159,7 +159,9 @@ class SpanTable(WindowedFold):
         if self._emit.when is When.TIME:
             due = {*self._waiting.due(stream_time_ms)}
             due.update(span for span in closed if self._waiting.forget(span) is not None)
-            return [update for span in sorted(due, key=_by_end) for update in self._hand_on(span)]
+            return [
+                update for span in sorted(due, key=_by_end) for update in self._updates_of(span)
+            ]
         return self._take_changes()
 
     def idle_stream_time_ms(self) -> int | None:
@@ -181,7 +183,7 @@ class SpanTable(WindowedFold):
             else:
                 heapq.heappush(self._open, (span.end_ms, next(self._number), span))
 
-    def _hand_on(self, span: Span) -> Iterator[Update]:
+    def _updates_of(self, span: Span) -> Iterator[Update]:
         """Yield tombstones for the emitted windows that this one replaces, then its update."""
         key = b"" if span.is_gone else self._readers_key(span)
         for old in span.handed_on:
@@ -205,7 +207,7 @@ class SpanTable(WindowedFold):
             span.is_dirty = False
             self._flush_span(flushed, span)
             if self._emit.when is When.COMMIT and not span.is_hidden:
-                flushed.updates.extend(self._hand_on(span))
+                flushed.updates.extend(self._updates_of(span))
         self._dirty.clear()
         for stored_key in self._expired:
             self._delete(flushed, stored_key, 0)

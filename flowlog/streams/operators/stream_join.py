@@ -206,7 +206,7 @@ class StreamJoin:
         results: list[Joined] = []
         for timestamp_ms, sequence, key, side in sorted(lonely):
             value = self._serdes[side].decode(self._take(side, timestamp_ms, sequence, key))
-            self._hand_on_alone(side, (key, value, timestamp_ms, None, stream_time_ms), results)
+            self._emit_unmatched(side, (key, value, timestamp_ms, None, stream_time_ms), results)
         for side in (LEFT, RIGHT):
             wait_ms = self._slice_ms + self._keep_ms[side]
             for begin_ms in self._open_slices[side].close(
@@ -269,11 +269,11 @@ class StreamJoin:
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
         """A row without a key is unmatched at once; a row without a value is dropped."""
         if row[1] is not None and self._may_be_alone[side]:
-            self._hand_on_alone(side, row, results)
+            self._emit_unmatched(side, row, results)
         else:
             self.dropped_count += 1
 
-    def _hand_on_alone(self, side: int, row: Row, results: list[Joined]) -> None:
+    def _emit_unmatched(self, side: int, row: Row, results: list[Joined]) -> None:
         key, value, timestamp_ms, message, stream_time_ms = row
         try:
             result = self._join(value, None) if side == LEFT else self._join(None, value)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from flowlog.streams.runtime.queries.local import Questions
+from flowlog.streams.runtime.queries.local import QueryService
 from flowlog.streams.topology.topology import Topology
 
 
@@ -30,6 +30,6 @@ class RunnableApp(Protocol):
         """The compiled topology."""
         ...
 
-    def answer_with(self, questions: Questions | None) -> None:
-        """Route the app's table queries to `questions`; None when the app stops running."""
+    def set_query_service(self, queries: QueryService | None) -> None:
+        """Route the app's table queries to `queries`; None when the app stops running."""
         ...

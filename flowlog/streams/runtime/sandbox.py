@@ -124,7 +124,7 @@ class Sandbox:
         counts = {name: len(logs) for name, logs in self._logs.items()}
         behind = tasks_behind(self._topology, counts, self._has_more)
         for task in self._tasks.values():
-            ends = {topic: len(self._logs[topic][task.partition]) for topic in task.told_topics}
+            ends = {topic: len(self._logs[topic][task.partition]) for topic in task.progress_topics}
             task.doubt_marks(behind, ends)
 
     def _has_more(self, topic: str, partition: int) -> bool:

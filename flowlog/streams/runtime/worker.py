@@ -69,7 +69,7 @@ from flowlog.streams.runtime.tasks.task_set import (
     TopicPart,
     rocks_opener,
 )
-from flowlog.streams.runtime.versions.guard import Guard
+from flowlog.streams.runtime.versions.guard import VersionGuard
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import TableSourceNode
@@ -185,7 +185,7 @@ class Worker:
         self.global_rows = GlobalRows(self._topology.global_tables)
         self._idleness = Idleness(self._topology)
         self._pace = Pace()
-        self._guard = Guard(self._cluster, self._topology)
+        self._guard = VersionGuard(self._cluster, self._topology)
         self._protocol: GroupProtocol
         self._topics: TopicWatch
         self._tasks: TaskSet
@@ -217,7 +217,7 @@ class Worker:
         global_reader.start()
         restorer = self._restorer = Restorer(self._cluster, self._settings, self._topology.app)
         self._sender = self._make_sender()
-        self._outlet = self._guard.outlet(self._sender)
+        self._outlet = self._guard.wrap_sender(self._sender)
         self._tasks = TaskSet(
             self._topology,
             self._open_store,
@@ -246,13 +246,13 @@ class Worker:
         self._trimmer = Trimmer(self._cluster, self._topology)
         self.owners = Owners(self._quick_cluster(), self._topology.app, self._topology)
         tables = RoutedTables(self)
-        self._app.answer_with(tables)
+        self._app.set_query_service(tables)
         server = None
         try:
             if self._http_address is not None:
                 server = HttpServer(self, tables, self._http_address, self._settings.addresses())
                 self._address = server.start()
-                log.info("%s: questions at http://%s", self._topology.app, server.address)
+                log.info("%s: serving queries at http://%s", self._topology.app, server.address)
             log.info("%s: worker started on %s", self._topology.app, self._settings.bootstrap)
             while not stop.is_set():
                 self._step()
@@ -261,7 +261,7 @@ class Worker:
             self._drop_work()  # do not commit partial work during shutdown
             raise
         finally:
-            self._app.answer_with(None)
+            self._app.set_query_service(None)
             if server is not None:
                 server.stop()
             self._reader.close()
@@ -321,7 +321,7 @@ class Worker:
         self._last_step_s = time.monotonic()
         self._guard.look()
         if self._topics.maybe_check():
-            self._reader.join_again()
+            self._reader.rejoin()
         for task in self._tasks.take_restored():
             self._resume(task)
         waiting = 0
@@ -373,7 +373,7 @@ class Worker:
             task = self._task_of(part)
             if task is not None:
                 self._idleness.note_input(task.id, now_ms)
-                if task.has_had(part[0], messages[0].offset()):
+                if task.has_received(part[0], messages[0].offset()):
                     self._topics.check()  # offsets go back around a rebalance, or in a new topic
                 task.add(part[0], messages)
                 self._maybe_pause(part, task.inputs.ready_count(part[0]))
@@ -432,7 +432,7 @@ class Worker:
         needs this thread. Writers of repartition topics should not get too far ahead of each other.
         """
         tasks = list(self._tasks.running.values())
-        hasty = {task_id for task in tasks for task_id in task.hasty_writers()}
+        hasty = {task_id for task in tasks for task_id in task.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
             tasks = [task for task in tasks if not task.asks_tables or task.inputs.is_loading]
         return [task for task in tasks if task.id not in hasty]
@@ -452,7 +452,7 @@ class Worker:
         is_restoring = bool(self._tasks.restoring_jobs())
         for task in self._tasks.running.values():
             task.note_held(now_s, is_restoring=is_restoring)
-            if task.tells_progress:
+            if task.reports_progress:
                 task.is_recent = self._is_recent(task, now_s)
         idle = [
             task
@@ -517,7 +517,7 @@ class Worker:
             part for task in tasks for part in self._offsets(task, released=task.id in released)
         ]
         if not self._sender.commit(offsets, self._reader, give_up):
-            log.warning("%s: stopped without the last commit: no answer", self._topology.app)
+            log.warning("%s: stopped without the last commit: no response", self._topology.app)
             self._drop_work()
             return False
         for task in tasks:
@@ -603,7 +603,7 @@ class Worker:
             self._asks_since_s = self._asks_since_s or time.monotonic()
             if time.monotonic() - self._asks_since_s > TABLE_AWAY_MAX_S:
                 raise error
-        log.warning("%s: %s; its tasks start again from the last commit", self._topology.app, error)
+        log.warning("%s: %s; its tasks restart from the last commit", self._topology.app, error)
         self._topics.check()  # else the next commit may fail for the same reason
         self._sender.roll_back()
         self._tasks.roll_back()
@@ -630,7 +630,7 @@ class Worker:
         here = [p for p in self._tasks.partitions() if self._tasks.task_id_of(*p) in growing]
         if here:
             self._on_revoked(here)
-            self._restart_reason = CommitRefusedError("a task has got one more partition")
+            self._restart_reason = CommitRefusedError("a task was assigned another partition")
         return self._tasks.whole(parts)
 
     def _end_open_transactions(self, parts: Sequence[TopicPart]) -> None:
@@ -675,7 +675,7 @@ class Worker:
             if not self._commit(released=gone):
                 return
         except (CommitRefusedError, TableMovingError) as error:
-            log.warning("%s: %s; others do its work again", self._topology.app, error)
+            log.warning("%s: %s; other workers will redo its work", self._topology.app, error)
             if not self._protocol.is_incremental:
                 self._drop_work()
                 return
@@ -691,7 +691,7 @@ class Worker:
             self._tasks.suspend()
 
     def _on_lost(self) -> None:
-        log.warning("%s: the group took its partitions away", self._topology.app)
+        log.warning("%s: lost its partitions", self._topology.app)
         self._drop_work()
 
     def _resume(self, task: Task) -> None:
@@ -734,9 +734,9 @@ class Worker:
     def known_owner_of(self, task_id: TaskId) -> str | None:
         return self.owners.get(task_id)
 
-    def copy_of(self, table: str, partition: int) -> tuple[Store, int] | None:
-        """A local standby of another worker's table; see `Standbys.look_at`."""
-        return None if self._standbys is None else self._standbys.look_at(table, partition)
+    def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
+        """A local standby of another worker's table; see `Standbys.standby_of`."""
+        return None if self._standbys is None else self._standbys.standby_of(table, partition)
 
     def topic_id(self, topic: str) -> str:
         """The id of a topic that the app reads; "" where the cluster has none."""
@@ -749,20 +749,23 @@ class Worker:
         """Whether the task loop has stalled because a function does not return."""
         return time.monotonic() - self._last_step_s > STALLED_AFTER_S
 
-    def silence_reason(self) -> str | None:
+    def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""
-        return self._guard.silence_reason()
+        return self._guard.query_refusal_reason()
 
     def unready_reason(self) -> str | None:
         """Why the worker is not ready; None if it is."""
         if self.is_stuck():
             return "the task thread is stuck"
-        if reason := self.silence_reason():
+        if reason := self.query_refusal_reason():
             return reason
         if not self._reader.is_assigned and not self._is_spare():
             return "no partitions yet"
         if self._tasks.has_incomplete:
-            return "partitions wait for others of their tasks: do all workers run the same program?"
+            return (
+                "some tasks have only part of their partitions: do all workers run the same"
+                " program?"
+            )
         restoring = self._tasks.restoring_jobs()
         if restoring:
             return f"{len(restoring)} tasks are being restored"

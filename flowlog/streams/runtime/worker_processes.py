@@ -24,7 +24,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
-from flowlog.streams.runtime.queries.outside import Outside
+from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
 
 from .runnable import RunnableApp
@@ -38,7 +38,7 @@ LINES_KEPT: Final = 20
 STOP_WAIT_S: Final = 60.0
 
 
-class WorkerOrder(msgspec.Struct, frozen=True):
+class ChildSettings(msgspec.Struct, frozen=True):
     """A child's settings, sent just before the app."""
 
     bootstrap: str
@@ -74,7 +74,7 @@ class Workers:
         try:
             for number in range(processes):
                 folder_here = str(folder / f"worker-{number}")
-                order = WorkerOrder(bootstrap, folder_here, http, state_memory)
+                order = ChildSettings(bootstrap, folder_here, http, state_memory)
                 self._children.append(_Child(f"worker-{number}", order, packed))
             for child in self._children:
                 child.wait_until_ready()
@@ -82,7 +82,7 @@ class Workers:
             self._stop()
             raise
         cluster = Cluster(ClientSettings(bootstrap=bootstrap))
-        app.answer_with(RoutedTables(Outside(cluster, app.topology())))
+        app.set_query_service(RoutedTables(QueryClient(cluster, app.topology())))
 
     def close(self) -> None:
         """Have the workers commit and exit. Safe to call twice.
@@ -109,7 +109,7 @@ class Workers:
             self._stop()  # Do not mask the block's exception.
 
     def _stop(self) -> list[str]:
-        self._app.answer_with(None)
+        self._app.set_query_service(None)
         children, self._children = self._children, []
         for child in children:
             child.ask_to_stop()
@@ -117,7 +117,7 @@ class Workers:
 
 
 class _Child:
-    def __init__(self, name: str, order: WorkerOrder, packed_app: bytes) -> None:
+    def __init__(self, name: str, order: ChildSettings, packed_app: bytes) -> None:
         self.name = name
         # In a session of its own: Ctrl-C is for the parent, which then closes it.
         self._process = subprocess.Popen(
@@ -160,7 +160,7 @@ class _Child:
         self._output.close()
         if exit_code == 0:
             return ""
-        last = self._last_lines[-1] if self._last_lines else "it said nothing"
+        last = self._last_lines[-1] if self._last_lines else "no output"
         return f"{self.name} ended with exit code {exit_code}: {last}"
 
     def _print(self, errors: IO[bytes]) -> None:
@@ -174,7 +174,7 @@ class _Child:
 def work() -> None:
     """In the child: run the app until standard input ends; 1 is the exit code of a failure."""
     configure_logging(logging.INFO, form="%(levelname)s %(message)s")
-    order = msgspec.msgpack.decode(_read_part(), type=WorkerOrder)
+    order = msgspec.msgpack.decode(_read_part(), type=ChildSettings)
     stop, ready = threading.Event(), os.fdopen(os.dup(1), "wb", buffering=0)
     os.dup2(2, 1)  # Keep the app's output out of the readiness pipe.
     try:

@@ -35,12 +35,12 @@ def json_serde(value_type: Any) -> Serde[Any]:
 
     try:
         if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
-            raise TypeError("it has no fields that are known")
+            raise TypeError("it has no known fields")
         decoder = msgspec.json.Decoder(value_type)
     except (TypeError, NameError) as error:
         hint = "use a dataclass, a msgspec.Struct, a TypedDict, or bytes"
         if typing.get_origin(value_type) in (typing.Union, types.UnionType):
-            hint = "records must say which they are: class Paid(msgspec.Struct, tag=True), ..."
+            hint = "each type needs a tag: class Paid(msgspec.Struct, tag=True), ..."
         raise ConfigError(
             f"{type_name(value_type)} cannot be written as JSON: {error}", hint=hint
         ) from None

@@ -176,7 +176,7 @@ class RocksStore:
             raise StateError(
                 f"store {self.path} was damaged while it was restored",
                 code="STATE_DAMAGED",
-                hint="start the worker again: it restores the store from its changelog",
+                hint="restart the worker: it restores the store from its changelog",
             )
 
     def _wait_for_room(self) -> None:
@@ -197,7 +197,7 @@ class RocksStore:
         return StateError(
             f"store {self.path} is damaged: {error}",
             code="STATE_DAMAGED",
-            hint="start the worker again: it restores the store from its changelog",
+            hint="restart the worker: it restores the store from its changelog",
         )
 
 
@@ -245,7 +245,7 @@ def _open(path: Path, options: Any, lock_wait_s: float) -> Any:
             return db
         except Exception as error:  # rocksdict raises plain Exceptions
             if _is_damage(error) and not damaged.exists():
-                log.warning("store %s is damaged and made anew: %s", path.parent, error)
+                log.warning("store %s is damaged and will be recreated: %s", path.parent, error)
                 damaged.touch()
                 continue
             if "lock" not in str(error).lower():

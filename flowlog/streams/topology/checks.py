@@ -133,11 +133,11 @@ def _check_others(
         if kind in seen:
             raise ConfigError(
                 f"{function.name} asks for {_SPELLED[kind]} twice",
-                hint="one class can hold what both would",
+                hint="combine both in one class",
             )
         if not may_follow or parameter.kind not in _POSITIONAL:
             raise ConfigError(
-                f"{function.name}: {parameter.name} does not stand right behind the values",
+                f"{function.name}: {parameter.name} must come right after the values",
                 hint="parameters with defaults come last",
             )
         seen.add(kind)

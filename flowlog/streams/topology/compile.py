@@ -16,8 +16,8 @@ from flowlog.streams.windows.kinds import SessionWindow
 
 from .delays import (
     check_idle_close,
+    depends_on_time,
     gathers,
-    goes_by_time,
     holders,
     input_delay_ms,
     is_awaited,
@@ -167,7 +167,7 @@ def _check_names(nodes: Sequence[Node]) -> None:
             raise TopologyError(
                 f"two steps are named {node.name}",
                 code="NAME_TAKEN",
-                hint="names make topics and stores: give one of them another by name=",
+                hint="topics and stores are named after steps: rename one with name=",
             )
 
 
@@ -179,15 +179,15 @@ def _check_rows(nodes: Sequence[Node]) -> None:
         for child in node.children:
             if not isinstance(child, FoldNode):
                 raise TopologyError(
-                    f"{node.name} groups the rows of a table: {child.name} cannot follow on it",
+                    f"{node.name} groups the rows of a table: {child.name} cannot follow it",
                     hint="count them or fold them with @app.table; for a stream of changes,"
                     " begin with @app.stream(table)",
                 )
             if child.function is not None and child.undo is None:
                 raise TopologyError(
-                    f"{child.name} folds the rows of a table, and those may change and go",
+                    f"{child.name} folds the rows of a table, which may be updated or deleted",
                     code="UNDO_MISSING",
-                    hint=f"say how to take a row back: @{child.name.replace('-', '_')}.undo over"
+                    hint=f"define how to retract a row: @{child.name.replace('-', '_')}.undo over"
                     " a function of state and row",
                 )
 
@@ -202,7 +202,7 @@ def _check_merges(nodes: Sequence[Node]) -> None:
         ):
             name = node.name.replace("-", "_")
             raise TopologyError(
-                f"{node.name} does not say how two sessions become one",
+                f"{node.name} has no function to merge two sessions",
                 code="MERGE_MISSING",
                 hint=f"@{name}.merge on a function of the earlier and the later state",
             )
@@ -211,7 +211,7 @@ def _check_merges(nodes: Sequence[Node]) -> None:
 def _repartition(app: str, node: Node) -> Topic[Any, Any]:
     if node.key_serde is None or node.value_serde is None:
         raise TopologyError(
-            f"the types of what {node.name} gives are not known",
+            f"the output types of {node.name} are not known",
             code="TYPE_UNKNOWN",
             hint="annotate the result of the step before, and pass key= for the key",
         )
@@ -345,7 +345,9 @@ def _stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
         elif isinstance(node, StoreNode):
             segment = fuser.fuse_updates(node)
     assert isinstance(node, StoreNode | MapNode), node
-    return Stage(node, segment, input_delay_ms(node, repartitions) if goes_by_time(node) else None)
+    return Stage(
+        node, segment, input_delay_ms(node, repartitions) if depends_on_time(node) else None
+    )
 
 
 def _written(node: Node, repartitions: Repartitions) -> Repartition:

@@ -49,14 +49,14 @@ def measures_gaps(node: Node) -> bool:
     return isinstance(node, FoldNode) and node.ttl_ms is not None
 
 
-def goes_by_time(node: Node) -> bool:
+def depends_on_time(node: Node) -> bool:
     """Whether a step's results depend on stream time."""
     return waits_for_time(node) or measures_gaps(node)
 
 
 def is_awaited(node: Node) -> bool:
     """Whether a step's results reach a step that depends on stream time, in any task."""
-    return any(goes_by_time(child) or is_awaited(child) for child in node.children)
+    return any(depends_on_time(child) or is_awaited(child) for child in node.children)
 
 
 def check_idle_close(stores: Sequence[StoreNode]) -> None:
@@ -68,7 +68,7 @@ def check_idle_close(stores: Sequence[StoreNode]) -> None:
     for node in stores:
         if not isinstance(node, FoldNode | StreamJoinNode) or node.idle_close_ms is None:
             continue
-        for other in filter(goes_by_time, stores):
+        for other in filter(depends_on_time, stores):
             is_its_input = _leads_to(other, node) and not measures_gaps(other)
             if not (is_its_input or _leads_to(node, other) or _close_together(node, other)):
                 raise TopologyError(

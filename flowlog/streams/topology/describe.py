@@ -146,7 +146,7 @@ def _kind(node: Node) -> str:
             return "table"
         case StreamJoinNode() | TableJoinNode() | SubscriptionsNode() | ForeignKeyJoinNode():
             return "join"
-    raise AssertionError(f"{node} is no step")
+    raise AssertionError(f"{node} is not a step")
 
 
 def _written(sub_topology: SubTopology) -> list[str]:

@@ -224,7 +224,7 @@ class Fuser(CodeWriter):
             case AsOfJoinNode():
                 self._line("pass")  # see `_versions`
             case _:
-                raise AssertionError(f"{child} is no step after another")
+                raise AssertionError(f"{child} is not a step after another")
         self._step = before
 
     def _filter(self, node: FilterNode, cursor: Cursor) -> None:

@@ -86,7 +86,7 @@ class WriterTimes:
         """Without `moves_time` the writers are waited for, but do not advance stream time."""
         if writer_count > WRITERS_MAX:
             raise TopologyError(
-                f"{writer_count} tasks write {topic}; {WRITERS_MAX} are the most",
+                f"{writer_count} tasks write {topic}; the maximum is {WRITERS_MAX}",
                 hint="read topics with fewer partitions, or send them through one that has fewer",
             )
         self._times = [-1] * writer_count

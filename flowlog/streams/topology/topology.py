@@ -166,7 +166,7 @@ class Topology:
                 return True
         return False
 
-    def meets_others(self, repartition_topic: str) -> bool:
+    def is_merged_by_time(self, repartition_topic: str) -> bool:
         """Whether the topic's records are merged with those of other topics in timestamp order.
 
         They are also sorted upstream of timers or a `ttl`, where the gaps between them matter, and
@@ -179,16 +179,18 @@ class Topology:
         return (
             len(reader.sources) > 1
             or any(map(measures_gaps, reader.stores))
-            or any(w.delay_ms is None and self.meets_others(w.topic.name) for w in reader.writes)
+            or any(
+                w.delay_ms is None and self.is_merged_by_time(w.topic.name) for w in reader.writes
+            )
         )
 
-    def tells_progress(self, repartition_topic: str) -> bool:
-        """Whether the topic's writers report progress: it or a downstream topic `meets_others`."""
+    def reports_progress(self, repartition_topic: str) -> bool:
+        """Whether the topic's writers report progress: it or a downstream topic `is_merged_by_time`."""
         if self.is_in_loop(repartition_topic):
             return False
         behind = self.sub_topology_of(repartition_topic).writes
-        return self.meets_others(repartition_topic) or any(
-            self.tells_progress(written.topic.name) for written in behind
+        return self.is_merged_by_time(repartition_topic) or any(
+            self.reports_progress(written.topic.name) for written in behind
         )
 
     def is_in_loop(self, repartition_topic: str) -> bool:
@@ -209,7 +211,7 @@ class Topology:
         for sub_topology in self.sub_topologies:
             if any(source.topic.name == topic for source in sub_topology.sources):
                 return sub_topology
-        raise TopologyError(f"nothing of {self.app} reads {topic}")
+        raise TopologyError(f"no step of {self.app} reads {topic}")
 
     def changelog_of(self, node: StoreNode) -> str:
         """The topic that a table is restored from."""
@@ -245,7 +247,7 @@ def _check_copartitioned(sub_topology: SubTopology, counts: Mapping[str, int]) -
         if sub_topology.stores and counts[name] != counts[names[0]]:
             raise TopologyError(
                 f"{names[0]} has {counts[names[0]]} partitions and {name} has {counts[name]}:"
-                " what is joined or folded together needs the same number",
+                " topics that are joined or folded together need the same number",
                 code="NOT_COPARTITIONED",
                 hint=f'send one through a topic of the app: {_variable(name)}.repartition(name="...")',
             )

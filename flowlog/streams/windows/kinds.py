@@ -40,7 +40,7 @@ class TumblingWindow:
 
     def __post_init__(self) -> None:
         if self.size_ms <= 0:
-            raise ConfigError("a window's size is more than 0")
+            raise ConfigError("a window's size must be more than 0")
 
     @property
     def wait_ms(self) -> int:
@@ -107,7 +107,7 @@ class HoppingWindow:
         if not 0 < self.every_ms <= self.size_ms:
             raise ConfigError(
                 f"windows of {self.size_ms} ms every {self.every_ms} ms",
-                hint="every= is more than 0, and not more than the size",
+                hint="every= must be more than 0, and not more than the size",
             )
 
     @property
@@ -152,7 +152,7 @@ class SessionWindow:
 
     def __post_init__(self) -> None:
         if self.gap_ms <= 0:
-            raise ConfigError("a session's gap is more than 0")
+            raise ConfigError("a session's gap must be more than 0")
 
     @property
     def wait_ms(self) -> int:

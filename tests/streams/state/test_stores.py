@@ -245,7 +245,7 @@ def test_a_store_that_cannot_be_opened_is_made_anew(
     store = RocksStore(tmp_path)
     assert store.position() == StorePosition()
     assert list(store.scan(b"", None)) == []
-    assert "is damaged and made anew" in caplog.text
+    assert "is damaged and will be recreated" in caplog.text
     _use_again(store, tmp_path)
 
 

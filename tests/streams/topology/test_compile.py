@@ -149,7 +149,7 @@ def test_the_type_of_what_is_repartitioned_must_be_known() -> None:
         return line
 
     silent.group_by(lambda line: "x", name="by-line", key=str).count(name="counts")
-    with pytest.raises(TopologyError, match="types of what by-line gives"):
+    with pytest.raises(TopologyError, match="output types of by-line"):
         app.topology()
 
 

@@ -58,7 +58,7 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
     """Fetch the app's inventory from the cluster.
 
     Raises:
-        ClientError: it does not answer.
+        ClientError: the cluster does not respond.
     """
     commits = read_commits(cluster, app)
     positions = commits.positions

@@ -111,7 +111,7 @@ def refuse_running(cluster: Cluster, inventory: Inventory) -> None:
     raise StateError(
         f"{count} of {inventory.app} {verb} running ({where})",
         code="APP_RUNS",
-        hint="stop them first; one that was killed is forgotten after a few seconds",
+        hint="stop them first; a killed worker leaves the group after a few seconds",
         try_command=f"flowlog groups members {inventory.app}",
     )
 

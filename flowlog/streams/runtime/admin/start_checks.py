@@ -132,11 +132,12 @@ def check_partition_counts(topology: Topology, counts: Mapping[str, int]) -> dic
     for name, count in wanted.items():
         if counts.get(name, count) != count:
             raise TopologyError(
-                f"{name} has {counts[name]} partitions, the app needs {count}: a topic that it reads"
-                " has other partitions than before",
+                f"{name} has {counts[name]} partitions, the app needs {count}: the partition count"
+                " of an input topic has changed",
                 code="PARTITIONS_CHANGED",
-                hint="compute the app's tables anew; one that reads the changed topic by its own"
-                ' keys needs .repartition(name="...") too, for old records stay where they are',
+                hint="recompute the app's tables; a table that uses the changed topic's own keys"
+                ' also needs .repartition(name="..."), because old records stay in their'
+                " partitions",
                 try_command=f"flowlog app reset {topology.app}",
             )
     return wanted
@@ -157,7 +158,7 @@ def _renamed(
     return StateError(
         f"table {new[0]} is new and the state of table {left[0]} would be left behind",
         code="STORE_RENAMED",
-        hint=f'name="{left[0]}" keeps it; to give it up, delete its changelog',
+        hint=f'name="{left[0]}" keeps it; to discard it, delete its changelog',
         try_command=f"flowlog topics delete {changelog_topic(topology.app, left[0])}",
     )
 
@@ -171,13 +172,13 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
             for node in sub_topology.stores
             if not isinstance(node, TableSourceNode)
         }
-        needed |= {written.topic.name: "what was on its way" for written in sub_topology.writes}
+        needed |= {written.topic.name: "the records in flight" for written in sub_topology.writes}
         for name in inventory.topics_of_commits(sources):
             if name in needed and name not in inventory.partition_counts:
                 yield StateError(
                     f"topic {name} was deleted, and with it {needed[name]}",
                     code="TOPIC_DELETED",
-                    hint="compute the app's tables anew",
+                    hint="recompute the app's tables",
                     try_command=f"flowlog app reset {topology.app}",
                 )
 
@@ -191,9 +192,9 @@ def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateEr
         change = form_change(forms.get(node.name, ""), state_form(node))
         if change and topology.changelog_of(node) in inventory.partition_counts:
             yield StateError(
-                f"table {node.name}: its {change}, and its state is as before",
+                f"table {node.name}: its {change}, but its stored state has the old format",
                 code="STATE_TYPE_CHANGED",
-                hint="compute the app's tables anew",
+                hint="recompute the app's tables",
                 try_command=f"flowlog app reset {topology.app}",
             )
 
@@ -267,8 +268,8 @@ def counted_again(
             if tables and moved:
                 yield offsets_moved(
                     topology.app,
-                    f"the group was set to offset {offsets[moved[0]]} of {source.topic.name} by another"
-                    f" program, and table {tables[0]} may hold what comes after it",
+                    f"the group was set to offset {offsets[moved[0]]} of {source.topic.name} by"
+                    f" another program, and table {tables[0]} may already include later records",
                 )
 
 
@@ -295,6 +296,6 @@ def offsets_moved(app: str, message: str) -> StateError:
     return StateError(
         message,
         code="OFFSETS_MOVED",
-        hint="compute the app's tables anew; what it writes for others is written again",
+        hint="recompute the app's tables; its output is written again",
         try_command=f"flowlog app reset {app}",
     )

@@ -79,7 +79,7 @@ def _warn_of_retention(cluster: Cluster, topic: str) -> None:
     try:
         found = describe_settings(cluster, ResourceKind.TOPIC, topic)
     except ClientError as error:  # not everybody may read settings
-        log.info("cannot see how long %s keeps its records: %s", topic, error)
+        log.info("cannot read the retention of %s: %s", topic, error)
         return
     settings = {setting.name: setting.value or "" for setting in found}
     kept_ms = settings.get("retention.ms", "-1")
@@ -115,7 +115,7 @@ def _walk(node: Node) -> list[Node]:
 def _create(cluster: Cluster, name: str, partitions: int, config: Mapping[str, str]) -> None:
     try:
         create_topic(cluster, NewTopic(name, partitions, -1, config))
-        log.info("topic %s made", name)
+        log.info("topic %s created", name)
     except ClientError as error:
         if error.code == "INVALID_CONFIG" and _NEWER in config:
             known = {key: value for key, value in config.items() if key != _NEWER}
@@ -137,7 +137,7 @@ def _wait_for(cluster: Cluster, names: list[str]) -> dict[str, int]:
         if not missing:
             return counts
         if time.monotonic() > deadline:
-            raise TopologyError(f"topic {missing[0]} was made but does not appear")
+            raise TopologyError(f"topic {missing[0]} was created but does not appear")
         time.sleep(0.05)
 
 
@@ -219,7 +219,7 @@ class TopicWatch:
             raise StateError(
                 f"topic {missing}, which {self._app} uses, was deleted",
                 code="TOPIC_DELETED",
-                hint="a worker that starts again says what to do, or makes the topic anew",
+                hint="restart the worker: it recreates the topic or says what to do",
             )
         self._missing = missing
         if missing:
@@ -236,10 +236,10 @@ def replaced(app: str, topic: str, option: str) -> StateError:
     `option`: see `ClientSettings`.
     """
     return StateError(
-        f"topic {topic} was deleted and made anew while {app} was reading it: the offsets of {app} do"
-        " not fit it",
+        f"topic {topic} was deleted and recreated while {app} was reading it: the offsets of {app}"
+        " are no longer valid",
         code="TOPIC_REPLACED",
-        hint="compute the app's tables anew; or have it read the topic from its start, into the tables as"
-        f" they are: flowlog groups reset {app} -t {topic} --to start --force --execute{option}",
+        hint="recompute the app's tables; or keep them and read the topic from the start: flowlog"
+        f" groups reset {app} -t {topic} --to start --force --execute{option}",
         try_command=f"flowlog app reset {app}",
     )

@@ -67,7 +67,7 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
     """Choose the protocol and configure the group on the broker.
 
     Raises:
-        ClientError: the cluster does not answer, or refuses.
+        ClientError: the cluster does not respond, or refuses.
         ConfigError: the user asks for the new protocol, and the cluster has no fitting assignor.
     """
     properties = cluster.settings.properties

@@ -18,7 +18,7 @@ from typing import Any, Final
 from flowlog.client.errors import ClientError, client_error
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.restoring.restorer import is_passing
+from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
 
 from .group_protocol import GroupProtocol
@@ -114,7 +114,7 @@ class GroupReader:
         """Return up to about `limit` messages, waiting only for the first.
 
         Raises:
-            ClientError: the client cannot go on.
+            ClientError: the client has failed.
         """
         first = self.consumer.poll(timeout_s)
         self._raise_callback_error()
@@ -175,7 +175,7 @@ class GroupReader:
         """Cache the member id: reading it while another thread polls can take seconds."""
         self._member_id = str(self.consumer.memberid() or "")
 
-    def join_again(self) -> None:
+    def rejoin(self) -> None:
         """Rejoin the group so that new partitions are assigned.
 
         librdkafka does not rejoin by itself. With the consumer protocol, the broker handles it.
@@ -235,18 +235,18 @@ class GroupReader:
             if topic != last_topic or partition != last_partition or message.error() is not None:
                 last_topic, last_partition = topic, partition
                 if message.error() is not None:
-                    self._heed(message, polled)
+                    self._handle_event(message, polled)
                     last_topic = None
                     continue
                 batch = polled.batches.setdefault((topic, partition), [])
             batch.append(message)
         return polled
 
-    def _heed(self, message: Any, polled: Polled) -> None:
+    def _handle_event(self, message: Any, polled: Polled) -> None:
         """Handle an EOF or error event; most errors are transient.
 
         Raises:
-            ClientError: the client cannot go on.
+            ClientError: the client has failed.
             StateError: records are damaged.
         """
         error = message.error()
@@ -257,7 +257,8 @@ class GroupReader:
                 f"{message.topic()}-{message.partition()} has records that cannot be read:"
                 f" {error.str()}",
                 code="RECORDS_DAMAGED",
-                hint="flowlog log verify says what can be saved; the broker's log, where to go on",
+                hint="flowlog log verify shows what can be recovered; the broker's log shows"
+                " where to resume",
             )
         elif error.fatal():
             raise client_error(error, "read")
@@ -299,9 +300,9 @@ class GroupReader:
             try:
                 return self.committed(self._before_assigned(list(parts)))
             except ClientError as error:
-                if not is_passing(error) or self._stop.wait(RETRY_PAUSE_S):
+                if not is_transient(error) or self._stop.wait(RETRY_PAUSE_S):
                     raise
-                log.warning("new partitions wait: %s", error)
+                log.warning("cannot start the assigned partitions yet: %s", error)
 
     def _beginning(self, partition: Any) -> Any:
         """Read a table's topic from the start if it has no offset, whatever the reset policy."""

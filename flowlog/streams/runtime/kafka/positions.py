@@ -105,7 +105,7 @@ def read_commits(cluster: Cluster, group: str) -> Commits:
     """Fetch a group's commits from the cluster.
 
     Raises:
-        ClientError: it does not answer.
+        ClientError: the cluster does not respond.
     """
     commits = Commits()
     for entry in committed_entries(cluster, group):
@@ -124,7 +124,7 @@ def committed_positions(cluster: Cluster, group: str) -> dict[tuple[str, int], T
     """Positions by topic and partition.
 
     Raises:
-        ClientError: the cluster does not answer.
+        ClientError: the cluster does not respond.
     """
     return read_commits(cluster, group).positions
 

@@ -70,7 +70,7 @@ def limits_of(cluster: Cluster, topic: str) -> TopicLimits:
     """A topic's limits.
 
     Raises:
-        ClientError: the cluster does not answer.
+        ClientError: the cluster does not respond.
     """
     found = {
         setting.name: int(setting.value)
@@ -259,7 +259,7 @@ class KafkaSender:
                 return True
             if problem.name() in _LOST or problem.fatal():
                 raise CommitRefusedError(problem.str())
-            log.warning("commit failed, tried again: %s", problem.str())
+            log.warning("commit failed, retrying: %s", problem.str())
             if give_up():
                 return False
             time.sleep(_RETRY_PAUSE_S)
@@ -475,7 +475,7 @@ class TransactionalSender(KafkaSender):
             self._producer.abort_transaction(_CALL_S)
             self._serve(self._producer.poll, 0)
         except (KafkaException, SystemError, CommitRefusedError) as error:
-            log.warning("a new producer takes the place of one that failed: %s", error)
+            log.warning("replacing a failed producer: %s", error)
             self._is_broken = True
 
     def close(self) -> None:
@@ -519,7 +519,7 @@ class TransactionalSender(KafkaSender):
                 problem = error.args[0]
             if not problem.retriable() or problem.txn_requires_abort() or problem.fatal():
                 raise CommitRefusedError(problem.str())
-            log.warning("commit waits: %s", problem.str())
+            log.warning("commit delayed: %s", problem.str())
             if give_up():
                 return False
             time.sleep(_RETRY_PAUSE_S)
@@ -531,10 +531,10 @@ def end_transaction_of(settings: ClientSettings, transactional_id: str) -> None:
     If the worker is alive after all, it starts again from its last commit.
 
     Raises:
-        CommitRefusedError: the cluster does not answer.
+        CommitRefusedError: the cluster does not respond.
         SendError: it refuses.
     """
-    log.info("ending what %s left open", transactional_id)
+    log.info("ending any open transaction of %s", transactional_id)
     _transactional_producer(settings, transactional_id, {})
 
 
@@ -548,7 +548,7 @@ def _transactional_producer(
     """An initialized producer; waits up to `START_WAIT_S`, or until `gives_up` is true.
 
     Raises:
-        CommitRefusedError: the cluster does not answer.
+        CommitRefusedError: the cluster does not respond.
         SendError: it refuses.
     """
     from confluent_kafka import KafkaException, Producer
@@ -570,7 +570,9 @@ def _transactional_producer(
         except KafkaException as error:
             problem = error.args[0]
         if not problem.retriable():
-            raise SendError(f"no transactions for {transactional_id}: {problem.str()}")
+            raise SendError(
+                f"cannot initialize transactions for {transactional_id}: {problem.str()}"
+            )
         if time.monotonic() > deadline_s or gives_up():
-            raise CommitRefusedError(f"no answer for {transactional_id}: {problem.str()}")
-        log.warning("no transactions yet: %s", problem.str())
+            raise CommitRefusedError(f"no response for {transactional_id}: {problem.str()}")
+        log.warning("cannot initialize transactions yet: %s", problem.str())

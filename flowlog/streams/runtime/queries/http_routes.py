@@ -50,7 +50,7 @@ from flowlog.streams.topology.topology import SubTopology
 
 from .local import ReadOptions, position_of
 from .paging import Cursor, Rows
-from .question import PAGE_ROWS, Row, key_question, key_range_question, window_of
+from .query import PAGE_ROWS, Row, key_query, key_range_query, window_of
 from .remote import PATH, RoutedTables, decode_forwarded
 from .texts import key_field, key_from_text, time_span, value_field
 
@@ -86,7 +86,7 @@ def build_asgi(worker: Worker, tables: RoutedTables) -> Starlette:
             Route("/v1/tasks", routes.tasks),
             Route("/healthz", routes.health),
             Route("/readyz", routes.ready),
-            Route(PATH, routes.answer_worker, methods=["POST"]),
+            Route(PATH, routes.serve_forwarded, methods=["POST"]),
         ]
     )
 
@@ -138,23 +138,23 @@ class _Routes:
         node = self._table(request)
         asked = _Parameters(request, TABLE_PARAMETERS)
         since_ms, until_ms = asked.times(node, self._worker.now_ms())
-        question = key_range_question(
+        query = key_range_query(
             node,
             asked.key_bytes("prefix"),
             asked.key_bytes("from_key"),
             asked.key_bytes("to_key"),
         )
         limit, count = asked.limit(), self._worker.partition_count(self._tables.node(node.name)[0])
-        question = msgspec.structs.replace(
-            question,
+        query = msgspec.structs.replace(
+            query,
             since_ms=since_ms,
             until_ms=until_ms,
             limit=min(PAGE_ROWS, max(10, 2 * limit // count)),
         )
         if asked.flag("local"):
-            found = self._tables.scan_here(question, after=asked.after())
+            found = self._tables.scan_here(query, after=asked.after())
         else:
-            found = self._tables.scan(question, asked.options(), after=asked.after())
+            found = self._tables.scan(query, asked.options(), after=asked.after())
         rows, after = _take(found, limit)
         entries = [
             {
@@ -178,8 +178,8 @@ class _Routes:
         raw_key = request.scope["raw_path"].decode("ascii").split("/", 4)[4]
         key = key_from_text(node.state_key_serde, unquote(raw_key, errors="surrogateescape"))
         since_ms, until_ms = asked.times(node, self._worker.now_ms())
-        question = key_question(node.name, key, since_ms=since_ms, until_ms=until_ms)
-        found = self._tables.find(question, asked.options(), after=asked.after())
+        query = key_query(node.name, key, since_ms=since_ms, until_ms=until_ms)
+        found = self._tables.find(query, asked.options(), after=asked.after())
         rows, after = _take(found, asked.limit(default=LIMIT_MAX))
         name = key_field(node.state_key_serde, key)
         if not rows and not window_of(node):
@@ -197,11 +197,11 @@ class _Routes:
 
         Workers use a separate route, so the steps of a version being built can query its tables.
         """
-        if reason := self._worker.silence_reason():
+        if reason := self._worker.query_refusal_reason():
             raise NotHereError(reason)
         return self._tables.node(request.path_params["table"])[1]
 
-    async def answer_worker(self, request: Request) -> Response:
+    async def serve_forwarded(self, request: Request) -> Response:
         """Serve a forwarded query in its own pool: user queries may all be waiting on it."""
         body = await request.body()
 
@@ -261,7 +261,7 @@ class _Parameters:
         if unknown:
             raise ConfigError(
                 f"no such parameter: {', '.join(sorted(unknown))}",
-                hint=f"there are {', '.join(known)}",
+                hint=f"valid parameters: {', '.join(known)}",
             )
         if len(pairs) > len(self._texts):
             raise ConfigError("a parameter is given twice")

@@ -24,7 +24,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows
-from .question import Page, Question, keys_of, read_page
+from .query import Page, Query, keys_of, read_page
 
 WAIT_S: Final = 5.0
 """A waiting step blocks its worker and, during a rebalance, the whole group."""
@@ -72,7 +72,7 @@ class ReadOptions:
     stale_ok: bool = False
 
 
-class Questions(Protocol):
+class QueryService(Protocol):
     """The query interface that a table needs from its process.
 
     Methods that may query other workers block, so do not call them on an event loop's thread.
@@ -86,23 +86,19 @@ class Questions(Protocol):
         """The rows of a global table."""
         ...
 
-    def find_here(self, question: Question) -> Rows:
+    def find_here(self, query: Query) -> Rows:
         """See `LocalTables.find_here`."""
         ...
 
-    def scan_here(self, question: Question, *, after: Cursor | None = None) -> Rows:
+    def scan_here(self, query: Query, *, after: Cursor | None = None) -> Rows:
         """See `LocalTables.scan_here`."""
         ...
 
-    def find(
-        self, question: Question, options: ReadOptions, *, after: Cursor | None = None
-    ) -> Rows:
+    def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """See `LocalTables.find`."""
         ...
 
-    def scan(
-        self, question: Question, options: ReadOptions, *, after: Cursor | None = None
-    ) -> Rows:
+    def scan(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """See `LocalTables.scan`."""
         ...
 
@@ -120,45 +116,41 @@ class LocalTables:
     def rows_of(self, global_table: str) -> Mapping[bytes, bytes]:
         return self._host.global_rows.of(global_table)
 
-    def find_here(self, question: Question) -> Rows:
-        """All rows of one key, whose bytes are `question.from_key`.
+    def find_here(self, query: Query) -> Rows:
+        """All rows of one key, whose bytes are `query.from_key`.
 
         Raises:
             NotHereError: another worker may have the key, or the table is being restored.
         """
-        return self._find(question, self._read_here)
+        return self._find(query, self._read_here)
 
-    def find(
-        self, question: Question, options: ReadOptions, *, after: Cursor | None = None
-    ) -> Rows:
+    def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """All rows of one key, from the worker that owns it.
 
         Raises:
-            TableMovingError: nobody answered in time.
+            TableMovingError: no worker responded in time.
         """
         read = partial(self._read, options)
         if after is not None:  # the cursor names the partition
-            if after.partition not in self._partitions(question.table):
-                raise ConfigError(f"table {question.table} has no partition {after.partition}")
-            return Rows(read, question, [after.partition], after=after)
-        return self._find(question, read)
+            if after.partition not in self._partitions(query.table):
+                raise ConfigError(f"table {query.table} has no partition {after.partition}")
+            return Rows(read, query, [after.partition], after=after)
+        return self._find(query, read)
 
-    def scan_here(self, question: Question, *, after: Cursor | None = None) -> Rows:
+    def scan_here(self, query: Query, *, after: Cursor | None = None) -> Rows:
         """The rows of all partitions that are here."""
-        sub_topology, _ = self.node(question.table)
+        sub_topology, _ = self.node(query.table)
         partitions = [
             task.partition
             for task in list(self._host.running().values())
             if task.sub_topology is sub_topology and task.is_loaded
         ]
-        return Rows(self._read_here, question, partitions, after=after)
+        return Rows(self._read_here, query, partitions, after=after)
 
-    def scan(
-        self, question: Question, options: ReadOptions, *, after: Cursor | None = None
-    ) -> Rows:
+    def scan(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """The rows of all partitions. Iterating raises the same errors as `find`."""
-        partitions = self._partitions(question.table)
-        return Rows(partial(self._read, options), question, partitions, after=after)
+        partitions = self._partitions(query.table)
+        return Rows(partial(self._read, options), query, partitions, after=after)
 
     def node(self, table: str) -> tuple[SubTopology, StoreNode]:
         """The table of that name.
@@ -179,38 +171,38 @@ class LocalTables:
     def _partitions(self, table: str) -> range:
         return range(self._host.partition_count(self.node(table)[0]))
 
-    def _read(self, options: ReadOptions, question: Question, partition: int) -> Page:
+    def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
         """The next rows of a partition, from wherever it is."""
-        return self._read_here(question, partition)
+        return self._read_here(query, partition)
 
-    def _read_here(self, question: Question, partition: int) -> Page:
+    def _read_here(self, query: Query, partition: int) -> Page:
         """The next rows of a local partition.
 
         Raises:
             NotHereError: the partition is not local.
         """
-        sub_topology, node = self.node(question.table)
+        sub_topology, node = self.node(query.table)
         task_id = TaskId(sub_topology.number, partition)
         task = self._host.running().get(task_id)
         if task is not None and task.is_loaded:
             position = position_of(task)  # what is read may be newer, but not older
             with suppress(StoreClosedError):  # the task was just revoked
-                page = read_page(task.stores[question.table], node, question)
+                page = read_page(task.stores[query.table], node, query)
                 return replace(page, partition=partition, position=position)
         raise NotHereError(
-            f"partition {partition} of table {question.table!r} is not here",
+            f"partition {partition} of table {query.table!r} is not here",
             owner=self._host.known_owner_of(task_id),
         )
 
-    def _find(self, question: Question, read: Read) -> Rows:
+    def _find(self, query: Query, read: Read) -> Rows:
         page = Page([])
-        for partition in self._partitions_of(question.table, question.from_key):
-            page = read(question, partition)
+        for partition in self._partitions_of(query.table, query.from_key):
+            page = read(query, partition)
             while not page.rows and page.next is not None:
-                page = read(replace(question, begin=page.next), partition)
+                page = read(replace(query, begin=page.next), partition)
             if page.rows:
                 break
-        return Rows(read, question, [page.partition], first=page)
+        return Rows(read, query, [page.partition], first=page)
 
     def _partitions_of(self, table: str, key: bytes) -> list[int]:
         """Where the key may be, the likeliest first."""
@@ -235,7 +227,7 @@ class LocalTables:
 class Read(Protocol):
     """Queries one partition."""
 
-    def __call__(self, question: Question, partition: int, /) -> Page:
+    def __call__(self, query: Query, partition: int, /) -> Page:
         """The partition's next rows."""
         ...
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
 
-from .question import Page, Question, Row
+from .query import Page, Query, Row
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -55,8 +55,8 @@ class Rows(Iterator[Row]):
 
     def __init__(
         self,
-        read: Callable[[Question, int], Page],
-        question: Question,
+        read: Callable[[Query, int], Page],
+        query: Query,
         partitions: Iterable[int],
         *,
         after: Cursor | None = None,
@@ -73,7 +73,7 @@ class Rows(Iterator[Row]):
         self.last: Cursor | None = after
         """The cursor of the last row returned."""
         self._read = read
-        self._question = question
+        self._question = query
         if first is not None:
             self.pages[first.partition] = replace(first, rows=[])
         pieces = (self._rows_of(partition, after, first) for partition in partitions)

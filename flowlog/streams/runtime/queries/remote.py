@@ -18,11 +18,11 @@ from flowlog.streams.topology.topology import SubTopology
 
 from .local import LocalTables, ReadOptions, TaskHost, position_of_store
 from .owners import Owners
-from .question import Page, Question, read_page
+from .query import Page, Query, read_page
 
 PAUSE_S: Final = 0.1
 ATTEMPT_MIN_S: Final = 1.0
-COPY_WAIT_S: Final = 1.0
+STANDBY_WAIT_S: Final = 1.0
 PATH: Final = "/v1/partitions"
 """The endpoint for queries between workers."""
 
@@ -38,11 +38,11 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     app: str
     topic_id: str
     partition: int
-    question: Question
+    query: Query = msgspec.field(name="question")
     stale_ok: bool = False
 
 
-class Asker(TaskHost, Protocol):
+class QueryHost(TaskHost, Protocol):
     """A process of the app, with or without tasks."""
 
     @property
@@ -55,7 +55,7 @@ class Asker(TaskHost, Protocol):
         """The owner of each task."""
         ...
 
-    def copy_of(self, table: str, partition: int) -> tuple[Store, int] | None:
+    def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         """A partition's local standby store, and its lag in changelog records."""
         ...
 
@@ -67,78 +67,82 @@ class Asker(TaskHost, Protocol):
 class RoutedTables(LocalTables):
     """Serves queries locally, or forwards them to the partition's owner."""
 
-    def __init__(self, worker: Asker) -> None:
+    def __init__(self, worker: QueryHost) -> None:
         super().__init__(worker)
         self._worker = worker
 
-    def answer(self, asked: Forwarded) -> Page:
+    def answer(self, request: Forwarded) -> Page:
         """Serve a query forwarded by another worker.
 
         Raises:
             NotHereError: the partition is not local, or the query is for another app or cluster.
             StateError: there is no such table.
         """
-        if asked.app != self._worker.topology.app:
-            raise NotHereError(f"this is a worker of {self._worker.topology.app}, not {asked.app}")
-        sub_topology, _ = self.node(asked.question.table)
-        if asked.topic_id != self._topic_id(sub_topology):
-            raise NotHereError(f"this worker of {asked.app} works on another cluster")
+        if request.app != self._worker.topology.app:
+            raise NotHereError(
+                f"this is a worker of {self._worker.topology.app}, not {request.app}"
+            )
+        sub_topology, _ = self.node(request.query.table)
+        if request.topic_id != self._topic_id(sub_topology):
+            raise NotHereError(f"this worker of {request.app} is connected to another cluster")
         try:
-            return self._read_here(asked.question, asked.partition)
+            return self._read_here(request.query, request.partition)
         except NotHereError:
-            copied = self._read_copy(asked.question, asked.partition) if asked.stale_ok else None
-            if copied is None:
+            standby_page = (
+                self._read_standby(request.query, request.partition) if request.stale_ok else None
+            )
+            if standby_page is None:
                 raise
-            return copied
+            return standby_page
 
-    def _read(self, options: ReadOptions, question: Question, partition: int) -> Page:
-        """Raises `TableMovingError` if nobody answers in time."""
+    def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
+        """Raises `TableMovingError` if no worker responds in time."""
         deadline_s = time.monotonic() + options.wait_s
         while True:
             try:
-                return self._read_here(question, partition)
+                return self._read_here(query, partition)
             except NotHereError:
                 pass
-            copied = self._read_copy(question, partition) if options.stale_ok else None
-            if copied is not None:
-                return copied
-            found = self._ask_others(options, question, partition, deadline_s - time.monotonic())
+            standby_page = self._read_standby(query, partition) if options.stale_ok else None
+            if standby_page is not None:
+                return standby_page
+            found = self._query_others(options, query, partition, deadline_s - time.monotonic())
             if isinstance(found, Page):
                 return found
             if time.monotonic() + PAUSE_S >= deadline_s:
-                raise self._nobody(options, question, partition, found)
+                raise self._unavailable_error(options, query, partition, found)
             time.sleep(PAUSE_S)
             self._worker.owners.ask()
 
-    def _read_copy(self, question: Question, partition: int) -> Page | None:
+    def _read_standby(self, query: Query, partition: int) -> Page | None:
         """Read from the local standby, if there is one."""
-        copy = self._worker.copy_of(question.table, partition)
-        if copy is None:
+        standby = self._worker.standby_of(query.table, partition)
+        if standby is None:
             return None
-        store, lag = copy
-        _, node = self.node(question.table)
+        store, lag = standby
+        _, node = self.node(query.table)
         try:
             position = position_of_store(store, partition)
-            page = read_page(store, node, question)
+            page = read_page(store, node, query)
         except StoreClosedError:  # the task has just moved here or elsewhere
             return None
         return msgspec.structs.replace(page, partition=partition, position=position, lag=lag)
 
-    def _ask_others(
-        self, options: ReadOptions, question: Question, partition: int, left_s: float
+    def _query_others(
+        self, options: ReadOptions, query: Query, partition: int, left_s: float
     ) -> Page | str:
         """A page from the owner or from a remote standby, or the reason for failure."""
-        sub_topology, _ = self.node(question.table)
+        sub_topology, _ = self.node(query.table)
         task_id = TaskId(sub_topology.number, partition)
         owners = self._worker.owners
         if owners.get(task_id) is None:
             owners.ask()
         owner = owners.get(task_id)
-        asked = Forwarded(
+        request = Forwarded(
             self._worker.topology.app,
             self._topic_id(sub_topology),
             partition,
-            question,
+            query,
             options.stale_ok,
         )
         if owner is None:
@@ -149,21 +153,21 @@ class RoutedTables(LocalTables):
             found = "it is being read or restored here"
         else:
             # An unresponsive owner may have lost the task: leave time for another lookup.
-            found = ask_worker(owner, asked, max(ATTEMPT_MIN_S, left_s / 2))
+            found = query_worker(owner, request, max(ATTEMPT_MIN_S, left_s / 2))
         if isinstance(found, str) and options.stale_ok:
             for other in owners.addresses() - {owner, self._worker.own_address}:
-                copied = ask_worker(other, asked, COPY_WAIT_S)
-                if isinstance(copied, Page):
-                    return copied
+                standby_page = query_worker(other, request, STANDBY_WAIT_S)
+                if isinstance(standby_page, Page):
+                    return standby_page
         return found
 
-    def _nobody(
-        self, options: ReadOptions, question: Question, partition: int, reason: str
+    def _unavailable_error(
+        self, options: ReadOptions, query: Query, partition: int, reason: str
     ) -> TableMovingError:
-        sub_topology, _ = self.node(question.table)
+        sub_topology, _ = self.node(query.table)
         kept = ", and no worker has a standby" if options.stale_ok else ""
         return TableMovingError(
-            f"partition {partition} of table {question.table!r} is away: {reason}{kept};"
+            f"partition {partition} of table {query.table!r} is unavailable: {reason}{kept};"
             f" waited {options.wait_s:g} s",
             owner=self._worker.owners.get(TaskId(sub_topology.number, partition)),
             hint="wait for longer with wait="
@@ -179,20 +183,20 @@ _decode_page = msgspec.msgpack.Decoder(Page).decode
 decode_forwarded = msgspec.msgpack.Decoder(Forwarded).decode
 
 
-def ask_worker(address: str, asked: Forwarded, timeout_s: float) -> Page | str:
+def query_worker(address: str, request: Forwarded, timeout_s: float) -> Page | str:
     """Query another worker once; return its page or the reason for failure."""
     host, _, port = address.rpartition(":")
     connection = HTTPConnection(host.strip("[]"), int(port), timeout=timeout_s)
     try:
-        connection.request("POST", PATH, _encode(asked))
+        connection.request("POST", PATH, _encode(request))
         response = connection.getresponse()
         body = response.read()
         if response.status == 200:
             return _decode_page(body)
         return f"{address} says: {body[:500].decode(errors='replace')}"
     except TimeoutError:
-        return f"its worker {address} does not answer"
+        return f"its worker {address} does not respond"
     except (OSError, HTTPException, msgspec.MsgspecError) as error:
-        return f"its worker {address} does not answer: {error}"
+        return f"its worker {address} does not respond: {error}"
     finally:
         connection.close()

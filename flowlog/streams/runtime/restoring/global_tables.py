@@ -93,7 +93,7 @@ class GlobalReader:
         self._thread.start()
         if not self._loaded.wait(LOAD_WAIT_S) or self._error is not None:
             self.close()
-            raise StateError(f"global tables cannot be read: {self._error or 'no answer'}")
+            raise StateError(f"global tables cannot be read: {self._error or 'no response'}")
 
     def close(self) -> None:
         """End the thread."""
@@ -111,7 +111,7 @@ class GlobalReader:
                     self._error = error
                     self._loaded.set()
                     return
-                log.error("global tables are not up to date, and read again: %s", error)
+                log.error("global tables are out of date, reading them again: %s", error)
                 self._stop.wait(LOOK_S)
 
     def _read(self) -> None:
@@ -163,12 +163,12 @@ class GlobalReader:
             if describe_topics(self._cluster, now) != now:
                 return False  # a broker that has just started does not know all topics yet
         except ClientError as error:
-            log.debug("no look at the topics of global tables: %s", error)
+            log.debug("cannot check the topics of global tables: %s", error)
             return False
         for table in self._rows.tables:
             before, found = topics.get(table.topic.name), now.get(table.topic.name)
             if found is None and before is not None:
                 log.warning("global table %s is empty: its topic was deleted", table.name)
             elif found != before:
-                log.warning("global table %s is read again: its topic is a new one", table.name)
+                log.warning("reloading global table %s: its topic was recreated", table.name)
         return True

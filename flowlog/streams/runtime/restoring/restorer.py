@@ -43,7 +43,7 @@ RESTORE_SETTINGS: Final = {
 }
 
 
-def is_passing(error: ClientError) -> bool:
+def is_transient(error: ClientError) -> bool:
     """Whether the error may be transient, caused by a broker that is down or starting."""
     return error.retriable or error.code in (CANNOT_CONNECT, TIMED_OUT, _NO_LEADER)
 
@@ -136,9 +136,9 @@ class Restorer:
             try:
                 return offset_ranges(self._cluster, wanted)
             except ClientError as error:
-                if not is_passing(error) or all(job.cancelled.is_set() for job in jobs):
+                if not is_transient(error) or all(job.cancelled.is_set() for job in jobs):
                     raise
-                log.warning("restore waits: %s", error)
+                log.warning("restore delayed: %s", error)
                 time.sleep(_RETRY_PAUSE_S)
 
     def _restore(self, jobs: Sequence[RestoreJob]) -> None:
@@ -206,7 +206,7 @@ class _Running:
             self._end = min(item.end_offset, log_range.end)
         self._at = item.store.position().changelog_offset
         if self._at > log_range.end:
-            log.warning("%s is shorter than what its store has had: made anew", item.changelog)
+            log.warning("%s ends before its store's offset: rebuilding the store", item.changelog)
             changelog_id = item.store.position().changelog_id
             item.store.clear()
             item.store.write((), StorePosition(changelog_id=changelog_id))

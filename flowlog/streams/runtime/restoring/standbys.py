@@ -40,7 +40,7 @@ LOOK_EVERY_S: Final = 3.0
 BATCH_RECORDS: Final = 10_000
 POLL_S: Final = 0.2
 
-OpenCopy = Callable[[StoreNode, int], Store]
+OpenStandby = Callable[[StoreNode, int], Store]
 
 
 def inherited(
@@ -75,7 +75,7 @@ def inherited(
 
 
 @dataclass(slots=True)
-class _Copy:
+class _Standby:
     """A standby. `is_complete`: it has caught up once; until then its state is inconsistent."""
 
     store: Store
@@ -93,7 +93,7 @@ class Standbys:
         cluster: Cluster,
         settings: ClientSettings,
         topology: Topology,
-        open_copy: OpenCopy,
+        open_standby: OpenStandby,
         *,
         partition_counts: Mapping[str, int],
         assignor: str,
@@ -103,13 +103,13 @@ class Standbys:
         self._cluster = cluster
         self._settings = settings
         self._topology = topology
-        self._open_copy = open_copy
+        self._open_standby = open_standby
         self._member_id = member_id
         self._is_running = is_running
         self._counts = partition_counts
         self._assign_tasks = ASSIGNORS[assignor]
         self._lock = threading.Lock()
-        self._copies: dict[tuple[str, int], _Copy] = {}
+        self._standbys: dict[tuple[str, int], _Standby] = {}
         self._by_changelog: dict[TopicPart, tuple[str, int]] = {}
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._work, name="flowlog-standby", daemon=True)
@@ -123,35 +123,35 @@ class Standbys:
         self._stop.set()
         if self._thread.is_alive():
             self._thread.join()
-        for copy in self._copies.values():
-            copy.store.close()
-        self._copies.clear()
+        for standby in self._standbys.values():
+            standby.store.close()
+        self._standbys.clear()
 
     def take(self, node: StoreNode, partition: int) -> Store | None:
         """Remove and return the standby store of a table partition, if there is one."""
         with self._lock:
-            copy = self._copies.pop((node.name, partition), None)
-            if copy is None:
+            standby = self._standbys.pop((node.name, partition), None)
+            if standby is None:
                 return None
             self._by_changelog.pop((self._topology.changelog_of(node), partition), None)
-            return copy.store
+            return standby.store
 
-    def look_at(self, table: str, partition: int) -> tuple[Store, int] | None:
+    def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         """A standby store to read from, and its lag in changelog records.
 
         Avoids the lock, which is held while stores open. If the store is taken or closed meanwhile,
         reading it raises a store error.
         """
-        copy = self._copies.get((table, partition))
-        if copy is None or not copy.is_complete:
+        standby = self._standbys.get((table, partition))
+        if standby is None or not standby.is_complete:
             return None
-        return copy.store, max(0, copy.end_offset - copy.next_offset)
+        return standby.store, max(0, standby.end_offset - standby.next_offset)
 
     def offsets(self) -> dict[Partition, int]:
         """Each standby's next offset, by changelog partition."""
         with self._lock:
             return {
-                Partition(*part): self._copies[key].next_offset
+                Partition(*part): self._standbys[key].next_offset
                 for part, key in self._by_changelog.items()
             }
 
@@ -164,7 +164,7 @@ class Standbys:
         try:
             while not self._stop.is_set():
                 if time.monotonic() >= next_look_s:
-                    self._look(consumer)
+                    self._refresh(consumer)
                     next_look_s = time.monotonic() + LOOK_EVERY_S
                 if self._by_changelog:
                     self._apply(consumer.consume(BATCH_RECORDS, POLL_S))
@@ -172,17 +172,19 @@ class Standbys:
                 else:
                     self._stop.wait(POLL_S)
         except Exception:
-            log.exception("%s keeps no more copies of others' tables", self._topology.app)
+            log.exception(
+                "%s: the standby thread failed; standbys are no longer updated", self._topology.app
+            )
         finally:
             consumer.close()
 
-    def _look(self, consumer: Any) -> None:
+    def _refresh(self, consumer: Any) -> None:
         """Open and close standbys to match the current assignment."""
         me = self._member_id()
         try:
             positions = committed_positions(self._cluster, self._topology.app)
         except FlowlogError as error:
-            log.debug("no look at the group: %s", error)
+            log.debug("cannot read the group's committed offsets: %s", error)
             return
         topics = {name: self._counts[name] for name in self._topology.source_topics()}
         owners = {
@@ -206,40 +208,40 @@ class Standbys:
         }
         with self._lock:
             before = set(self._by_changelog)
-            for key in [key for key in self._copies if key not in wanted]:
-                self._copies.pop(key).store.close()
+            for key in [key for key in self._standbys if key not in wanted]:
+                self._standbys.pop(key).store.close()
             for (name, partition), node in wanted.items():
-                if (name, partition) not in self._copies:
+                if (name, partition) not in self._standbys:
                     self._open(node, partition)
             self._by_changelog = {
                 (self._topology.changelog_of(node), partition): (name, partition)
                 for (name, partition), node in wanted.items()
-                if (name, partition) in self._copies
+                if (name, partition) in self._standbys
             }
             if set(self._by_changelog) != before:
                 self._assign(consumer)
 
     def _open(self, node: StoreNode, partition: int) -> None:
         try:
-            store = self._open_copy(node, partition)
+            store = self._open_standby(node, partition)
         except StateError as error:
             # For example, two workers share a folder: the active store is already there.
-            log.debug("no copy of %s, partition %d: %s", node.name, partition, error)
+            log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
         restoring = Restoring(node, store, store.position().stream_time_ms)
         offset = store.position().changelog_offset
-        self._copies[node.name, partition] = _Copy(store, restoring, offset)
+        self._standbys[node.name, partition] = _Standby(store, restoring, offset)
 
     def _assign(self, consumer: Any) -> None:
         from confluent_kafka import TopicPartition
 
         consumer.assign(
             [
-                TopicPartition(topic, partition, self._copies[key].next_offset)
+                TopicPartition(topic, partition, self._standbys[key].next_offset)
                 for (topic, partition), key in self._by_changelog.items()
             ]
         )
-        log.info("%s: copies of %d partitions of others", self._topology.app, len(self._copies))
+        log.info("%s: keeping standbys of %d partitions", self._topology.app, len(self._standbys))
 
     def _note_ends(self, consumer: Any) -> None:
         """Record the changelog end offsets from the latest fetches."""
@@ -247,9 +249,9 @@ class Standbys:
 
         for part, key in list(self._by_changelog.items()):
             _, end = consumer.get_watermark_offsets(TopicPartition(*part), cached=True)
-            copy = self._copies.get(key)
-            if copy is not None:
-                copy.end_offset = end
+            standby = self._standbys.get(key)
+            if standby is not None:
+                standby.end_offset = end
 
     def _apply(self, messages: Sequence[Any]) -> None:
         batches: dict[TopicPart, list[Any]] = {}
@@ -264,12 +266,12 @@ class Standbys:
             for part, batch in batches.items():
                 key = self._by_changelog.get(part)
                 if key is not None:
-                    copy = self._copies[key]
-                    copy.restoring.apply(batch)
-                    copy.next_offset = batch[-1].offset() + 1
+                    standby = self._standbys[key]
+                    standby.restoring.apply(batch)
+                    standby.next_offset = batch[-1].offset() + 1
             for part, end in ends.items():
                 key = self._by_changelog.get(part)
                 if key is not None:
-                    self._copies[key].next_offset = end
-                    self._copies[key].is_complete = True
-                    self._copies[key].restoring.finish(end)
+                    self._standbys[key].next_offset = end
+                    self._standbys[key].is_complete = True
+                    self._standbys[key].restoring.finish(end)

@@ -52,10 +52,10 @@ def look_for_backlogs(
     running: Mapping[TaskId, Task],
 ) -> None:
     """Tell starting tasks which writers have a backlog that their marks do not show."""
-    tasks = [task for task in running.values() if task.told_topics]
+    tasks = [task for task in running.values() if task.progress_topics]
     if not tasks:
         return
-    told = [Partition(topic, task.partition) for task in tasks for topic in task.told_topics]
+    told = [Partition(topic, task.partition) for task in tasks for topic in task.progress_topics]
     read = [
         Partition(topic, partition)
         for topic in topology.source_topics()
@@ -69,7 +69,11 @@ def look_for_backlogs(
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
         more = {part for part, end in ends.items() if end > committed.get(part, 0)}
     except ClientError as error:
-        log.warning("%s: all tasks wait until they hear of each other: %s", topology.app, error)
+        log.warning(
+            "%s: cannot check for backlogs, so all tasks wait for each other's progress: %s",
+            topology.app,
+            error,
+        )
         more = set(read)
     behind = tasks_behind(topology, partition_counts, lambda *part: Partition(*part) in more)
     for task in tasks:

@@ -139,7 +139,7 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
         task.stores[node.name],
         node.state_serde,
         cache_entries=task.cache_entries,
-        keeps_old=hands_on_old(node),
+        keeps_old=emits_old_values(node),
     )
     return TableStage(source, then)
 
@@ -266,10 +266,10 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
             return decode(state)
         except Exception as error:
             raise StateError(
-                f"table {node.name} holds a state that is no {type_name(node.state_serde.type)}:"
-                f" {error}",
+                f"table {node.name} holds a state that is not of type"
+                f" {type_name(node.state_serde.type)}: {error}",
                 code="STATE_TYPE_CHANGED",
-                hint="have the new type read the old one's values, or compute the tables anew",
+                hint="make the new type accept the old values, or recompute the tables",
                 try_command=f"flowlog app reset {app}",
             ) from error
 
@@ -278,7 +278,7 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
             raise StateError(
                 f"a state of {node.name} has keys that would be read back as text",
                 code="STATE_INVALID",
-                hint="say what its keys are, as in dict[int, float]",
+                hint="annotate the key type, as in dict[int, float]",
             )
         return node.state_serde.encode(state)
 
@@ -304,7 +304,7 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
         options: dict[str, Any] = {
             "on_failure": on_failure,
             "cache_entries": task.cache_entries,
-            "keeps_old": hands_on_old(node),
+            "keeps_old": emits_old_values(node),
         }
         stage: TableStage
         if node.ttl_ms is not None:
@@ -331,7 +331,7 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
     return WindowStage(windows, then, late, now_ms=now_ms)
 
 
-def hands_on_old(node: StoreNode) -> bool:
+def emits_old_values(node: StoreNode) -> bool:
     """Whether a step downstream of a table needs a row's old value."""
     return any(isinstance(child, TableKeyNode | SubscribeNode) for child in node.children)
 
@@ -401,7 +401,7 @@ def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], 
         function, init = node.aggregation.update, node.aggregation.init
     if function is None:
         return lambda count, change: count + (change[1] is not None) - (change[0] is not None)
-    assert undo is not None, "the compiler has seen to it"
+    assert undo is not None, "checked when the topology was compiled"
     if node.takes_context:
         function = _with_context(function, context)
     if node.undo_takes_context:

@@ -137,8 +137,9 @@ class CopartitionCheck:
         if self._otherwise and others:
             raise StateError(
                 f"topics {self._otherwise[0]} and {others[0]} have the same keys in different"
-                " partitions: most records would find no partner",
+                " partitions: most records would not match",
                 code="PARTITIONERS_DIFFER",
-                hint=f"delete {self._otherwise[0]}, and have its producers write it anew with Kafka's"
-                " default partitioner (librdkafka and confluent-kafka: partitioner=murmur2_random)",
+                hint=f"delete {self._otherwise[0]}, and have its producers rewrite it with Kafka's"
+                " default partitioner (librdkafka and confluent-kafka:"
+                " partitioner=murmur2_random)",
             )

@@ -54,7 +54,7 @@ class Failures:
         elif isinstance(policy, Dlq):
             self.dead_letter_count += 1
             log.warning("dead letter: %s", text)
-            self._put_aside(policy.topic or dlq_topic(self._app), error, step, message)
+            self._send_to_dlq(policy.topic or dlq_topic(self._app), error, step, message)
         else:
             raise ProcessingError(text, place=_line_of_user(error)) from error
 
@@ -74,7 +74,7 @@ class Failures:
         reason = " ".join(f"{type(error).__name__}: {error}".split())
         return f"{self._app}/{place}{where}: {reason}"
 
-    def _put_aside(self, topic: str, error: Exception, step: Node | None, message: Any) -> None:
+    def _send_to_dlq(self, topic: str, error: Exception, step: Node | None, message: Any) -> None:
         stack = "".join(traceback.format_exception(error))
         fields = {
             "exception": type(error).__qualname__,

@@ -71,7 +71,7 @@ class StoreStage:
         )
         if flushed.changes:
             self._row_bytes = row_bytes(flushed.changes)
-        self._hand_on(flushed.updates)
+        self._emit(flushed.updates)
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
@@ -85,7 +85,7 @@ class StoreStage:
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         self.table.process(rows)
 
-    def _hand_on(self, results: Sequence[Any]) -> None:
+    def _emit(self, results: Sequence[Any]) -> None:
         if results:
             self._then(results)
 
@@ -121,10 +121,10 @@ class TableStage(StoreStage):
         super().process(stream_time_ms)
         self._stream_time_ms = stream_time_ms
 
-    def _hand_on(self, results: Sequence[Any]) -> None:
+    def _emit(self, results: Sequence[Any]) -> None:
         if self.rate_limit is not None:
             results = self.rate_limit.exchange(results, self._stream_time_ms)
-        super()._hand_on(results)
+        super()._emit(results)
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         if self.history is None or not self.history.is_needed():
@@ -188,7 +188,7 @@ class StatefulStage(StoreStage):
     """A step with per-key state; emits its results immediately."""
 
     def _take(self, side: int, rows: Sequence[Any]) -> None:
-        self._hand_on(self.table.process_records(rows))
+        self._emit(self.table.process_records(rows))
 
 
 class TimerStage(StoreStage):
@@ -205,7 +205,7 @@ class TimerStage(StoreStage):
         self._take(0, ())
 
     def _take(self, side: int, rows: Sequence[Any]) -> None:
-        self._hand_on(self.table.process_records(self._timers.among(rows, self._stream_time_ms)))
+        self._emit(self.table.process_records(self._timers.among(rows, self._stream_time_ms)))
 
 
 class TimedStage(StoreStage):
@@ -223,7 +223,7 @@ class TimedStage(StoreStage):
     def process(self, stream_time_ms: int) -> None:
         super().process(stream_time_ms)
         self.now_ms = stream_time_ms
-        self._hand_on(self.table.advance(stream_time_ms))
+        self._emit(self.table.advance(stream_time_ms))
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         super()._take(side, rows)
@@ -276,7 +276,7 @@ class StreamJoinStage(TimedStage):
     """A stream-stream join; emits matches immediately."""
 
     def _take(self, side: int, rows: Sequence[Row]) -> None:
-        self._hand_on(self.table.process(side, rows))
+        self._emit(self.table.process(side, rows))
         self._put_late_aside(side)
 
 

@@ -157,7 +157,7 @@ class Task:
         self._loop_outputs = self._make_loop_outputs(position)
         self._progress = self._make_progress(position)
         """The writers' progress, by repartition topic."""
-        self._told = [w for w in sub_topology.writes if topology.tells_progress(w.topic.name)]
+        self._told = [w for w in sub_topology.writes if topology.reports_progress(w.topic.name)]
         self._worked_ms = -1
         self.is_recent = False
         """Whether the task keeps up with its input without reaching the end; see `Recency`."""
@@ -250,7 +250,7 @@ class Task:
         self._finished = 0
         self.inputs.add(topic, messages)
 
-    def has_had(self, topic: str, offset: int) -> bool:
+    def has_received(self, topic: str, offset: int) -> bool:
         """Whether the message at this offset, or a later one, was already received."""
         return offset < self._next_input.get(topic, 0)
 
@@ -264,7 +264,7 @@ class Task:
         self.inputs.note_end(topic)
         self._is_dirty = self._is_dirty or not self.is_loaded
         self._end_offsets[topic] = end_offset
-        self._is_dirty = self._is_dirty or (self._is_at_end and self._is_said_to_be_behind())
+        self._is_dirty = self._is_dirty or (self._is_at_end and self._is_reported_behind())
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
         """Process the next messages, at most `limit`; return how many.
@@ -385,7 +385,7 @@ class Task:
         if topic not in self._keyless_topics:
             self._keyless_topics.add(topic)
             log.warning(
-                "%s leaves out records of %s that have no key: have its producer give them one%s",
+                "%s skips records of %s that have no key: set a key in the producer%s",
                 node.name,
                 topic,
                 ", or fold by something else, with by=" if isinstance(node, FoldNode) else "",
@@ -470,7 +470,7 @@ class Task:
     # Progress marks in repartition topics
 
     @property
-    def told_topics(self) -> tuple[str, ...]:
+    def progress_topics(self) -> tuple[str, ...]:
         """The repartition topics whose writers report their progress to this task."""
         return tuple({*self._progress, *(self._time.topics if self._time else ())})
 
@@ -495,7 +495,7 @@ class Task:
                         progress.doubt(writer, end_offsets.get(topic, 0))
 
     @property
-    def tells_progress(self) -> bool:
+    def reports_progress(self) -> bool:
         """Whether this task reports its progress to the readers of repartition topics."""
         return bool(self._told)
 
@@ -517,8 +517,8 @@ class Task:
             if missing:
                 writers = self._writers(merged.name)
                 log.warning(
-                    "%s: task %s goes on without %s, which have not said for %d s how far they have"
-                    " come with %s: is a worker missing, or stuck? Joins may find newer rows meanwhile",
+                    "%s: task %s stops waiting for %s, which reported no progress for %d s on %s:"
+                    " is a worker missing or stuck? Joins may find newer rows meanwhile",
                     self.app,
                     self.id,
                     ", ".join(str(writers[n]) if n < len(writers) else "?" for n in missing),
@@ -538,7 +538,7 @@ class Task:
         """Whether in-flight records may still need the current rows of this task's tables."""
         return self.is_loaded and self._time is not None and not self._time.are_writers_idle
 
-    def hasty_writers(self) -> set[TaskId]:
+    def writers_ahead(self) -> set[TaskId]:
         """The writers that should wait for slower ones: too much of their output is held here."""
         hasty = set()
         for merged in self._merged.values():
@@ -606,11 +606,11 @@ class Task:
             return self._is_idle  # in a loop, this cannot be known sooner
         return (self.is_recent or self.inputs.is_idle) and self._has_everything
 
-    def _is_said_to_be_behind(self) -> bool:
+    def _is_reported_behind(self) -> bool:
         said = (self._marked.get(written.topic.name) for written in self._told)
         return any(mark is None or mark[1] == BEHIND for mark in said)
 
-    def _heed_mark(self, topic: str, message: Any, now_ms: int) -> int:
+    def _apply_mark(self, topic: str, message: Any, now_ms: int) -> int:
         """Apply a repartition writer's progress mark; return the new stream time."""
         if topic in self._progress:
             self._progress[topic].note(message)
@@ -630,7 +630,7 @@ class Task:
         """Sign repartition records so that readers can tell their writers apart."""
         for written in self.sub_topology.writes:
             topic = written.topic.name
-            if self._topology.meets_others(topic):
+            if self._topology.is_merged_by_time(topic):
                 beside = self._topology.sub_topology_of(topic).sources
                 most = WRITERS_MAX // sum(source.is_repartition for source in beside)
                 if 1 < len(self._writers(topic)) <= most:
@@ -647,7 +647,7 @@ class Task:
 
     def _make_progress(self, position: TaskPosition) -> dict[str, Progress]:
         found = {}
-        for name in filter(self._topology.tells_progress, self._own_topics):
+        for name in filter(self._topology.reports_progress, self._own_topics):
             found[name] = Progress(len(self._writers(name)))
             found[name].restore(position.progress.get(name, ""))
         return found
@@ -706,7 +706,7 @@ class Task:
         arguments["keyless"] = self._count_keyless
         arguments["version"] = lambda: (self.stream_time_ms, self._commit_number)
         arguments["leads"] = self._time is None
-        arguments["moved"] = partial(self._heed_mark, topic)
+        arguments["moved"] = partial(self._apply_mark, topic)
         arguments["seen"] = lambda latest_ms: max(latest_ms, self.stream_time_ms)
         arguments["time_in"] = lambda headers, now_ms: (now_ms, time_in(headers, now_ms)[1])
         if self._time is not None:
@@ -790,7 +790,7 @@ class Task:
     def _input(self, source: Source, position: TaskPosition) -> InputTopic:
         name, is_source_table = source.topic.name, isinstance(source.node, TableSourceNode)
         is_table = is_source_table or source.is_looked_up
-        if source.is_repartition and self._topology.meets_others(name):
+        if source.is_repartition and self._topology.is_merged_by_time(name):
             return MergedInput(
                 name,
                 self._progress[name],
@@ -828,7 +828,7 @@ class Task:
         self.dropped_count += 1
         if step not in self._keyless_steps:
             self._keyless_steps.add(step)
-            log.warning("%s leaves out records for which it gives None as the key", step)
+            log.warning("%s skips records for which it returns None as the key", step)
 
     def _stages_by_node(self) -> list[tuple[Node, TaskStage]]:
         return [(stage.node, self._stages[stage.node]) for stage in self.sub_topology.stages]

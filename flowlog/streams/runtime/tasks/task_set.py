@@ -26,7 +26,7 @@ from flowlog.streams.runtime.admin.start_checks import (
 )
 from flowlog.streams.runtime.admin.topics import replaced
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
-from flowlog.streams.runtime.queries.question import keys_of
+from flowlog.streams.runtime.queries.query import keys_of
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
 from flowlog.streams.state.budget import StateMemory
@@ -333,8 +333,8 @@ class TaskSet:
         if position.changelog_id != changelog_id:
             if position != StorePosition():
                 log.warning(
-                    "table %s, partition %d: the state kept here is of another cluster or of a"
-                    " changelog that was deleted; it is restored anew",
+                    "table %s, partition %d: the local state belongs to another cluster or to a"
+                    " deleted changelog; restoring it from scratch",
                     node.name,
                     partition,
                 )
@@ -348,7 +348,7 @@ class TaskSet:
         position = store.position()
         if position.changelog_offset > offset:
             log.warning(
-                "table %s, partition %d: read again to offset %d", node.name, partition, offset
+                "table %s, partition %d: reloading up to offset %d", node.name, partition, offset
             )
             store.clear()
             store.write((), StorePosition(changelog_id=position.changelog_id))
@@ -365,8 +365,9 @@ class TaskSet:
             self._check_offsets(node.name, moved, start.offsets)
             if read and start.position is not None and node.name not in start.tables:
                 log.warning(
-                    "table %s, partition %d: a version of the app without the table has read on; what"
-                    " it read is missing. To compute all anew: flowlog app reset %s%s",
+                    "table %s, partition %d: records consumed by a version of the app without"
+                    " this table are missing from it. To recompute all tables: flowlog app reset"
+                    " %s%s",
                     node.name,
                     task_id.partition,
                     self._topology.app,
@@ -393,8 +394,8 @@ class TaskSet:
             new = columns_not_in(node, state)
             if new:
                 log.warning(
-                    "table %s: %s begin now, without what was read before; to compute them from the"
-                    " start: flowlog app reset %s%s",
+                    "table %s: the new columns %s do not include earlier records; to compute them"
+                    " from the start: flowlog app reset %s%s",
                     node.name,
                     ", ".join(new),
                     self._topology.app,
@@ -424,7 +425,7 @@ class TaskSet:
                     f"table {node.name} has the key {key.decode(errors='replace')!r}, and its keys are"
                     f" {serde.name} now",
                     code="STATE_TYPE_CHANGED",
-                    hint="give the keys their earlier type, or compute the tables anew",
+                    hint="change the keys back to their earlier type, or recompute the tables",
                     try_command=f"flowlog app reset {self._topology.app}",
                 )
 
@@ -449,7 +450,9 @@ class TaskSet:
                 else f"the group was set back to offset {offset} of {topic}"
             )
             raise offsets_moved(
-                app, f"table {table} holds what {topic} had up to offset {read_to}, but {reason}"
+                app,
+                f"table {table} includes the records of {topic} up to offset {read_to}, but"
+                f" {reason}",
             )
 
     def _make(self, task_id: TaskId, start: Start) -> Task:

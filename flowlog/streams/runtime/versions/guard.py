@@ -28,14 +28,14 @@ from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 
-from .log import Standing, VersionLog, Versions, standing_of
+from .log import VersionLog, VersionRole, Versions, role_of
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
 FOLLOW_S: Final = 0.2
 ASKED_MAX_S: Final = 30.0
 """After waiting this long, the live version assumes the rebuild command died, and resumes."""
-_ANSWER_S: Final = 1.0
+_REQUEST_TIMEOUT_S: Final = 1.0
 
 
 class HeldBack:
@@ -106,8 +106,8 @@ class HeldBack:
         return messages[:at]
 
 
-class Guard:
-    """Used only by the task thread, except for `silence_reason`."""
+class VersionGuard:
+    """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
 
     def __init__(self, cluster: Cluster, topology: Topology) -> None:
         """Nothing connects yet."""
@@ -117,8 +117,8 @@ class Guard:
         self._own_topics = {topic.name for topic in topology.internal_topics}
         self._sources = set(topology.source_topics()) - self._own_topics
         self._closes_by_clock = bool(tables_closed_by_clock(topology))
-        self._standing = Standing()
-        self._heeded: Versions | None = None
+        self._role = VersionRole()
+        self._applied_versions: Versions | None = None
         self._asked_since_s = 0.0
         self._held = HeldBack()
         self._limits: dict[TopicPart, int] = {}
@@ -136,16 +136,16 @@ class Guard:
         Raises:
             StateError: this one is neither live nor being built.
             ConfigError: it is being built, and would not read everything.
-            ClientError: the cluster does not answer.
+            ClientError: the cluster does not respond.
         """
         versions = self._log.refresh()
         if versions.live < self._version != versions.next:
             live = application_id(self._app, versions.live)
             if not committed_positions(self._cluster, live):  # it has never run, or was reset
                 self._log.append(versions.settled(live=self._version))
-        self._heed()
+        self._update_role()
         reset = self._cluster.settings.properties.get("auto.offset.reset", "earliest")
-        if not self._standing.is_live and reset not in ("earliest", "smallest", "beginning"):
+        if not self._role.is_live and reset not in ("earliest", "smallest", "beginning"):
             raise ConfigError(
                 "the tables of a new version are computed from the first record on",
                 hint=f"leave out -X auto.offset.reset={reset}",
@@ -154,29 +154,29 @@ class Guard:
     def look(self) -> None:
         """Poll for version changes without blocking. Raises StateError like `check`."""
         self._log.look()
-        self._heed()
-        if self._standing.followed:
+        self._update_role()
+        if self._role.followed:
             self._follow()
-        if self._standing.is_live and self._standing.asked:
-            self._maybe_go_on()
+        if self._role.is_live and self._role.asked:
+            self._maybe_resume()
 
     def close(self) -> None:
         """Close the connections."""
         self._log.close()
         self._stop_following()
 
-    def silence_reason(self) -> str | None:
+    def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""
-        if self._standing.is_live:
+        if self._role.is_live:
             return None
         live = self._log.versions.live
-        return f"version {self._version} is being built, ask version {live}"
+        return f"version {self._version} is being built, query version {live}"
 
     # Input
 
     def admit(self, polled: Polled, has_task: Callable[[TopicPart], bool]) -> Polled:
         """The newly polled and previously held messages that may be processed now."""
-        if not self._held and not self._standing.followed and not self._standing.asked:
+        if not self._held and not self._role.followed and not self._role.asked:
             return polled
         return self._held.admit(polled, self._limit, has_task)
 
@@ -195,13 +195,13 @@ class Guard:
         versions must also close the same windows: the new version is idle where the live one is,
         and the live one's idleness is frozen once it is asked to finish.
         """
-        if self._standing.is_live:
-            return not self._standing.asked and not self._held
+        if self._role.is_live:
+            return not self._role.asked and not self._held
         parts = [(topic, task.partition) for topic in task.topics]
         for part in parts:
             self._limit(part)  # also follow partitions that never had a record
         return all(
-            part in self._idle if part[0] in self._standing.followed else part not in self._held
+            part in self._idle if part[0] in self._role.followed else part not in self._held
             for part in parts
         )
 
@@ -211,15 +211,15 @@ class Guard:
 
         Negative if they can never finish, because the wall clock keeps closing their windows.
         """
-        return -self._standing.asked if self._closes_by_clock else self._standing.asked
+        return -self._role.asked if self._closes_by_clock else self._role.asked
 
     def _limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit."""
         if part[0] in self._own_topics:
             return None
-        if part[0] in self._standing.followed:
+        if part[0] in self._role.followed:
             return self._limits.setdefault(part, 0)
-        return 0 if self._standing.asked else None
+        return 0 if self._role.asked else None
 
     def _follow(self) -> None:
         """Periodically fetch the live version's committed offsets."""
@@ -239,10 +239,10 @@ class Guard:
         if not parts:
             return
         try:
-            found = self._follower.committed(parts, timeout=_ANSWER_S)
+            found = self._follower.committed(parts, timeout=_REQUEST_TIMEOUT_S)
         except KafkaException as error:
-            log.info("cannot see how far the live version is: %s", error.args[0].str())
-            self._next_follow_s = time.monotonic() + _ANSWER_S
+            log.info("cannot read the live version's offsets: %s", error.args[0].str())
+            self._next_follow_s = time.monotonic() + _REQUEST_TIMEOUT_S
             return
         for entry in found:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
@@ -257,9 +257,9 @@ class Guard:
 
     # Output
 
-    def outlet(self, sender: Sender) -> Sender:
+    def wrap_sender(self, sender: Sender) -> Sender:
         """Wrap a sender to drop the outputs that this version may not write yet."""
-        return _Outlet(sender, self._own_topics, self._may_write)
+        return _GuardedSender(sender, self._own_topics, self._may_write)
 
     def _may_write(self, topic: str) -> bool:
         """Whether this version may write to an external topic.
@@ -267,38 +267,38 @@ class Guard:
         During handover the version log is refreshed first: another worker may already know that
         this version is live, and have sent the records being processed here.
         """
-        if not self._standing.is_live and self._standing.asked:
+        if not self._role.is_live and self._role.asked:
             try:
                 self._log.refresh()
             except ClientError as error:
                 raise CommitRefusedError(str(error)) from None  # the work is done again
-            self._heed()
-        if not self._standing.is_live and topic in self._sources:
+            self._update_role()
+        if not self._role.is_live and topic in self._sources:
             raise reads_what_it_writes(topic)
-        return self._standing.is_live
+        return self._role.is_live
 
-    def _heed(self) -> None:
-        if self._log.versions is self._heeded:
+    def _update_role(self) -> None:
+        if self._log.versions is self._applied_versions:
             return
-        self._heeded, before = self._log.versions, self._standing
-        self._standing = standing_of(self._app, self._version, self._heeded)
-        if self._standing.is_live and not before.is_live:
+        self._applied_versions, before = self._log.versions, self._role
+        self._role = role_of(self._app, self._version, self._applied_versions)
+        if self._role.is_live and not before.is_live:
             log.info("version %d of %s is live", self._version, self._app)
             self._stop_following()
-        if self._standing.asked and not before.asked:
+        if self._role.asked and not before.asked:
             self._asked_since_s = time.monotonic()
-            log.info("version %d of %s finishes what it has begun", self._version, self._app)
+            log.info("version %d of %s is finishing its in-flight work", self._version, self._app)
 
-    def _maybe_go_on(self) -> None:
+    def _maybe_resume(self) -> None:
         if time.monotonic() < self._asked_since_s + ASKED_MAX_S:
             return
         self._asked_since_s = time.monotonic()
-        log.warning("nobody leads the rebuild of %s any more: this version goes on", self._app)
+        log.warning("the rebuild of %s was abandoned: this version resumes", self._app)
         try:
             self._log.append(self._log.versions.then(step="building"))
         except FlowlogError as error:
-            log.warning("cannot go on yet: %s", error)
-        self._heed()
+            log.warning("cannot resume yet: %s", error)
+        self._update_role()
 
 
 def tables_closed_by_clock(topology: Topology) -> list[str]:
@@ -316,11 +316,11 @@ def reads_what_it_writes(topic: str) -> StateError:
         f"the app reads topic {topic} and writes it too: the new version would get the results of the"
         " old one there",
         code="CANNOT_REBUILD",
-        hint="take the stream or table itself in place of its topic",
+        hint="use the stream or table directly instead of its topic",
     )
 
 
-class _Outlet:
+class _GuardedSender:
     """A sender that drops rows for external topics until the version is live."""
 
     def __init__(

@@ -69,7 +69,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class VersionRole:
     """What a version may do.
 
     is_live: it writes outputs and serves queries.
@@ -83,7 +83,7 @@ class Standing:
     asked: int = 0
 
 
-def standing_of(app: str, version: int, versions: Versions) -> Standing:
+def role_of(app: str, version: int, versions: Versions) -> VersionRole:
     """What an app's version may do.
 
     Raises:
@@ -91,20 +91,20 @@ def standing_of(app: str, version: int, versions: Versions) -> Standing:
     """
     if version == versions.live:
         is_asked = versions.step in ("stopping", "handover")
-        return Standing(asked=versions.number if is_asked else 0)
+        return VersionRole(asked=versions.number if is_asked else 0)
     if version == versions.next:
         asked = versions.number if versions.step == "handover" else 0
-        return Standing(is_live=False, followed=frozenset(versions.followed), asked=asked)
+        return VersionRole(is_live=False, followed=frozenset(versions.followed), asked=asked)
     if version < versions.live:
         raise StateError(
             f"version {versions.live} of {app} has taken over from version {version}",
             code="APP_REPLACED",
-            hint="start this worker again with the new code",
+            hint="restart this worker with the new code",
         )
     raise StateError(
-        f"version {versions.live} of {app} is at work, and version {version} has no tables yet",
+        f"version {versions.live} of {app} is live, and version {version} has no tables yet",
         code="APP_NOT_REBUILT",
-        hint=f"have them computed beside version {versions.live}, which then ends",
+        hint=f"build them alongside version {versions.live}, which then stops",
         try_command="flowlog app rebuild APP",
     )
 
@@ -125,7 +125,7 @@ class VersionLog:
         """Read the log to its current end.
 
         Raises:
-            ClientError: the cluster does not answer.
+            ClientError: the cluster does not respond.
         """
         if self.topic not in self._cluster.metadata().topics:
             return self.versions
@@ -149,7 +149,7 @@ class VersionLog:
                     if isinstance(item, ReceivedRecord):
                         self._take(item)
         except FlowlogError as error:
-            log.warning("cannot look at topic %s: %s", self.topic, error)
+            log.warning("cannot check topic %s: %s", self.topic, error)
             self.close()
         return self.versions
 
@@ -182,7 +182,11 @@ class VersionLog:
         try:
             entry = msgspec.json.decode(record.value or b"", type=Versions)
         except msgspec.DecodeError:
-            log.warning("%s has a record at offset %d that is no entry", self.topic, record.offset)
+            log.warning(
+                "%s has a record at offset %d that is not a version entry",
+                self.topic,
+                record.offset,
+            )
             return
         self.versions = self.versions.take(entry)
 

@@ -21,14 +21,14 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
 from flowlog.streams.runtime.admin.reset import ResetPlan, execute_reset, state_folders
 from flowlog.streams.runtime.kafka.positions import decode_position
-from flowlog.streams.runtime.restoring.restorer import is_passing
+from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.topology.names import application_id, changelog_topic, name_and_version
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Topology
 
 from .guard import reads_what_it_writes, tables_closed_by_clock
-from .log import Step, VersionLog, Versions, standing_of
+from .log import Step, VersionLog, Versions, role_of
 
 LOOK_S: Final = 0.3
 GIVE_UP_S: Final = 20.0
@@ -81,7 +81,7 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class Both:
+class ProgressPair:
     """A snapshot of both versions' progress."""
 
     live: Progress
@@ -123,7 +123,9 @@ class Both:
         )
 
 
-def next_step(versions: Versions, before: Both, now: Both, timed: Mapping[str, str]) -> Step | None:
+def next_step(
+    versions: Versions, before: ProgressPair, now: ProgressPair, timed: Mapping[str, str]
+) -> Step | None:
     """The step that can be taken; None: not yet. "" is the last: the new version is live.
 
     Args:
@@ -167,7 +169,7 @@ def progress_of(cluster: Cluster, group: str) -> Progress:
     """Fetch a group's progress from the cluster.
 
     Raises:
-        ClientError: it does not answer.
+        ClientError: the cluster does not respond.
     """
     try:
         found = describe_group(cluster, group)
@@ -241,10 +243,11 @@ class Rebuild:
             raise StateError(
                 f"version {self.version} of {self.app} is live already",
                 code="VERSION_IS_LIVE",
-                hint=f'give the new code a new one: fl.App("{self.app}", version={self.version + 1})',
+                hint=f'give the new code a new version: fl.App("{self.app}",'
+                f" version={self.version + 1})",
             )
         if self.version < versions.live:
-            standing_of(self.app, self.version, versions)
+            role_of(self.app, self.version, versions)
         refuse(self._topology)
         live = application_id(self.app, versions.live)
         followed = self._topics_read_by(live)
@@ -252,8 +255,8 @@ class Rebuild:
             raise StateError(
                 f"no worker of version {versions.live} of {self.app} is running",
                 code="APP_NOT_RUNNING",
-                hint="start one: it has to finish what it has begun. Or compute all anew without it, and"
-                " write all results again",
+                hint="start one: it has to finish its in-flight work. Or recompute all tables"
+                " without it, and write all results again",
                 try_command=f"flowlog app reset {live}",
             )
         own = {topic.name for topic in self._topology.internal_topics}
@@ -272,7 +275,7 @@ class Rebuild:
         """Delete leftovers of earlier runs, and allow workers of the new version to start.
 
         Raises:
-            StateError: somebody else changes the versions at the same time.
+            StateError: another process changes the versions at the same time.
         """
         self.clean_up()
         self.abort()
@@ -293,7 +296,7 @@ class Rebuild:
         Raises:
             StateError: another run of the command has taken over, or the live version cannot stop.
         """
-        before, before_s = Both(Progress(), Progress()), 0.0
+        before, before_s = ProgressPair(Progress(), Progress()), 0.0
         since_s, said_s, step = time.monotonic(), time.monotonic(), ""
         while True:
             pause(LOOK_S)
@@ -308,7 +311,7 @@ class Rebuild:
                     self._say(self._describe(versions))
                 now = self._take_step(versions, before, waited_s=time.monotonic() - since_s)
             except ClientError as error:
-                if not is_passing(error):
+                if not is_transient(error):
                     raise
                 self._say(f"waiting for the cluster: {error}")
                 self._connect_again()
@@ -352,7 +355,7 @@ class Rebuild:
         try:
             return len(members_of(self._cluster, self._topology.app)) > 1
         except ClientError as error:
-            if not is_passing(error):
+            if not is_transient(error):
                 raise
             self._connect_again()
             return False
@@ -362,20 +365,24 @@ class Rebuild:
         self._cluster = Cluster(self._cluster.settings)
         self._log = VersionLog(self._cluster, self.app)
 
-    def _take_step(self, versions: Versions, before: Both, *, waited_s: float) -> Both:
+    def _take_step(
+        self, versions: Versions, before: ProgressPair, *, waited_s: float
+    ) -> ProgressPair:
         """Append the next entry if it is due; return both versions' progress.
 
         Args:
             waited_s: the time spent in the current step.
         """
         live = application_id(self.app, versions.live)
-        now = Both(progress_of(self._cluster, live), progress_of(self._cluster, self._topology.app))
+        now = ProgressPair(
+            progress_of(self._cluster, live), progress_of(self._cluster, self._topology.app)
+        )
         if -versions.number in now.live.finished.values():
             raise StateError(
-                f"version {versions.live} of {self.app} has tables with idle_close, which close windows"
-                " by the clock: nobody can tell which of them it has written",
+                f"version {versions.live} of {self.app} has tables with idle_close, which close"
+                " windows by the clock: it is unknown which of them it has written",
                 code="CANNOT_REBUILD",
-                hint="stop it, then compute all anew and write all results again",
+                hint="stop it, then recompute all tables and write all results again",
                 try_command=f"flowlog app reset {live}",
             )
         timed = timed_topics(self._topology, live)
@@ -404,7 +411,7 @@ class Rebuild:
         self._next_try_s = time.monotonic() + pause_s
         self._log.append(versions.then(step="building"))
         self._say(
-            f"that took too long: version {versions.live} goes on, next try in {pause_s:.0f} s"
+            f"the switch timed out: version {versions.live} resumes, next try in {pause_s:.0f} s"
         )
 
     def _note_disagreement(self, topic: str, live: int) -> None:
@@ -412,26 +419,25 @@ class Rebuild:
         self._disagreement_count += 1
         if self._disagreement_count == DISAGREEMENTS_MAX:
             raise StateError(
-                f"behind topic {topic}, version {self.version} of {self.app} is at another time than"
-                f" version {live}: nobody can tell which windows are written already",
+                f"downstream of topic {topic}, version {self.version} of {self.app} has a"
+                f" different stream time than version {live}: it is unknown which windows are"
+                " written already",
                 code="CANNOT_REBUILD",
-                hint="stop the old version, then compute all anew and write all results again",
+                hint="stop the old version, then recompute all tables and write all results again",
                 try_command=f"flowlog app reset {application_id(self.app, live)}",
             )
 
     def _describe(self, versions: Versions) -> str:
         live, new = f"version {versions.live}", f"version {self.version}"
         return {
-            "building": f"{new} reads from the start; {live} writes and answers as before",
-            "stopping": f"{new} has caught up; {live} finishes what it has begun",
+            "building": f"{new} reads from the start; {live} writes and serves queries as before",
+            "stopping": f"{new} has caught up; {live} is finishing its in-flight work",
             "handover": f"{live} has finished; {new} reads up to the same offsets",
         }[versions.step]
 
-    def _describe_rest(self, versions: Versions, now: Both) -> str:
+    def _describe_rest(self, versions: Versions, now: ProgressPair) -> str:
         if not now.live.offsets:
-            return (
-                f"version {versions.live} has no worker that reads: it takes one to finish its work"
-            )
+            return f"version {versions.live} has no active worker: it needs one to finish its work"
         left = now.new.behind(now.goal(versions.followed))
         live_left = now.live.behind(now.live.ends)
         return (
@@ -462,9 +468,9 @@ class Rebuild:
         while members_of(self._cluster, app):
             if time.monotonic() > deadline_s:
                 raise StateError(
-                    f"workers of {app} do not end",
+                    f"workers of {app} are still running",
                     code="APP_RUNS",
-                    hint="stop them, and run this command again: it deletes what they have",
+                    hint="stop them, and run this command again to finish the cleanup",
                     try_command=f"flowlog groups members {app}",
                 )
             time.sleep(LOOK_S)
@@ -484,9 +490,9 @@ class Rebuild:
 
     def _overtaken(self) -> StateError:
         return StateError(
-            f"somebody else has changed the versions of {self.app} meanwhile",
+            f"another process has changed the versions of {self.app}",
             code="REBUILD_OVERTAKEN",
-            hint="one rebuild at a time",
+            hint="run one rebuild at a time",
         )
 
 
@@ -495,10 +501,11 @@ def refuse(topology: Topology) -> None:
     closed = tables_closed_by_clock(topology)
     if closed:
         raise StateError(
-            f"table {closed[0]} has idle_close, which closes windows by the clock: nobody can tell"
+            f"table {closed[0]} has idle_close, which closes windows by the clock: it is unknown"
             " which of them the old version has written",
             code="CANNOT_REBUILD",
-            hint="to compute all anew and write all again, keep the version and reset the app",
+            hint="to recompute all tables and write all results again, keep the version and reset"
+            " the app",
         )
     both = _written_topics(topology) & set(topology.source_topics())
     if both:

@@ -1,4 +1,4 @@
-"""However a question is cut into pages, over however many partitions: the rows are the same."""
+"""However a query is cut into pages, over however many partitions: the rows are the same."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.runtime.queries import question as question_module
+from flowlog.streams.runtime.queries import query as query_module
 from flowlog.streams.runtime.queries.paging import Cursor, Rows
-from flowlog.streams.runtime.queries.question import Page, Question, Row, read_page
+from flowlog.streams.runtime.queries.query import Page, Query, Row, read_page
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition, prefix_end
@@ -85,14 +85,14 @@ def test_pages_add_up_to_all_that_was_asked_for(
         if key.startswith(prefix) and (kind is None or touches):
             expected.add((at, partition))
 
-    def read(question: Question, partition: int) -> Page:
-        return replace(read_page(stores[partition], node, question), partition=partition)
+    def read(query: Query, partition: int) -> Page:
+        return replace(read_page(stores[partition], node, query), partition=partition)
 
-    asked = Question("counts", prefix, prefix_end(prefix), since_ms, until_ms, limit=page_rows)
+    asked = Query("counts", prefix, prefix_end(prefix), since_ms, until_ms, limit=page_rows)
     found: list[tuple[bytes, int]] = []
     cursor: Cursor | None = None
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(question_module, "LOOKED_AT_MAX", looked_at_max)
+        patch.setattr(query_module, "LOOKED_AT_MAX", looked_at_max)
         while True:
             after = None if cursor is None else Cursor.parse(str(cursor))
             piece = Rows(read, asked, range(3), after=after)
@@ -108,7 +108,7 @@ def test_pages_add_up_to_all_that_was_asked_for(
 def test_a_row_says_its_key_and_window() -> None:
     store = MemoryStore()
     store.write([(store_key(b"k", 20), pack_value(25, b"3"))], StorePosition(stream_time_ms=30))
-    [row] = read_page(store, table(KINDS["tumbling"]), Question("counts")).rows
+    [row] = read_page(store, table(KINDS["tumbling"]), Query("counts")).rows
     assert row == Row(row.at, b"k", b"3", 25, 20, 30, is_closed=True)
 
 

@@ -11,7 +11,7 @@ import flowlog as fl
 from flowlog.streams.errors import NotHereError, TableMovingError
 from flowlog.streams.runtime.queries import remote
 from flowlog.streams.runtime.queries.local import ReadOptions
-from flowlog.streams.runtime.queries.question import Page, Question, Row, key_question
+from flowlog.streams.runtime.queries.query import Page, Query, Row, key_query
 from flowlog.streams.runtime.queries.remote import Forwarded, RoutedTables
 
 
@@ -20,31 +20,31 @@ from flowlog.streams.runtime.queries.remote import Forwarded, RoutedTables
     [
         ("shop", "7", "partition 0 of table 'counts' is not here"),
         ("bank", "7", "this is a worker of shop, not bank"),
-        ("shop", "8", "this worker of shop works on another cluster"),
+        ("shop", "8", "this worker of shop is connected to another cluster"),
     ],
 )
 def test_a_question_for_another_app_or_cluster_is_refused(
     app: str, topic_id: str, said: str
 ) -> None:
     with pytest.raises(NotHereError, match=said):
-        RoutedTables(idle_worker()).answer(Forwarded(app, topic_id, 0, Question("counts")))
+        RoutedTables(idle_worker()).answer(Forwarded(app, topic_id, 0, Query("counts")))
 
 
 def test_a_copy_of_any_worker_answers_for_one_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
     page = Page([Row(b"k", b"k", b"3", 5)], partition=0, lag=2)
 
-    def ask_worker(address: str, asked: Forwarded, _timeout_s: float) -> Page | str:
+    def query_worker(address: str, asked: Forwarded, _timeout_s: float) -> Page | str:
         return page if address == "heir:2" and asked.stale_ok else f"{address} is away"
 
-    monkeypatch.setattr(remote, "ask_worker", ask_worker)
-    tables, question = RoutedTables(idle_worker()), key_question("counts", b"k")
-    found = tables.find(question, ReadOptions(0, stale_ok=True))
+    monkeypatch.setattr(remote, "query_worker", query_worker)
+    tables, query = RoutedTables(idle_worker()), key_query("counts", b"k")
+    found = tables.find(query, ReadOptions(0, stale_ok=True))
     assert [row.value for row in found] == [b"3"]
     assert found.pages[0].lag == 2
     with pytest.raises(
-        TableMovingError, match="partition 0 of table 'counts' is away: dead:1 is away"
+        TableMovingError, match="partition 0 of table 'counts' is unavailable: dead:1 is away"
     ):
-        tables.find(question, ReadOptions(0))
+        tables.find(query, ReadOptions(0))
 
 
 def idle_worker() -> Any:
@@ -60,7 +60,7 @@ def idle_worker() -> Any:
         running=dict,
         known_owner_of=lambda task_id: None,
         partition_count=lambda sub_topology: 1,
-        copy_of=lambda table, partition: None,
+        standby_of=lambda table, partition: None,
         own_address="here:3",
         owners=owners,
     )

@@ -98,7 +98,7 @@ def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
     sandbox.start()
 
     def hasty() -> list[set[TaskId]]:
-        return [found for one in sandbox.running().values() if (found := one.hasty_writers())]
+        return [found for one in sandbox.running().values() if (found := one.writers_ahead())]
 
     sandbox.work(12)
     sandbox.commit()
@@ -116,8 +116,10 @@ def test_an_idle_task_commits_once_what_ends_its_topics() -> None:
     sandbox = Sandbox(joined().topology(), partitions=2, now_ms=0)
     sandbox.start()
     sandbox.run()
-    [reader] = [one for one in sandbox.running().values() if one.told_topics and not one.partition]
-    [topic] = reader.told_topics
+    [reader] = [
+        one for one in sandbox.running().values() if one.progress_topics and not one.partition
+    ]
+    [topic] = reader.progress_topics
     end_offset = reader.next_offsets[topic] + 1
     reader.note_end(topic, end_offset)
     reader.note_idle()
@@ -139,7 +141,7 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     reader = sandbox.topology.sub_topology_of("customers").number
     writer = sandbox.topology.sub_topology_of("orders").number
     held = sandbox.running()[TaskId(reader, 1)]
-    held.doubt_marks({TaskId(writer, 0)}, dict.fromkeys(held.told_topics, 10**6))
+    held.doubt_marks({TaskId(writer, 0)}, dict.fromkeys(held.progress_topics, 10**6))
     sandbox.run(commit=False)
     assert held.inputs.is_held
     for now_s, is_restoring in [(0.0, False), (31.0, True), (32.0, False), (61.0, False)]:
@@ -147,7 +149,7 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     assert caplog.messages == [], "its tables may have to be restored first"
     held.note_held(62.0, is_restoring=False)
     [said] = caplog.messages
-    assert f"goes on without {writer}_0, " in said
+    assert f"stops waiting for {writer}_0, " in said
     sandbox.run()
     assert not held.inputs.waiting("customers")
     sandbox.close()

@@ -44,6 +44,8 @@ def test_a_state_of_another_type_is_an_error_that_names_table_and_way_out() -> N
     app.topic("clicks", value=str).count(name="counts")
     [(_, node)] = app.topology().tables()
     assert isinstance(node, FoldNode)
-    with pytest.raises(StateError, match="table counts holds a state that is no int") as caught:
+    with pytest.raises(
+        StateError, match="table counts holds a state that is not of type int"
+    ) as caught:
         stored_state_serde("shop", node).decode(b'"seven"')
     assert caught.value.try_command == "flowlog app reset shop"

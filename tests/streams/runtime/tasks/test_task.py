@@ -17,9 +17,9 @@ def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> 
     messages = [sandbox.write("lines", (b"k", b'"a"', n, None, None)) for n in range(3)]
     task.add("lines", messages)
     task.process(limit=1)
-    assert task.has_had("lines", 2)
+    assert task.has_received("lines", 2)
     task.forget_input()
-    assert not task.has_had("lines", 1)
+    assert not task.has_received("lines", 1)
     task.add("lines", messages)
     while task.process():
         pass

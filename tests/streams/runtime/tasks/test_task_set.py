@@ -114,7 +114,7 @@ def test_tasks_can_be_dropped_when_one_of_them_did_not_start() -> None:
     tasks = tasks_of(app, restorer)
     of_the_old_topic = encode_position(TaskPosition(topic_id="old"))
 
-    with pytest.raises(StateError, match="made anew"):
+    with pytest.raises(StateError, match="recreated"):
         tasks.assign([Assigned("lines", 0, -1, None), Assigned("lines", 1, 5, of_the_old_topic)])
 
     tasks.drop()

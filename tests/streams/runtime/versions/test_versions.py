@@ -16,8 +16,14 @@ from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.versions.guard import HeldBack
-from flowlog.streams.runtime.versions.log import Standing, Versions, standing_of
-from flowlog.streams.runtime.versions.rebuild import Both, Progress, next_step, refuse, timed_topics
+from flowlog.streams.runtime.versions.log import VersionRole, Versions, role_of
+from flowlog.streams.runtime.versions.rebuild import (
+    Progress,
+    ProgressPair,
+    next_step,
+    refuse,
+    timed_topics,
+)
 
 ORDERS, OWN_1, OWN_2 = (Partition(name, 0) for name in ("orders", "own", "own.v2"))
 
@@ -34,17 +40,17 @@ def test_of_two_entries_with_one_number_the_first_counts_for_every_reader() -> N
 @pytest.mark.parametrize(
     ("step", "live", "new"),
     [
-        ("building", Standing(), Standing(False, frozenset({"orders"}))),
-        ("stopping", Standing(asked=1), Standing(False, frozenset({"orders"}))),
-        ("handover", Standing(asked=1), Standing(False, frozenset({"orders"}), asked=1)),
+        ("building", VersionRole(), VersionRole(False, frozenset({"orders"}))),
+        ("stopping", VersionRole(asked=1), VersionRole(False, frozenset({"orders"}))),
+        ("handover", VersionRole(asked=1), VersionRole(False, frozenset({"orders"}), asked=1)),
     ],
 )
 def test_only_the_live_version_writes_and_both_stop_for_the_handover(
-    step: Any, live: Standing, new: Standing
+    step: Any, live: VersionRole, new: VersionRole
 ) -> None:
     versions = Versions(number=1, next=2, step=step, followed=("orders",))
-    assert standing_of("shop", 1, versions) == live
-    assert standing_of("shop", 2, versions) == new
+    assert role_of("shop", 1, versions) == live
+    assert role_of("shop", 2, versions) == new
 
 
 @pytest.mark.parametrize(
@@ -59,7 +65,7 @@ def test_a_version_that_is_neither_live_nor_built_does_not_work(
     version: int, versions: Versions, code: str
 ) -> None:
     with pytest.raises(StateError) as caught:
-        standing_of("shop", version, versions)
+        role_of("shop", version, versions)
     assert caught.value.code == code
 
 
@@ -123,7 +129,7 @@ def version(
     )
 
 
-BEFORE = Both(version(90, OWN_1, 50), version(0, OWN_2, 0))
+BEFORE = ProgressPair(version(90, OWN_1, 50), version(0, OWN_2, 0))
 
 
 @pytest.mark.parametrize(
@@ -146,7 +152,7 @@ def test_a_step_waits_for_all_that_was_begun(
     step: Any, live: tuple[int, int, int], new: tuple[int, int, int], then: str | None
 ) -> None:
     versions = Versions(number=7, next=2, step=step, followed=("orders",))
-    now = Both(
+    now = ProgressPair(
         version(live[0], OWN_1, live[1], done=live[2]),
         version(new[0], OWN_2, new[1], done=new[2]),
     )
@@ -165,13 +171,13 @@ def test_the_new_version_waits_until_both_have_closed_the_same_windows() -> None
     live = version(110, OWN_1, 50, done=7)
     for time_ms, then in ((4, None), (5, ""), (6, None)):
         new = version(110, OWN_2, 50, done=7, time_ms=time_ms)
-        assert next_step(versions, BEFORE, Both(live, new), timed) == then
+        assert next_step(versions, BEFORE, ProgressPair(live, new), timed) == then
 
 
 @pytest.mark.parametrize("step", ["building", "stopping", "handover"])
 def test_nothing_happens_while_the_live_version_shares_its_partitions_out(step: Any) -> None:
     versions = Versions(number=7, next=2, step=step, followed=("orders",))
-    now = Both(Progress(), version(110, OWN_2, 50, done=7))
+    now = ProgressPair(Progress(), version(110, OWN_2, 50, done=7))
     assert next_step(versions, BEFORE, now, {}) is None
 
 

@@ -24,7 +24,7 @@ LOOKED_AT_MAX: Final = 50_000
 """The most entries scanned per page, so that no query occupies a worker for long."""
 
 
-class Question(msgspec.Struct, frozen=True, omit_defaults=True):
+class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     """A query for rows.
 
     from_key, to_key: the key range [from_key, to_key); None means no upper bound.
@@ -73,16 +73,14 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     lag: int | None = None
 
 
-def key_question(
-    table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS
-) -> Question:
+def key_query(table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS) -> Query:
     """A query for all rows of one key."""
-    return Question(table, key, key + b"\0", since_ms, until_ms)
+    return Query(table, key, key + b"\0", since_ms, until_ms)
 
 
-def key_range_question(
+def key_range_query(
     node: StoreNode, prefix: bytes | None, from_key: bytes | None, to_key: bytes | None
-) -> Question:
+) -> Query:
     """A query for a key prefix, the range [from_key, to_key), or all keys.
 
     Raises:
@@ -90,7 +88,7 @@ def key_range_question(
     """
     if from_key is None and to_key is None:
         prefix = prefix or b""
-        return Question(node.name, prefix, prefix_end(prefix))
+        return Query(node.name, prefix, prefix_end(prefix))
     if prefix:
         raise ConfigError("give a prefix or a key range, not both")
     if node.state_key_serde not in (STR, BYTES):
@@ -98,7 +96,7 @@ def key_range_question(
             f"the keys of table {node.name} are {node.state_key_serde.name}, and not kept in order",
             hint="only keys that are str or bytes can be queried by from_key and to_key",
         )
-    return Question(node.name, from_key or b"", to_key)
+    return Query(node.name, from_key or b"", to_key)
 
 
 def window_of(node: StoreNode) -> WindowKind | None:
@@ -106,12 +104,12 @@ def window_of(node: StoreNode) -> WindowKind | None:
     return node.window if isinstance(node, FoldNode) else None
 
 
-def read_page(store: Store, node: StoreNode, question: Question) -> Page:
+def read_page(store: Store, node: StoreNode, query: Query) -> Page:
     """The next rows of a store."""
     rows: list[Row] = []
     size_bytes = 0
-    for looked_at, (at, row) in enumerate(_find_rows(store, node, question)):
-        if len(rows) == question.limit or size_bytes >= PAGE_BYTES or looked_at == LOOKED_AT_MAX:
+    for looked_at, (at, row) in enumerate(_find_rows(store, node, query)):
+        if len(rows) == query.limit or size_bytes >= PAGE_BYTES or looked_at == LOOKED_AT_MAX:
             return Page(rows, at)
         if row is not None:
             rows.append(row)
@@ -121,23 +119,21 @@ def read_page(store: Store, node: StoreNode, question: Question) -> Page:
 
 def keys_of(store: Store, node: StoreNode) -> Iterator[bytes]:
     """The keys in the store's order; one with several windows may come several times."""
-    return (row.key for _, row in _find_rows(store, node, Question(node.name)) if row is not None)
+    return (row.key for _, row in _find_rows(store, node, Query(node.name)) if row is not None)
 
 
-def _find_rows(
-    store: Store, node: StoreNode, question: Question
-) -> Iterator[tuple[bytes, Row | None]]:
+def _find_rows(store: Store, node: StoreNode, query: Query) -> Iterator[tuple[bytes, Row | None]]:
     """Yield each scanned store key with its row, or with None if it does not match."""
     window = window_of(node)
     if window is not None:
         for at, found in find_windows(
             store,
             window,
-            from_key=question.from_key,
-            to_key=question.to_key,
-            since_ms=question.since_ms,
-            until_ms=question.until_ms,
-            begin=question.begin,
+            from_key=query.from_key,
+            to_key=query.to_key,
+            since_ms=query.since_ms,
+            until_ms=query.until_ms,
+            begin=query.begin,
         ):
             if found is None:
                 yield at, None
@@ -147,8 +143,8 @@ def _find_rows(
             yield at, Row(at, found.key, value, *times, found.is_closed)
         return
     head = node.stored_key(b"")
-    end = prefix_end(head) if question.to_key is None else node.stored_key(question.to_key)
-    begin = max(question.begin, node.stored_key(question.from_key))
+    end = prefix_end(head) if query.to_key is None else node.stored_key(query.to_key)
+    begin = max(query.begin, node.stored_key(query.from_key))
     for at, stored in store.scan(begin, end):
         timestamp_ms, value = node.stored_value(stored)
         yield at, Row(at, at[len(head) :], value, timestamp_ms)

@@ -17,7 +17,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 from .owners import Owners
 
 
-class Outside:
+class QueryClient:
     """A stand-in for the worker in `RoutedTables`; has no tasks or stores."""
 
     own_address = ""
@@ -31,14 +31,14 @@ class Outside:
     @property
     def global_rows(self) -> GlobalRows:
         raise ConfigError(
-            "global tables are in the workers",
+            "global tables are only available in workers",
             hint="query them in a step, or read their topics",
         )
 
     def running(self) -> Mapping[TaskId, Task]:
         return {}
 
-    def copy_of(self, table: str, partition: int) -> tuple[Store, int] | None:
+    def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         return None
 
     def known_owner_of(self, task_id: TaskId) -> str | None:
