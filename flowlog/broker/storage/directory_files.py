@@ -105,7 +105,7 @@ def read_offsets(files: FileSystem, directory: str, name: str) -> dict[LogKey, i
     except FileNotFoundError:
         return None
     except (CorruptCheckpointError, ValueError) as error:
-        logger.warning("storage.checkpoint: %s is not used: %s", path, error)
+        logger.warning("storage.checkpoint: %s is ignored: %s", path, error)
         return None
 
 
@@ -162,7 +162,7 @@ def open_identity(
     if cluster_id is not None:
         _check(path, properties, "cluster.id", cluster_id)
     if not properties.get("cluster.id"):
-        raise ConfigError(f"{path} names no cluster.id", hint="remove it: it is recreated")
+        raise ConfigError(f"{path} has no cluster.id", hint="remove it: it is recreated")
     if not properties.get("directory.id"):
         properties["directory.id"] = encode_topic_id(uuid.uuid4())
         write_identity(files, directory, properties)
@@ -173,11 +173,12 @@ def _check(path: str, properties: dict[str, str], key: str, wanted: str) -> None
     found = properties.get(key)
     if found != wanted:
         raise ConfigError(
-            f"{path} says {key}={found}, this broker has {key}={wanted}", hint=_ways_out(key, found)
+            f"{path} says {key}={found}, this broker has {key}={wanted}",
+            hint=_mismatch_hint(key, found),
         )
 
 
-def _ways_out(key: str, found: str | None) -> str:
+def _mismatch_hint(key: str, found: str | None) -> str:
     if key == "node.id":
         return f"start with --node-id {found}, or with the data directory of this broker"
     if key == "cluster.id":
@@ -235,7 +236,7 @@ def _read_good_rows(
     except CorruptCheckpointError as error:
         raise ConfigError(
             f"{path} is damaged: {error}",
-            hint="it tells whether data is missing; if all of log.dirs are there, remove it",
+            hint="it is used to detect missing data; if all of log.dirs are present, remove it",
         ) from None
 
 
@@ -298,7 +299,7 @@ def read_clean_marker(files: FileSystem, directory: str) -> dict[LogKey, str] | 
     except FileNotFoundError:
         return None
     except (CorruptCheckpointError, ValueError) as error:
-        logger.warning("storage.checkpoint: %s is not used: %s", path, error)
+        logger.warning("storage.checkpoint: %s is ignored: %s", path, error)
         return None
 
 

@@ -73,7 +73,7 @@ def look(files: FileSystem, path: str) -> FoundDirectory:
 
 
 class DirectorySurvey:
-    """All of `log.dirs`; `fit_together` says whether a broker can start from them."""
+    """All of `log.dirs`; `check_consistent` says whether a broker can start from them."""
 
     def __init__(self, files: FileSystem, paths: Sequence[str], *, starts_anew: bool) -> None:
         """With `starts_anew`, inconsistent data is set aside instead of refused."""
@@ -82,7 +82,7 @@ class DirectorySurvey:
         self._starts_anew = starts_anew
         self._found = {path: look(files, path) for path in paths}
 
-    def fit_together(self) -> list[FoundDirectory]:
+    def check_consistent(self) -> list[FoundDirectory]:
         """Check and return the directories, the one with the metadata log first.
 
         Raises:
@@ -94,7 +94,7 @@ class DirectorySurvey:
         for other in holders[1:]:
             self._refuse_unless_anew(
                 f"there is a metadata log in {holders[0].path} and another one in {other.path}",
-                f"name one of the two, or take {directory_name(*METADATA_LOG)} out of the wrong one",
+                f"use only one of the two, or move {directory_name(*METADATA_LOG)} out of the wrong one",
             )
             self._set_aside(other.path, [METADATA_LOG])
         self._check_clusters(holders[0].path if holders else self._paths[0])
@@ -110,9 +110,9 @@ class DirectorySurvey:
         unreadable = "".join(f"; {f.path} cannot be read: {f.error}" for f in every if f.error)
         count = sum(len(found.logs) for found in used)
         self._refuse_unless_anew(
-            f"there is no metadata log, which says what the topics are ({count} logs are there)"
+            f"there is no metadata log, which defines the topics ({count} logs were found)"
             + unreadable,
-            f"mount or name the data directory that has {directory_name(*METADATA_LOG)}, or copy "
+            f"mount or specify the data directory that has {directory_name(*METADATA_LOG)}, or copy "
             "that folder back",
             command_options=f"-X {df.START_ANEW}=true -X {RESTORE}=true",
         )
@@ -128,17 +128,17 @@ class DirectorySurvey:
                 self._refuse_unless_anew(
                     f"{path} belongs to another cluster ({cluster_id}) than {ids[0][0]} "
                     f"({ids[0][1]})",
-                    "name the data directories of one cluster",
+                    "use the data directories of one cluster only",
                 )
                 with self._changing(path):
                     self._files.remove(f"{path}/{df.META_PROPERTIES}")
 
     def _refuse_unless_anew(
-        self, problem: str, way_back: str, *, command_options: str = f"-X {df.START_ANEW}=true"
+        self, problem: str, remedy: str, *, command_options: str = f"-X {df.START_ANEW}=true"
     ) -> None:
         if not self._starts_anew:
-            raise refusal(problem, way_back, self._paths, command_options)
-        logger.warning("storage.anew: %s; what does not fit is set aside", problem)
+            raise refusal(problem, remedy, self._paths, command_options)
+        logger.warning("storage.anew: %s; inconsistent logs are set aside", problem)
 
     def _set_aside(self, path: str, keys: Iterable[df.LogKey]) -> None:
         with self._changing(path):
@@ -165,14 +165,14 @@ class DirectoriesError(ConfigError):
 
 def refusal(
     problem: str,
-    way_back: str,
+    remedy: str,
     paths: Iterable[str],
     command_options: str = f"-X {df.START_ANEW}=true",
 ) -> DirectoriesError:
     """The error for refusing to start from these directories, with both remedies."""
     return DirectoriesError(
         f"log.dirs: {problem}",
-        hint=f"nothing was changed. {way_back[0].upper()}{way_back[1:]}; then start again. If that"
+        hint=f"nothing was changed. {remedy[0].upper()}{remedy[1:]}; then start again. If that"
         " is not possible, start once as below: old logs are kept as ...-stray; with -X"
         f" {RESTORE}=true they are also restored as topics",
         try_command=f"flowlog broker --data-dir {shlex.quote(','.join(paths))} {command_options}",

@@ -136,7 +136,7 @@ def flush_all(logs: Iterable[PartitionLog]) -> None:
                 error = result.exception()
                 if isinstance(error, OSError):
                     log.flusher.fail(job, error)
-                    if log.environment.health.is_one_removed(error):
+                    if log.environment.health.is_external_removal(error):
                         continue
                     raise error
                 log.flusher.finish(job)
@@ -146,6 +146,6 @@ def _prepare_close(log: PartitionLog) -> bool:
     try:
         return log.prepare_close()
     except StorageError as error:
-        if log.environment.health.is_one_removed(error):
+        if log.environment.health.is_external_removal(error):
             return False
         raise

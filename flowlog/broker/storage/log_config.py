@@ -18,7 +18,7 @@ class LogConfig:
     """Settings of one partition log. Unlimited is 2^63 - 1, or -1 where Kafka has it so.
 
     Attributes follow Kafka's keys (`segment.bytes` is `segment_bytes`). The policy lives with
-    `PartitionLog`; values are checked by whoever takes them from a user.
+    `PartitionLog`; callers validate values that come from a user.
     """
 
     segment_bytes: int = 1024 * 1024 * 1024

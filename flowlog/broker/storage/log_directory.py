@@ -256,7 +256,7 @@ class LogDirectory:
                 files,
                 f"{root}/{WRITTEN_LOGS}",
                 copies=[_copy_of_written(path, identity["directory.id"]) for path in others],
-                is_believed=not starts_anew,
+                is_trusted=not starts_anew,
             )
             directory = cls(
                 root,
@@ -393,7 +393,7 @@ class LogDirectory:
         """Each log's recovery point, from the checkpoint read at startup."""
         return self._checkpoints.flushed_logs()
 
-    def give_up_rest(self, key: df.LogKey) -> None:
+    def accept_log_end(self, key: df.LogKey) -> None:
         """Accept a log's current end. It gets a new log id, so longer copies no longer match."""
         log = self._logs[key]
         logger.warning(
@@ -418,7 +418,7 @@ class LogDirectory:
         self.damaged[topic_id, partition] = DamagedLog(log.directory, identity, reason)
         self._checkpoints.damaged[topic_id, partition] = _checkpointed(log)
 
-    def bring_back(self, topic_id: uuid.UUID, partition: int) -> None:
+    def restore_stray(self, topic_id: uuid.UUID, partition: int) -> None:
         """Serve a log again that was set aside. Raises StorageError."""
         key = topic_id, partition
         path = f"{self.path}/{directory_name(*key)}"
@@ -449,7 +449,7 @@ class LogDirectory:
         started_ms = self._clock.monotonic_ms()
         closed = df.read_clean_marker(self.files, self.path)
         if self._written.is_older_copy:
-            logger.error("storage.older: %s is an older copy of what was served last", self.path)
+            logger.error("storage.older: %s is an older copy of the data last served", self.path)
         if self._written.is_older_copy or not self._checkpoints.has_recovery_points:
             closed = None
         said_ms = started_ms
@@ -477,7 +477,7 @@ class LogDirectory:
             else:
                 logger.warning("storage.directory: %s is not a known log and is ignored", path)
         if self.damaged:
-            self._keep_losses()
+            self._checkpoint_losses()
         # Only now: a start that fails midway must not lose the previous state.
         self._written.begin(self._logs.values(), missed_in=self.damaged)
         df.remove_clean_marker(self.files, self.path)
@@ -489,7 +489,7 @@ class LogDirectory:
                 self._clock.monotonic_ms() - started_ms,
             )
 
-    def _keep_losses(self) -> None:
+    def _checkpoint_losses(self) -> None:
         """Checkpoint damaged logs' end offsets, since `written-logs` is ignored after a reboot."""
         try:
             self.write_checkpoints()
@@ -543,7 +543,7 @@ class LogDirectory:
                 checkpointed.recovery_point, self._written.given_up.get(key, NOT_KNOWN).end_offset
             )
             if self._starts_anew and log.log_end_offset < had:
-                self.give_up_rest(key)
+                self.accept_log_end(key)
         except DamagedLogError as error:
             logger.error(
                 "storage.damage: %s-%d is offline: %s",
@@ -566,7 +566,7 @@ class LogDirectory:
 
     # Checkpoints
 
-    def be_remembered_in(self, others: Iterable[str]) -> None:
+    def copy_written_logs_to(self, others: Iterable[str]) -> None:
         """Keep copies of this directory's `written-logs` in the other data directories."""
         for other in others:
             self._written.copy_to(_copy_of_written(other, self.directory_id))

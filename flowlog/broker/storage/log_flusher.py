@@ -235,7 +235,7 @@ class LogFlusher:
         if self._names_changed:
             job.directories.append(directory)
         if self._is_new:
-            active.log.ensure_made()
+            active.log.ensure_created()
             job.paths.append(f"{directory}/{PARTITION_METADATA}")
             job.directories.append(directory.rpartition("/")[0])
 
@@ -269,7 +269,7 @@ class LogFlusher:
             self.abandon(job)
             log.check_open()
         heals = isinstance(error, FlushPostponedError) or error.errno in NO_DESCRIPTORS
-        if heals or log.environment.health.is_one_removed(error):
+        if heals or log.environment.health.is_external_removal(error):
             self.abandon(job)
         else:
             job.release()

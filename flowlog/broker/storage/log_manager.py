@@ -62,7 +62,7 @@ class LogManager:
         self._missing = list(missing)
         self._writes_places = anyio.Lock()
         for directory in self._directories:
-            directory.on_made = partial(self._note_made, directory)
+            directory.on_made = partial(self._note_created, directory)
             directory.on_cut = partial(self._note_cut, directory)
         first = self._directories[METADATA_DIRECTORY]
         self.files = first.files
@@ -70,7 +70,7 @@ class LogManager:
         self.directory_id = first.directory_id
         self.reserved = first.reserved
 
-    def _note_made(self, directory: LogDirectory, key: df.LogKey) -> None:
+    def _note_created(self, directory: LogDirectory, key: df.LogKey) -> None:
         if (log := directory.get(*key)) is not None:
             self._places.add(log, directory.directory_id)
 
@@ -104,7 +104,7 @@ class LogManager:
         survey = DirectorySurvey(
             files, [os.path.abspath(p) for p in paths], starts_anew=starts_anew
         )
-        found = survey.fit_together()
+        found = survey.check_consistent()
         if found[0].error is not None:
             raise found[0].error
         places = LogPlaces(files, found[0].path, starts_anew=starts_anew)
@@ -161,7 +161,7 @@ class LogManager:
         if len(opened) > 1:
             for directory in opened:
                 others = [other.path for other in opened if other is not directory]
-                directory.be_remembered_in(others)
+                directory.copy_written_logs_to(others)
         missing += [path or name for name, path in places.gone.items() if path not in missing]
         if missing:
             here = [directory.path for directory in opened]
@@ -172,7 +172,7 @@ class LogManager:
             for log in directory.all():
                 key = log.topic_id, log.partition
                 if log.log_end_offset < places.given_up.get(key, df.NO_PLACE).flushed_to:
-                    directory.give_up_rest(key)
+                    directory.accept_log_end(key)
         if starts_anew:  # A crash must not bring back the discarded state.
             for directory in opened:
                 directory.write_checkpoints()
@@ -190,8 +190,8 @@ class LogManager:
                 directory.become(cluster_id)
             elif directory.cluster_id != cluster_id:
                 raise refusal(
-                    f"the metadata log in {self._directories[METADATA_DIRECTORY].path} is of another "
-                    f"cluster ({cluster_id}) than {directory.path} ({directory.cluster_id})",
+                    f"the metadata log in {self._directories[METADATA_DIRECTORY].path} belongs to "
+                    f"another cluster ({cluster_id}) than {directory.path} ({directory.cluster_id})",
                     "restore the right one from a backup",
                     self.paths,
                 )
@@ -283,7 +283,7 @@ class LogManager:
         [directory] = [d for d in self._directories if d.has(topic_id, partition)]
         return directory.set_aside(topic_id, partition)
 
-    def bring_back(self, topic_id: uuid.UUID, partition: int) -> None:
+    def restore_stray(self, topic_id: uuid.UUID, partition: int) -> None:
         """Serve a log again that was set aside. Raises StorageError."""
         key = topic_id, partition
         holders = [d for d in self._directories if key in d.strays]
@@ -291,7 +291,7 @@ class LogManager:
         if place is not None:
             holders.sort(key=lambda d: not place.may_be(d.strays[key].identity.log_id))
         directory = holders[0]
-        directory.bring_back(*key)
+        directory.restore_stray(*key)
         self._places.lost.pop(key, None)
         self._note_cut(directory, key)  # The recorded state was that of the log it replaces.
 
@@ -371,11 +371,11 @@ class LogManager:
                     await to_thread.run_sync(self._places.begin_write(self._directories))
                     self._places.finish_write()
                 except OSError as error:
-                    failed = self._not_written(error)
+                    failed = self._checkpoint_error(error)
         if failed is not None:
             raise failed
 
-    def _not_written(self, error: OSError) -> StorageError:
+    def _checkpoint_error(self, error: OSError) -> StorageError:
         health = self._directories[METADATA_DIRECTORY].health
         return health.storage_error("write checkpoints", error)
 
@@ -401,7 +401,7 @@ class LogManager:
             self._places.begin_write(self._directories)()
             self._places.finish_write()
         except OSError as error:
-            raise self._not_written(error) from error
+            raise self._checkpoint_error(error) from error
 
 
 def _keep_each_log_once(directories: Sequence[LogDirectory], places: LogPlaces) -> None:
@@ -415,7 +415,7 @@ def _keep_each_log_once(directories: Sequence[LogDirectory], places: LogPlaces) 
             place = places.place_of(key)
             if key != METADATA_LOG and place is not None and not place.may_be(log.log_id):
                 logger.warning(
-                    "storage.stray: %s was served from another log last; this one is kept as %s",
+                    "storage.stray: %s was last served from another log; this one is kept as %s",
                     log.name,
                     directory.set_aside(*key),
                 )
@@ -441,8 +441,8 @@ def _keep_each_log_once(directories: Sequence[LogDirectory], places: LogPlaces) 
             served = None if place is None else place.directory_id
             if served not in (other.directory_id, directory.directory_id):
                 raise ConfigError(
-                    f"log.dirs: {log.name} lies in {other.path} and in {directory.path}",
-                    hint="one of the two is a copy; keep it aside, and start again",
+                    f"log.dirs: {log.name} exists in {other.path} and in {directory.path}",
+                    hint="one of the two is a copy; move it aside, and start again",
                     try_command=f"mv {log.directory} {log.directory}.0{STRAY_SUFFIX}",
                 )
             older = other if served == directory.directory_id else directory

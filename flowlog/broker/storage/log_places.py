@@ -131,7 +131,7 @@ class LogPlaces:
             if away and self._places and not self._newest:
                 raise refusal(
                     f"{away[0]} is missing, and so is {self._path}, which lists its partitions",
-                    "mount or name that directory",
+                    "mount or specify that directory",
                     here.values(),
                 )
         holders = self._holders()
@@ -171,7 +171,7 @@ class LogPlaces:
         log = directory.get(*key)
         if log is None or log.log_end_offset >= place.flushed_to:
             return
-        reason = f"ends at {log.log_end_offset}, and it was on the disk up to {place.flushed_to}"
+        reason = f"ends at {log.log_end_offset}, but was flushed up to {place.flushed_to}"
         own = self._places.get(key)
         if key == METADATA_LOG or own is None or own.flushed_to < place.flushed_to:
             raise refusal(
@@ -193,7 +193,7 @@ class LogPlaces:
         try:
             return df.read_places(self._files, path)
         except ConfigError as error:
-            logger.warning("storage.checkpoint: a copy is not used: %s", error)
+            logger.warning("storage.checkpoint: a copy is ignored: %s", error)
             return {}
 
     # Serving
@@ -269,7 +269,7 @@ def report_missing_folder(files: FileSystem, name: str, directory: str, key: df.
         " start once with -X %s=true",
         name,
         path,
-        "no folder, and links are not followed" if files.exists(path) else "missing",
+        "not a folder, and links are not followed" if files.exists(path) else "missing",
         df.START_ANEW,
     )
 
@@ -278,7 +278,7 @@ def report_missing(paths: Iterable[str], lost_count: int) -> None:
     """Log which directories are missing and what to do about it."""
     logger.error(
         "storage.offline: %s is missing; %d partitions with records are offline until it is back."
-        " Mount or name it and start again; if it is permanently lost, start once with -X %s=true",
+        " Mount or specify it and start again; if it is permanently lost, start once with -X %s=true",
         ", ".join(paths),
         lost_count,
         df.START_ANEW,

@@ -40,11 +40,11 @@ from flowlog.records.record import Record, iter_records
 
 from .producer_snapshots import rebuild_transactions
 from .record_reading import (
+    NeedsThreadError,
     TimestampOffset,
-    TooLongHereError,
     check_in_thread,
-    find_here,
     find_in_thread,
+    find_inline,
     in_thread,
 )
 
@@ -60,7 +60,7 @@ logger = logging.getLogger(__name__)
 
 
 class LogReader:
-    """Finds records between the log's start and end, and verifies them before anybody gets them.
+    """Finds records between the log's start and end, and verifies them before returning them.
 
     It changes only derived state: indexes, known damage and verified ranges.
     """
@@ -128,12 +128,12 @@ class LogReader:
             return check
         try:
             if check is not None:
-                check.run_here()
+                check.run_inline()
             if found.size_bytes <= read_max_bytes:
                 records = found.read()
                 if not passes_empty or has_records(records):
                     return records
-                return self._read_behind(
+                return self._read_past_empty(
                     records,
                     end_offset=end_offset,
                     max_bytes=max_bytes,
@@ -143,12 +143,12 @@ class LogReader:
                 )
             log = found.segment.log
             if self._environment.pool.has_room_for_pins:
-                on_error = partial(self._not_read, log)
+                on_error = partial(self._read_error, log)
                 return StoredRecords(found.segment, found.position, found.size_bytes, on_error)
         except DISK_ERRORS as error:
             is_corrupt = isinstance(error, CorruptBatchError)
             if not is_corrupt or check is None or check.segment.is_rebuilt:
-                raise self._not_read(found.segment.log, error) from error
+                raise self._read_error(found.segment.log, error) from error
             in_doubt = RangeCheck.in_doubt(check.segment)
         else:
             # Too many files are kept open for slow clients already: this one gets less at a time.
@@ -169,7 +169,7 @@ class LogReader:
             read_max_bytes=read_max_bytes,
         )
 
-    def _read_behind(
+    def _read_past_empty(
         self,
         empty: bytes,
         *,
@@ -210,10 +210,10 @@ class LogReader:
         try:
             segment.rebuild_wrong_indexes()
         except DISK_ERRORS as error:
-            raise self._not_read(segment.log, error) from error
+            raise self._read_error(segment.log, error) from error
 
     async def run_check(self, check: RangeCheck) -> None:
-        """Check in a thread; the loop goes on meanwhile. Raises as `read`.
+        """Check in a thread; the event loop keeps running. Raises as `read`.
 
         If the check fails, the whole segment is scanned to locate the damage.
         """
@@ -229,9 +229,9 @@ class LogReader:
             else:
                 check.finish(checked)
         except DISK_ERRORS as error:
-            raise self._not_read(log, error) from error
+            raise self._read_error(log, error) from error
 
-    def _not_read(self, file: PooledFile, error: Exception) -> Exception:
+    def _read_error(self, file: PooledFile, error: Exception) -> Exception:
         if isinstance(error, CorruptBatchError):
             error = CorruptBatchError(f"{file.path}: {error}")
         return self._errors.translate("read", error)
@@ -272,7 +272,7 @@ class LogReader:
                 )
             except DISK_ERRORS as error:
                 if isinstance(error, DamagedOffsetsError | OSError) or segment.is_rebuilt:
-                    raise self._not_read(segment.log, error) from error
+                    raise self._read_error(segment.log, error) from error
                 return FileSlice.in_doubt(segment)
             if found is not None:
                 return found
@@ -327,7 +327,7 @@ class LogReader:
                 if timestamp_ms is None:
                     return _later(latest, self.max_timestamp(start_offset))
                 return self.find_offset_for_timestamp(timestamp_ms, start_offset)
-            except TooLongHereError as error:
+            except NeedsThreadError as error:
                 batch = error.batch
             wanted_ms = batch.max_timestamp_ms if timestamp_ms is None else timestamp_ms
             work = partial(
@@ -354,7 +354,7 @@ class LogReader:
 
         Raises:
             KafkaError: CORRUPT_MESSAGE if the batch in question cannot be decoded.
-            TooLongHereError: it is too large to be decoded on the event loop.
+            NeedsThreadError: it is too large to be decoded on the event loop.
         """
         self._log.check_open()
         try:
@@ -455,7 +455,7 @@ def _find_first_at(
     """The first record, by offset, with a timestamp of `timestamp_ms` or more.
 
     Raises:
-        TooLongHereError: the batch in question has to be read in a thread.
+        NeedsThreadError: the batch in question has to be read in a thread.
         CorruptBatchError, DecompressedTooLargeError: the batch in question cannot be decoded.
     """
     for segment in segments:
@@ -508,7 +508,7 @@ def _find_in_batch(
     log_start_offset: int,
     max_decompressed_bytes: int,
 ) -> TimestampOffset | None:
-    return find_here(
+    return find_inline(
         read_batch(segment.log, located),
         timestamp_ms,
         log_start_offset,
@@ -591,7 +591,7 @@ def _check_marker(segment: LogSegment, entry: AbortedTransaction) -> None:
     if not segment.is_rebuilt:
         segment.rebuild_wrong_indexes()  # Locates the damage.
     if segment.damage_at(entry.last_offset) is None:
-        raise CorruptIndexError(f"no marker says so: {entry}")
+        raise CorruptIndexError(f"no matching abort marker: {entry}")
 
 
 def _has_marker(segment: LogSegment, entry: AbortedTransaction) -> bool:

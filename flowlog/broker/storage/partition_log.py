@@ -46,7 +46,7 @@ from .log_reader import LogReader
 from .lost_segments import ClosedSegment, encode_closed
 from .producer_snapshots import SnapshotStore, aborted_of, rebuild_producers
 from .producer_state import CachedBatch, ProducerStateTable
-from .record_reading import conform_here, conform_in_thread, in_thread
+from .record_reading import conform_in_thread, conform_inline, in_thread
 from .segment_policy import Reason, SegmentFacts, deletable, must_roll
 
 BATCH_BYTES_MAX: Final = 2**31 - 1
@@ -189,9 +189,9 @@ class PartitionLog:
             return
         if file.is_at(path) and file.size_bytes() >= segment.size_bytes:
             return
-        what = f"{path} was removed, replaced or cut while the broker runs"
+        what = f"{path} was removed, replaced or truncated while the broker was running"
         logger.error(
-            "storage.replaced: %s takes no more records: %s. Stop the broker, put the original back "
+            "storage.replaced: %s rejects writes: %s. Stop the broker, put the original back "
             "if you have it, and start again",
             self.name,
             what,
@@ -222,7 +222,7 @@ class PartitionLog:
 
         Raises:
             KafkaError: the batch is refused; nothing was written.
-            TooLongHereError: its records have to be read by `conform` first.
+            NeedsThreadError: its records have to be read by `conform` first.
             StorageError: disk I/O failed or is full; nothing was appended.
         """
         if self.is_closed or self._health.failure is not None:
@@ -235,13 +235,13 @@ class PartitionLog:
                 validate_batch(batch, config.batch_limits, now_ms=now_ms, zstd_allowed=zstd_allowed)
             except KafkaError as error:
                 if error.error_code is ErrorCode.invalid_timestamp and not is_conformed:
-                    conform_here(batch, config, now_ms)  # Names the records.
+                    conform_inline(batch, config, now_ms)  # Names the records.
                 raise
             reads_records = is_small_compressed(batch) or (
                 config.may_read_records and config.reads_records(batch)
             )
             if reads_records and not is_conformed:
-                batch = conform_here(batch, config, now_ms)
+                batch = conform_inline(batch, config, now_ms)
         elif config.codec is not None and not batch.is_control:
             batch = _compressed(batch, config.codec)
         marker = None
@@ -529,7 +529,7 @@ class PartitionLog:
         """Drop everything; the log is empty and its next offset is `offset`, which is returned."""
         self.check_open()
         try:
-            self.segments.active.log.ensure_made()
+            self.segments.active.log.ensure_created()
             self._announce_cut(0, log_start_offset=offset)
             self.snapshots.remove_all()
             for segment in reversed(list(self.segments)):
@@ -777,7 +777,7 @@ def _view(batches: Buffer) -> RecordBatchView:
     try:
         return RecordBatchView(batches)
     except CorruptBatchError as error:
-        raise KafkaError(ErrorCode.invalid_record, f"no whole batch: {error}") from None
+        raise KafkaError(ErrorCode.invalid_record, f"incomplete batch: {error}") from None
 
 
 def _read_marker(batch: RecordBatchView) -> EndTransactionMarker | None:

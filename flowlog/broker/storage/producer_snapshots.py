@@ -82,9 +82,9 @@ def decode_snapshot(data: bytes, *, now_ms: int) -> ProducerStateTable:
     if version != VERSION:
         raise CorruptSnapshotError(f"snapshot version {version} is unknown")
     if crc32c(memoryview(data)[CRC_END:]) != crc:
-        raise CorruptSnapshotError("a snapshot's checksum mismatch")
+        raise CorruptSnapshotError("snapshot checksum mismatch")
     if count < 0 or len(data) != HEADER.size + count * ENTRY.size:
-        raise CorruptSnapshotError(f"{count} entries do not make {len(data)} bytes")
+        raise CorruptSnapshotError(f"{count} entries do not match the size of {len(data)} bytes")
     table = ProducerStateTable()
     for row in ENTRY.iter_unpack(memoryview(data)[HEADER.size :]):
         _add_row(table, *row, now_ms=now_ms)
@@ -177,7 +177,7 @@ class SnapshotStore:
                     read_file(self._files, self.path(offset)), now_ms=now_ms
                 )
             except CorruptSnapshotError as error:
-                logger.warning("storage.snapshot: %s is not used: %s", self.path(offset), error)
+                logger.warning("storage.snapshot: %s is ignored: %s", self.path(offset), error)
                 self._remove([offset])
         return -1, ProducerStateTable()
 
@@ -304,7 +304,7 @@ def _ended_in(
     if len(lost) != 1:
         return open_ids
     lost_count = damage.end_offset - damage.start_offset
-    return _ended_by(lost[0], lost_count, table, _headers_behind(damage, segments))
+    return _ended_by(lost[0], lost_count, table, _headers_after(damage, segments))
 
 
 def _lost_batches(segment: LogSegment, damage: DamagedRange) -> list[RecordBatchView]:
@@ -319,7 +319,7 @@ def _lost_batches(segment: LogSegment, damage: DamagedRange) -> list[RecordBatch
     return headers
 
 
-def _headers_behind(damage: DamagedRange, segments: SegmentList) -> Iterator[RecordBatchView]:
+def _headers_after(damage: DamagedRange, segments: SegmentList) -> Iterator[RecordBatchView]:
     """The good batches between this damage and the next."""
     for segment in segments:
         if segment.next_offset <= damage.start_offset:

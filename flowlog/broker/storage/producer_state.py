@@ -231,7 +231,7 @@ class ProducerStateTable:
         if entry.transaction_first_offset != NO_OFFSET and not batch.is_transactional:
             raise KafkaError(
                 ErrorCode.invalid_txn_state,
-                f"producer {batch.producer_id} has an open transaction; this batch is in none",
+                f"producer {batch.producer_id} has an open transaction; this batch is not transactional",
             )
         return None
 

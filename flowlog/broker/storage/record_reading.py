@@ -146,7 +146,7 @@ TIMESTAMP_MAX: Final = 2**63 - 1
 """A client's base timestamp plus delta may exceed this."""
 
 
-class TooLongHereError(Exception):
+class NeedsThreadError(Exception):
     """The records of `batch` take too long to read on the event loop; nothing was done."""
 
     def __init__(self, batch: RecordBatchView) -> None:
@@ -184,15 +184,15 @@ def _caught(work: Callable[[], T]) -> T | Exception:
         return error
 
 
-def conform_here(batch: RecordBatchView, config: LogConfig, now_ms: int) -> RecordBatchView:
+def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> RecordBatchView:
     """`conversion.conform` for a small batch.
 
     Raises:
-        TooLongHereError: the batch is not small.
+        NeedsThreadError: the batch is not small.
         KafkaError: as `conversion.conform`.
     """
     try:
-        records = _records_here(batch, config.max_decompressed_bytes)
+        records = _records_inline(batch, config.max_decompressed_bytes)
     except CorruptBatchError as error:
         raise KafkaError(ErrorCode.invalid_record, f"unreadable records: {error}") from None
     except DecompressedTooLargeError as error:
@@ -214,7 +214,7 @@ def conform_in_thread(batches: Buffer, config: LogConfig, now_ms: int) -> Buffer
         return conform(batch, config.record_rules, expand, now_ms=now_ms).buffer
 
 
-def find_here(
+def find_inline(
     batch: RecordBatchView,
     timestamp_ms: int | None,
     start_offset: int,
@@ -226,10 +226,10 @@ def find_here(
     If `timestamp_ms` is None, the one with the largest timestamp.
 
     Raises:
-        TooLongHereError: the batch is not small.
+        NeedsThreadError: the batch is not small.
         CorruptBatchError, DecompressedTooLargeError: its records cannot be read.
     """
-    records = _records_here(batch, max_decompressed_bytes)
+    records = _records_inline(batch, max_decompressed_bytes)
     return _find(batch, (records,), timestamp_ms, start_offset)
 
 
@@ -240,7 +240,7 @@ def find_in_thread(
     *,
     max_decompressed_bytes: int,
 ) -> TimestampOffset | None:
-    """`find_here` for a batch of any size, in little memory. Blocking."""
+    """`find_inline` for a batch of any size, in little memory. Blocking."""
     chunks = expanded(batch.codec, batch.records_blob, max_bytes=max_decompressed_bytes)
     with closing(chunks):
         return _find(batch, chunks, timestamp_ms, start_offset)
@@ -286,12 +286,12 @@ def _find(
     return latest
 
 
-def _records_here(batch: RecordBatchView, max_bytes: int) -> Buffer:
+def _records_inline(batch: RecordBatchView, max_bytes: int) -> Buffer:
     if batch.record_count > RECORDS_HERE_MAX or batch.size_bytes > BYTES_HERE_MAX:
-        raise TooLongHereError(batch)
+        raise NeedsThreadError(batch)
     try:
         return decompress(batch.codec, batch.records_blob, max_bytes=min(max_bytes, BYTES_HERE_MAX))
     except DecompressedTooLargeError:
         if max_bytes <= BYTES_HERE_MAX:
             raise
-        raise TooLongHereError(batch) from None
+        raise NeedsThreadError(batch) from None

@@ -173,7 +173,9 @@ class LogRecovery:
         if end_offset < had > log_start_offset:
             raise self._damaged(_is_too_short(end_offset, had))
         if self._closed_at and end_offset != self._closed_at:
-            raise self._damaged(f"the log ends at {end_offset}, it was closed at {self._closed_at}")
+            raise self._damaged(
+                f"the log ends at {end_offset}, but was closed at {self._closed_at}"
+            )
 
     def _list_files(self) -> list[DirEntry]:
         """Complete interrupted compaction swaps, then list the directory."""
@@ -203,8 +205,8 @@ class LogRecovery:
             if next_offset < end_offset:
                 raise self._damaged(
                     f"older copies of segments lack offsets {next_offset} to {end_offset - 1}. Move "
-                    "them away, put back the files that they replaced, and start again; or, to give "
-                    f"those offsets up, start once with -X {START_ANEW}=true. "
+                    "them away, put back the files that they replaced, and start again; or, to "
+                    f"accept their loss, start once with -X {START_ANEW}=true. "
                     f"The copies: {', '.join(copies)}"
                 )
 
@@ -246,9 +248,9 @@ class LogRecovery:
         except FileNotFoundError:
             if not self._flushed_to:
                 return LeaderEpochCache()
-            logger.warning("storage.epochs: %s is gone", path)
+            logger.warning("storage.epochs: %s is missing", path)
         except CorruptCheckpointError as error:
-            logger.warning("storage.epochs: %s is not used: %s", path, error)
+            logger.warning("storage.epochs: %s is ignored: %s", path, error)
         self._is_clean = False  # The epochs have to come from the batches.
         self._checkpointed = replace(self._checkpointed, recovery_point=0)
         return LeaderEpochCache()
@@ -328,7 +330,7 @@ class LogRecovery:
         except (CorruptIndexError, CorruptBatchError, FileNotFoundError):
             return not segment.size_bytes and self._adopt_empty(segment)
         if self._closed_at not in (0, next_offset):
-            if not self._goes_on_at(self._closed_at, segments):
+            if not self._continues_at(self._closed_at, segments):
                 return False
             self._closed_at = 0  # The checkpoint is an older one.
         segment.next_offset = next_offset
@@ -336,7 +338,7 @@ class LogRecovery:
         segment.finish_scan()
         return True
 
-    def _goes_on_at(self, offset: int, segments: Sequence[LogSegment]) -> bool:
+    def _continues_at(self, offset: int, segments: Sequence[LogSegment]) -> bool:
         """Whether a batch ends before `offset` and the next one begins there.
 
         Else a log that seems to be longer has a damaged offset: no checksum covers those.
@@ -559,6 +561,6 @@ class LogRecovery:
 
 def _is_too_short(end_offset: int, had: int) -> str:
     return (
-        f"the log ends at {end_offset}, it had {had}. Put the newer files back, and start again;"
+        f"the log ends at {end_offset}, but once reached {had}. Put the newer files back, and start again;"
         f" or, to accept the loss, start once with -X {START_ANEW}=true"
     )

@@ -66,9 +66,9 @@ class WrittenLogs:
         path: str,
         *,
         copies: Iterable[str] = (),
-        is_believed: bool = True,
+        is_trusted: bool = True,
     ) -> None:
-        """`copies`: paths of possible copies. `is_believed`: False to accept any data loss."""
+        """`copies`: paths of possible copies. `is_trusted`: False to accept any data loss."""
         self._files = files
         self._paths = [path]
         self._boot_id = files.boot_id()
@@ -87,8 +87,8 @@ class WrittenLogs:
             if rows and age > latest:
                 latest, self.found, self.is_older_copy = age, rows, True
         self.given_up: dict[LogKey, WrittenLog] = {}
-        """The logs' recorded state, when `is_believed` is False and it is not enforced."""
-        if not is_believed:
+        """The logs' recorded state, when `is_trusted` is False and it is not enforced."""
+        if not is_trusted:
             self.given_up, self.found, self.is_older_copy = self.found, {}, False
         self._start, self._beginning = latest.start + 1, 0
 
@@ -113,7 +113,7 @@ class WrittenLogs:
         except FileNotFoundError:
             return _Age(), {}
         except (ValueError, OSError) as error:
-            logger.info("storage.written: %s is not used: %s", path, error)
+            logger.info("storage.written: %s is ignored: %s", path, error)
             return _Age(), {}
         return age, rows
 

@@ -223,7 +223,7 @@ def test_a_log_that_was_set_aside_comes_back_as_it_was(
         directory = LogDirectory.open(root, files=files, clock=clock)
         assert directory.strays[A, 0].identity.topic == "orders"
         assert directory.all() == []
-    directory.bring_back(A, 0)
+    directory.restore_stray(A, 0)
     assert directory.strays == {}
     [log] = directory.all()
     assert (log.log_start_offset, append(directory, A)) == (3, 5)

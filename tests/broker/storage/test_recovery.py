@@ -260,7 +260,7 @@ def test_a_log_that_seems_to_go_on_behind_its_clean_end_is_offline(
     fill(log, make_batch, 3)
     log.close()
     write_file(memory_home.files, log_path(memory_home, 50), b"")
-    with pytest.raises(StorageError, match="ends at 50, it was closed at 6"):
+    with pytest.raises(StorageError, match="ends at 50, but was closed at 6"):
         memory_home.open(is_clean=True, recovery_point=6)
     memory_home.files.remove(log_path(memory_home, 50))
     assert memory_home.open(is_clean=True, recovery_point=6).log_end_offset == 6

@@ -12,7 +12,7 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.record_reading import (
     RECORDS_HERE_MAX,
-    TooLongHereError,
+    NeedsThreadError,
     conform_in_thread,
 )
 from flowlog.errors import KafkaError
@@ -65,7 +65,7 @@ def test_a_compacted_topic_refuses_records_without_key_and_writes_nothing() -> N
 def test_a_large_batch_is_appended_after_it_was_checked_in_a_thread() -> None:
     log = log_with(LogConfig(cleanup_policy=frozenset({"compact"})))
     batch = build_batch([Record(b"k", b"v", (), NOW_MS)] * (RECORDS_HERE_MAX + 1))
-    with pytest.raises(TooLongHereError):
+    with pytest.raises(NeedsThreadError):
         log.append_as_leader(batch, leader_epoch=0, now_ms=NOW_MS)
     checked = conform_in_thread(batch, log.config, NOW_MS)
     log.append_as_leader(checked, leader_epoch=0, now_ms=NOW_MS, is_conformed=True)

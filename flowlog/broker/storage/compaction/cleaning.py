@@ -268,7 +268,7 @@ def _batches(
                     if at:
                         break  # The next chunk starts with it.
                     if position + batch.size_bytes > segment.size_bytes:
-                        raise CorruptBatchError(f"the batch at position {position} is cut short")
+                        raise CorruptBatchError(f"the batch at position {position} is truncated")
                     chunk = _read(file, position, batch.size_bytes)
                     batch = RecordBatchView(chunk)
                 batch.check_whole()

@@ -55,7 +55,7 @@ def note_latest(
     try:
         position = _note_dense(records, base_offset << 1, latest) if is_dense else 0
     except IndexError:
-        raise CorruptBatchError("a record runs out of its batch") from None
+        raise CorruptBatchError("a record extends past its batch") from None
     for record in walk_records(records, position):
         if record.key is not None:
             latest[record.key] = (base_offset + record.offset_delta) * 2 + record.is_tombstone
@@ -128,7 +128,7 @@ def walk_chosen(records: bytes, chosen: Iterable[int]) -> Iterator[Walked]:
                 at += 1
             yield _walked(records, position)
     except IndexError:
-        raise CorruptBatchError("a record runs out of its batch") from None
+        raise CorruptBatchError("a record extends past its batch") from None
 
 
 def _walked(records: bytes, position: int) -> Walked:
@@ -141,7 +141,7 @@ def _walked(records: bytes, position: int) -> Walked:
     key_bytes, at = read_varint(records, at)
     value_at = at + max(key_bytes, 0)
     if size <= 0 or stop > len(records) or value_at >= stop:
-        raise CorruptBatchError("a record runs out of its batch")
+        raise CorruptBatchError("a record extends past its batch")
     key = None if key_bytes < 0 else map_key(records[at:value_at])
     is_tombstone = records[value_at] == NULL_LENGTH
     return Walked(position, stop, timestamp_delta, after_timestamp, offset_delta, key, is_tombstone)

@@ -66,7 +66,7 @@ def _swap(log: PartitionLog, old: list[LogSegment], group: CleanedGroup) -> LogS
     files.sync_dir(log.directory)  # This commits the swap.
     for segment in reversed(old[1:]):
         segment.remove()
-    old[0].give_up_files()
+    old[0].release_files()
     for suffix in (OFFSET_INDEX, TIME_INDEX, TRANSACTION_INDEX, LOST):
         with suppress(FileNotFoundError):
             files.remove(path(suffix))

@@ -61,13 +61,13 @@ def main() -> None:
     files = OsFiles()
     for line in sys.stdin.buffer:
         job = msgspec.json.decode(line, type=CleaningJob)
-        _say(_run(files, job))
+        _report(_run(files, job))
 
 
 def _run(files: OsFiles, job: CleaningJob) -> JobEnd:
     try:
         for group in clean(files, job, Pacer(job.bytes_per_second)):
-            _say(group)
+            _report(group)
             if not sys.stdin.buffer.readline():
                 raise ParentGoneError
     except (OSError, CorruptBatchError, DecompressedTooLargeError) as error:
@@ -75,7 +75,7 @@ def _run(files: OsFiles, job: CleaningJob) -> JobEnd:
     return JobEnd()
 
 
-def _say(message: msgspec.Struct) -> None:
+def _report(message: msgspec.Struct) -> None:
     sys.stdout.buffer.write(msgspec.json.encode(message) + b"\n")
     sys.stdout.buffer.flush()
 

@@ -84,7 +84,7 @@ class FreeSpace:
                 self._path,
             )
         elif self.is_full and not is_full:
-            logger.warning("storage.room: there is room on %s again", self._path)
+            logger.warning("storage.room: %s has free space again", self._path)
         self.is_full = is_full
 
 
@@ -112,7 +112,7 @@ class DirectoryHealth:
         self._files = files
         self._removed: set[str] = set()
 
-    def is_one_removed(self, error: OSError) -> bool:
+    def is_external_removal(self, error: OSError) -> bool:
         """Whether a file or partition folder was removed externally, which is no disk fault."""
         if error.errno != errno.ENOENT or not self._files.exists(self.directory):
             return False
@@ -120,8 +120,8 @@ class DirectoryHealth:
         if path and path not in self._removed and len(self._removed) < DAMAGES_REPORTED_MAX:
             self._removed.add(path)
             logger.error(
-                "storage.removed: %s is gone while the broker runs; its partition is not written to "
-                "any more. Put it back and restart the broker",
+                "storage.removed: %s was removed while the broker was running; its partition rejects "
+                "writes. Put it back and restart the broker",
                 path,
             )
         return True
@@ -147,7 +147,7 @@ class DirectoryHealth:
         """
         if isinstance(error, StorageError):
             return error
-        if error.errno not in TEMPORARY and not self.is_one_removed(error):
+        if error.errno not in TEMPORARY and not self.is_external_removal(error):
             self.take_offline(error)
         return StorageError(error.errno, f"{action}: {error.strerror or error}")
 

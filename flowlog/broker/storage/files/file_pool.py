@@ -113,7 +113,7 @@ class PooledFile:
             self._pool.admit(self, self._pool.open(self.path, create=True))
             self.prepare = None
 
-    def ensure_made(self) -> None:
+    def ensure_created(self) -> None:
         """Create the file now if its creation was deferred."""
         if self.prepare is not None:
             self._use()

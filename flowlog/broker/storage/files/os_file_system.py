@@ -143,10 +143,10 @@ class SpareDescriptors:
         if self._holders:
             return
         self._wanted = 0
-        while self.give_up_one():
+        while self.release_one():
             pass
 
-    def give_up_one(self) -> bool:
+    def release_one(self) -> bool:
         """Close one spare descriptor; return whether there was one."""
         try:
             os.close(self._fds.pop())
@@ -189,7 +189,7 @@ class OsFiles:
             try:
                 return os.open(path, flags | os.O_CLOEXEC, _FILE_MODE)
             except OSError as error:
-                if error.errno not in NO_DESCRIPTORS or not self._spare.give_up_one():
+                if error.errno not in NO_DESCRIPTORS or not self._spare.release_one():
                     raise
 
     def open(self, path: str, *, create: bool = False) -> File:

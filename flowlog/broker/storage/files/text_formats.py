@@ -132,7 +132,7 @@ def decode_partition_metadata(data: bytes) -> PartitionMetadata:
             pairs.get("log_id", ""),
         )
     except (ValueError, KeyError):
-        raise CorruptCheckpointError("partition.metadata is not whole") from None
+        raise CorruptCheckpointError("partition.metadata is incomplete") from None
 
 
 def encode_properties(properties: Mapping[str, str]) -> bytes:

@@ -45,7 +45,7 @@ def _check_records(file: ReadableFile, batch: ScannedBatch) -> str:
         whole = whole_batch(file, batch)
         for record in iter_records(whole, max_decompressed_bytes=MAX_DECOMPRESSED_BYTES):
             if record.offset <= last_offset:
-                return f"record offset {record.offset} follows on {last_offset}"
+                return f"record offset {record.offset} follows {last_offset}"
             last_offset = record.offset
     except (CorruptBatchError, DecompressedTooLargeError) as error:
         return f"records cannot be read: {error}"
@@ -138,7 +138,7 @@ class EpochCheck:
         self._first_offsets.setdefault(epoch, header.base_offset)
         self._latest = max(epoch, latest)
         if epoch < latest:
-            return f"leader epoch {epoch} follows on {latest}"
+            return f"leader epoch {epoch} follows {latest}"
         for offset in (header.base_offset, header.last_offset):
             expected = self._expected(offset, epoch)
             if expected != epoch:
@@ -249,7 +249,7 @@ class TransactionCheck:
                 at = None if entry is None else entry.at
                 yield Finding(path, at, f"aborted transaction: {what}")
         for entry in entries.values() if self._segment_is_whole else ():
-            what = f"no marker at {entry.last_offset} aborts one of producer {entry.producer_id}"
+            what = f"no marker at {entry.last_offset} aborts a transaction of producer {entry.producer_id}"
             yield Finding(path, entry.at, f"aborted transaction: {what}")
 
     def _may_be(self, entry: AbortedEntry, abort: Abort) -> bool:
@@ -265,6 +265,6 @@ class TransactionCheck:
         if entry.last_stable_offset != abort.last_stable_offset and not self._is_partial:
             return (
                 f"stable up to {entry.last_stable_offset}, "
-                f"but the log was decided up to {abort.last_stable_offset}"
+                f"but the log was stable up to {abort.last_stable_offset}"
             )
         return ""

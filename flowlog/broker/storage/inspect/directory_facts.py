@@ -16,7 +16,7 @@ from flowlog.broker.storage.files.text_formats import (
     encode_topic_id,
 )
 from flowlog.broker.storage.inspect.findings import Finding
-from flowlog.broker.storage.inspect.small_files import check_spelling
+from flowlog.broker.storage.inspect.small_files import check_canonical
 from flowlog.broker.storage.lost_segments import decode_closed
 
 from .scan import ReadableFiles, read_whole
@@ -73,7 +73,7 @@ def read_facts(files: ReadableFiles, directory: str) -> DirectoryFacts:
         else:
             rows = decode_checkpoint(data, fields=3)
             expected = encode_checkpoint((t, int(p), int(o)) for t, p, o in rows)
-            facts.findings += check_spelling(path, data, expected)
+            facts.findings += check_canonical(path, data, expected)
     return facts
 
 

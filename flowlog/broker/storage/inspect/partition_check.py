@@ -74,7 +74,7 @@ class PartitionCheck:
         what = "" if following is None else segments.offsets.start_segment(following)
         if what:
             path = f"{self._directory}/{file_name(base_offset, LOG)}"
-            yield Finding(path, None, f"the next one does not follow on it: {what}")
+            yield Finding(path, None, f"the next segment is not contiguous: {what}")
 
     def small_findings(self, name: str) -> Iterator[Finding]:
         """Check one snapshot or transaction index."""
@@ -119,7 +119,7 @@ class PartitionCheck:
         if metadata is None or key is None:
             return
         if (metadata.topic_id, metadata.partition) != key:
-            yield Finding(path, None, f"is about partition {metadata.partition} of another topic")
+            yield Finding(path, None, f"belongs to partition {metadata.partition} of another topic")
         elif self._known.topic not in (None, metadata.topic):
             what = f"says topic {metadata.topic}, the metadata log says {self._known.topic}"
             yield Finding(path, None, what)
@@ -184,7 +184,7 @@ class PartitionCheck:
             return
         if self._known.recovery_point is not None and end < self._known.recovery_point:
             path = f"{self._directory}/{file_name(bases[-1], LOG)}"
-            what = f"the log ends at {end}, flushed was up to {self._known.recovery_point}"
+            what = f"the log ends at {end}, but was flushed up to {self._known.recovery_point}"
             yield Finding(path, None, what)
 
 

@@ -44,12 +44,12 @@ class ReadOnlyFiles:
     """The machine's files. Opened for reading only: it works on files of others and of backups."""
 
     def open(self, path: str) -> ReadableFile:
-        """Raises OSError, also for a symbolic link and for what is no regular file."""
+        """Raises OSError, also for a symbolic link and for what is not a regular file."""
         flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
         fd = os.open(path, flags)
         if not stat.S_ISREG(os.fstat(fd).st_mode):
             os.close(fd)
-            raise OSError(None, "is no regular file", path)
+            raise OSError(None, "is not a regular file", path)
         return OsFile(fd)
 
     def list_dir(self, path: str) -> list[DirEntry]:

@@ -82,11 +82,11 @@ def check_snapshot(path: str, data: bytes, *, end_offset: int) -> Iterator[Findi
         yield Finding(path, 2, "checksum mismatch")
         return
     if count < 0 or len(data) != HEADER.size + count * ENTRY.size:
-        yield Finding(path, CRC_END, f"{count} entries do not make {len(data)} bytes")
+        yield Finding(path, CRC_END, f"{count} entries do not match the size of {len(data)} bytes")
     for entry in snapshot_entries(data):
         newest = max(entry.last_offset, entry.transaction_first_offset)
         if newest >= end_offset:
-            what = f"producer {entry.producer_id} wrote offset {newest}, behind the snapshot's own"
+            what = f"producer {entry.producer_id} wrote offset {newest}, past the snapshot's offset"
             yield Finding(path, entry.at, what)
 
 
@@ -113,7 +113,7 @@ def check_epochs(path: str, data: bytes) -> tuple[list[tuple[int, int]] | None, 
         entries = decode_epochs(data)
     except CorruptCheckpointError as error:
         return None, [Finding(path, None, str(error))]
-    return entries, list(check_spelling(path, data, encode_epochs(entries)))
+    return entries, list(check_canonical(path, data, encode_epochs(entries)))
 
 
 def check_partition_metadata(
@@ -124,11 +124,11 @@ def check_partition_metadata(
         metadata = decode_partition_metadata(data)
     except CorruptCheckpointError:
         is_kafkas = data.startswith(b"version: 0\ntopic_id: ") and data.count(b"\n") in (1, 2)
-        return None, [] if is_kafkas else [Finding(path, None, "is not whole")]
-    return metadata, list(check_spelling(path, data, encode_partition_metadata(metadata)))
+        return None, [] if is_kafkas else [Finding(path, None, "is incomplete")]
+    return metadata, list(check_canonical(path, data, encode_partition_metadata(metadata)))
 
 
-def check_spelling(path: str, data: bytes, expected: bytes) -> Iterator[Finding]:
+def check_canonical(path: str, data: bytes, expected: bytes) -> Iterator[Finding]:
     """A text file has exactly the bytes that would be written for its content."""
     if data == expected:
         return

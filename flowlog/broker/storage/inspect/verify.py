@@ -31,7 +31,7 @@ from flowlog.broker.storage.inspect.directory_facts import (
 )
 from flowlog.broker.storage.inspect.findings import Circumstances, Finding, TopicFacts, Topics
 from flowlog.broker.storage.inspect.partition_check import PartitionCheck
-from flowlog.broker.storage.inspect.small_files import check_spelling
+from flowlog.broker.storage.inspect.small_files import check_canonical
 from flowlog.broker.storage.log_directory import LOCK, METADATA_TOPIC_ID
 from flowlog.broker.storage.reserve import NAME as RESERVE
 from flowlog.broker.storage.written_logs import WRITTEN_LOGS
@@ -118,12 +118,12 @@ class DirectoryCheck:
             yield Finding(path, None, f"version {properties.get('version')} is unknown")
         node_id = properties.get("node.id", "")
         if not (node_id.isascii() and node_id.isdecimal()):
-            yield Finding(path, None, "names no node.id")
+            yield Finding(path, None, "has no node.id")
         for name in ("cluster.id", "directory.id"):
             if not _is_topic_id(properties.get(name, "")):
-                yield Finding(path, None, f"{name} is no id")
+                yield Finding(path, None, f"{name} is not a valid id")
         if not data.startswith(b"#"):  # Kafka puts the date first.
-            yield from check_spelling(path, data, encode_properties(properties))
+            yield from check_canonical(path, data, encode_properties(properties))
 
     def _check_name(self, entry: DirEntry) -> Iterator[Finding]:
         path = f"{self._directory}/{entry.name}"
@@ -138,16 +138,16 @@ class DirectoryCheck:
                     f" topic when it starts with -X {RESTORE}=true",
                 )
             elif key is None and not is_deleted_name(entry.name):
-                yield Finding(path, None, "is no partition's folder")
-            elif key is not None and self._is_nobodys(key[0]):
-                yield Finding(path, None, "belongs to no topic that the metadata log knows")
+                yield Finding(path, None, "is not a partition folder")
+            elif key is not None and self._is_unknown_topic(key[0]):
+                yield Finding(path, None, "belongs to no topic in the metadata log")
         elif entry.name.endswith(TEMPORARY_SUFFIX):
             if self._facts.is_at_rest:
                 yield Finding(path, None, "left over from an interrupted operation")
         elif entry.name not in KNOWN_FILES and not entry.name.startswith(f"{WRITTEN_LOGS}."):
             yield Finding(path, None, "does not belong in a data directory")
 
-    def _is_nobodys(self, topic_id: UUID) -> bool:
+    def _is_unknown_topic(self, topic_id: UUID) -> bool:
         if self._topics is None or not self._facts.is_at_rest:
             return False
         return topic_id != METADATA_TOPIC_ID and topic_id not in self._topics
@@ -171,18 +171,22 @@ class DirectoryCheck:
             path = f"{self._directory}/{name}"
             for key, end in self._ends.items():
                 if key not in offsets and name not in (df.LOG_STARTS, df.CLEANED_TO):
-                    yield Finding(path, None, f"has no row for {_say(key)}")
+                    yield Finding(path, None, f"has no row for {_log_name(key)}")
                 elif (offset := offsets.get(key, 0)) > end:
-                    yield Finding(path, None, f"{offset} for {_say(key)}, whose log ends at {end}")
+                    yield Finding(
+                        path, None, f"{offset} for {_log_name(key)}, whose log ends at {end}"
+                    )
                 elif name == df.RECOVERY_POINTS and offset < end:
-                    what = f"{offset} for {_say(key)}, whose log was flushed to its end, {end}"
+                    what = f"{offset} for {_log_name(key)}, whose log was flushed to its end, {end}"
                     yield Finding(path, None, what)
             for key, offset in offsets.items():
                 if key not in self._ends and key not in self._strays and offset:
-                    yield Finding(path, None, f"{offset} for {_say(key)}, which has no log here")
+                    yield Finding(
+                        path, None, f"{offset} for {_log_name(key)}, which has no log here"
+                    )
 
 
-def _say(key: df.LogKey) -> str:
+def _log_name(key: df.LogKey) -> str:
     return f"{key[0]}-{key[1]}"
 
 

@@ -91,7 +91,7 @@ class TransactionIndex:
             if not ends.get(entry.producer_id, -1) < entry.first_offset < entry.last_offset:
                 raise CorruptIndexError(f"{entry} overlaps another of its producer")
             if not before.last_stable_offset <= entry.last_stable_offset <= entry.last_offset + 1:
-                raise CorruptIndexError(f"the last stable offset of {entry} goes back or ahead")
+                raise CorruptIndexError(f"the last stable offset of {entry} is out of range")
             if entry.producer_id < 0:
                 raise CorruptIndexError(f"{entry} has no producer")
             index.append(entry)
@@ -137,7 +137,7 @@ class SegmentTransactions:
         try:
             data = read_file(self._files, self.path)
         except FileNotFoundError:
-            raise CorruptIndexError(f"{self.path} is gone") from None
+            raise CorruptIndexError(f"{self.path} is missing") from None
         if not data:
             raise CorruptIndexError("it is empty, but is only written when a transaction aborts")
         return TransactionIndex.decode(data, base_offset=base_offset, next_offset=next_offset)

@@ -62,7 +62,7 @@ class _Window:
             raise CorruptBatchError(f"no record batch at position {position}")
         end = position + header.size_bytes
         if end > self._end:
-            raise CorruptBatchError(f"the batch at position {position} is cut short")
+            raise CorruptBatchError(f"the batch at position {position} is truncated")
         return Located(position, end, header)
 
 

@@ -104,7 +104,7 @@ class OffsetIndex:
         if len(index) and (
             index.offsets[0] < 0 or index.positions[0] < 0 or index.positions[-1] >= log_size_bytes
         ):
-            raise CorruptIndexError("an index entry points out of the log file")
+            raise CorruptIndexError("an index entry points outside the log file")
         return index
 
 

@@ -89,7 +89,7 @@ def _check_batches(data: bytes, at: int, end: int, next_offset: int) -> tuple[in
             raise CorruptBatchError(f"no record batch at position {at + position}")
         if base_offset < next_offset or last_offset_delta < 0:
             raise CorruptBatchError(
-                f"offset {base_offset} follows on {next_offset - 1} at position {at + position}"
+                f"offset {base_offset} follows {next_offset - 1} at position {at + position}"
             )
         if position + size > size_bytes:
             return position, next_offset
@@ -172,7 +172,7 @@ class RangeCheck:
     def size_bytes(self) -> int:
         return self.end - self.start
 
-    def run_here(self) -> None:
+    def run_inline(self) -> None:
         """Check without reading ahead, and mark it. Raises as `run`."""
         self.finish(self.run(self.segment.log, ahead_bytes=0))
 
@@ -219,7 +219,7 @@ class RangeCheck:
             bound = min(bound, int.from_bytes(data, signed=True))
         if checked.next_offset > bound:
             raise CorruptBatchError(
-                f"offset {checked.next_offset - 1} stands before {bound} at position {checked.end}"
+                f"offset {checked.next_offset - 1} precedes {bound} at position {checked.end}"
             )
 
 
@@ -350,7 +350,7 @@ def _check_gap(segment: LogSegment, start_offset: int, end: int) -> None:
     """No batch holds `start_offset`: compaction leaves such gaps, but so does a damaged header."""
     position = segment.indexes()[0].position_for(start_offset)
     if not segment.checked.covers(position, end):
-        RangeCheck.of(segment, position, end, segment.base_offset).run_here()
+        RangeCheck.of(segment, position, end, segment.base_offset).run_inline()
 
 
 def _end_by_index(

@@ -254,7 +254,7 @@ class LogSegment:
         Raises CorruptBatchError if it was done before.
         """
         if self.is_rebuilt:
-            raise CorruptBatchError("the log contradicts indexes that were made from it")
+            raise CorruptBatchError("the log contradicts indexes that were built from it")
         self.rebuild_indexes()
 
     def rebuild_indexes(self, *, index_interval_bytes: int = 4096) -> None:
@@ -423,14 +423,14 @@ class LogSegment:
     def close(self) -> None:
         self.log.close()
 
-    def give_up_files(self) -> None:
+    def release_files(self) -> None:
         """Release the descriptor and indexes; a reader that holds the descriptor may finish."""
         self._environment.indexes.forget(self)
         self.log.close()
 
     def remove(self) -> None:
         """Delete the files; a reader that holds the descriptor may finish."""
-        self.give_up_files()
+        self.release_files()
         for suffix in SEGMENT_SUFFIXES:
             try:
                 self._environment.files.remove(self.path(suffix))

@@ -165,7 +165,7 @@ class SegmentScan:
         if header.last_offset_delta < 0:
             raise CorruptBatchError(f"offset {header.base_offset} does not ascend")
         if header.base_offset < next_offset:
-            error = CorruptBatchError(f"offset {header.base_offset} follows on {next_offset - 1}")
+            error = CorruptBatchError(f"offset {header.base_offset} follows {next_offset - 1}")
             if held is None or self.segment.next_offset > header.base_offset:
                 raise error
             self._maybe_drop_held(at_least=0)
@@ -190,7 +190,7 @@ class SegmentScan:
             self._held = None
             if self._damaged_from is None:
                 self._damaged_from = held.position
-            raise CorruptBatchError(f"offset {held.header.last_offset} stands before {end_offset}")
+            raise CorruptBatchError(f"offset {held.header.last_offset} precedes {end_offset}")
 
     def _take_held(self) -> None:
         held, segment = self._held, self.segment

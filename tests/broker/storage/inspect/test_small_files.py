@@ -8,10 +8,10 @@ from crc32c import crc32c
 from flowlog.broker.storage.inspect.small_files import (
     TRANSACTION_ENTRY,
     check_aborted,
+    check_canonical,
     check_epochs,
     check_partition_metadata,
     check_snapshot,
-    check_spelling,
 )
 from flowlog.broker.storage.producer_snapshots import CRC_END, ENTRY, HEADER, VERSION
 
@@ -86,4 +86,4 @@ def test_kafkas_partition_metadata_is_accepted() -> None:
 
 @pytest.mark.parametrize(("data", "position"), [(b"axc", 1), (b"ab", 2), (b"abcd", 3)])
 def test_the_first_differing_byte_is_reported(data: bytes, position: int) -> None:
-    assert [one.position for one in check_spelling("f", data, b"abc")] == [position]
+    assert [one.position for one in check_canonical("f", data, b"abc")] == [position]
