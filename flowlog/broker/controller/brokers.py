@@ -122,7 +122,7 @@ def decide_registration(
             DUPLICATE_BROKER_REGISTRATION: another process has the id, and is alive.
     """
     if METADATA_VERSION not in image.features:
-        raise KafkaError(ErrorCode.not_controller, "the cluster's features are not settled yet")
+        raise KafkaError(ErrorCode.not_controller, "the cluster's features are not finalized yet")
     _check_registration(image, wish)
     before = image.brokers.get(wish.node_id)
     is_same = before is not None and before.incarnation_id == wish.incarnation_id
@@ -131,7 +131,7 @@ def decide_registration(
     if before is not None and not is_same and is_live and not is_next:
         raise KafkaError(
             ErrorCode.duplicate_broker_registration,
-            f"another process is broker {wish.node_id}; it may have stopped a moment ago",
+            f"another process is registered as broker {wish.node_id}; it may have stopped a moment ago",
         )
     records: list[MetadataRecord] = []
     if not is_same:

@@ -150,7 +150,7 @@ def decode_control_record(key: bytes | None, value: bytes | None) -> ControlReco
     _, number = KEY.unpack_from(key)
     version = int.from_bytes(value[:2], "big")
     if number not in NAMES:
-        raise StorageError(f"the metadata log has a control record of type {number}: unknown here")
+        raise StorageError(f"the metadata log has a control record of unknown type {number}")
     try:
         message = codec.read_data(NAMES[number], version, value)
     except (ProtocolError, LookupError, ValueError) as error:

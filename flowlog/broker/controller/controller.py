@@ -1,7 +1,7 @@
 """`Controller`: the one writer of the cluster's metadata.
 
 A change is decided against the image, appended to the metadata log, forced to disk, and only
-then applied: decide, write, replay, answer. Listeners hear each committed batch, in order.
+then applied: decide, write, replay, respond. Listeners get each committed batch, in order.
 One node is a quorum of one: its own flushed log is the commit.
 """
 
@@ -92,7 +92,7 @@ class Controller:
         """Raises KafkaError NOT_CONTROLLER if another node writes the metadata."""
 
     async def tell(self, applied: Sequence[MetadataRecord]) -> None:
-        """Let the listeners know of records that were applied."""
+        """Notify the listeners of applied records."""
         for listener in self._listeners:
             await listener(applied)
 
@@ -107,7 +107,7 @@ class Controller:
         try:
             await self.change(decide)
         except StorageError as error:
-            logger.error("a change of the metadata was refused: %s", error)
+            logger.error("a metadata change was refused: %s", error)
             raise KafkaError(
                 ErrorCode.kafka_storage_error, f"the metadata cannot be written: {error.strerror}"
             ) from error

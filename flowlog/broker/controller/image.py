@@ -259,7 +259,7 @@ class MetadataImage:
                 return ()
             case EndTransactionRecord() | AbortTransactionRecord():
                 if self._held_back is None:
-                    raise StorageError("a metadata transaction ends that never began")
+                    raise StorageError("a metadata transaction ends but never began")
                 held, self._held_back = self._held_back, None
                 if isinstance(record, AbortTransactionRecord):
                     return ()

@@ -175,7 +175,7 @@ def _choose(
     in_sync: Collection[int],
     may_lead: Callable[[int], bool],
 ) -> int:
-    """The present leader if it can go on, or the first replica that can."""
+    """The current leader if it can still lead, or the first replica that can."""
     if partition.leader in in_sync and may_lead(partition.leader):
         return partition.leader
     return next((n for n in replicas if n in in_sync and may_lead(n)), NO_LEADER)

@@ -80,7 +80,7 @@ class PartitionMetadataLog:
         """This node's epoch as leader, set by `begin_epoch`."""
         config = LogConfig(retention_ms=-1, retention_bytes=-1)
         if directory.is_damaged(TOPIC_ID, 0):
-            raise _damaged("it is not as it was flushed")
+            raise _damaged("it differs from what was flushed")
         self._log = directory.get(TOPIC_ID, 0) or directory.create(TOPIC, TOPIC_ID, 0, config)
         self._log.config = config
 
@@ -190,7 +190,7 @@ class PartitionMetadataLog:
         )
 
     def _append(self, batch: bytes) -> AppendResult:
-        assert self.leader_epoch, "who has not begun an epoch leads nobody"
+        assert self.leader_epoch, "begin_epoch must be called first"
         return self._log.append_as_leader(
             batch,
             leader_epoch=self.leader_epoch,
@@ -204,8 +204,8 @@ class PartitionMetadataLog:
             self._log.take_back(offset)
         except StorageError as failure:
             logger.error(
-                "metadata.unknown: a refused change of the metadata may hold after the next start, "
-                "for it could not be removed from the log: %s",
+                "metadata.unknown: a refused metadata change may take effect after a restart, "
+                "because it could not be removed from the log: %s",
                 failure,
             )
             raise UnknownOutcomeError(error.errno, str(error)) from failure
@@ -243,7 +243,7 @@ def _damaged(reason: str) -> FlowlogError:
     return FlowlogError(
         f"the metadata log is damaged: {reason}",
         code="METADATA_DAMAGED",
-        hint="every topic and setting is in it; bring the data folder back from a copy",
+        hint="it holds every topic and setting; restore the data folder from a backup",
         try_command="flowlog log verify",
     )
 

@@ -41,7 +41,7 @@ def decide_reassignment(
     if replicas is None:
         if not is_moving(partition):
             raise KafkaError(
-                ErrorCode.no_reassignment_in_progress, f"{topic}-{index} is not on the move"
+                ErrorCode.no_reassignment_in_progress, f"{topic}-{index} is not being reassigned"
             )
         target = before
     else:
@@ -95,7 +95,7 @@ def _check_replicas(image: MetadataImage, replicas: Sequence[int]) -> None:
     unknown = [node for node in replicas if node not in image.brokers]
     if not replicas or unknown or len(set(replicas)) != len(replicas):
         raise KafkaError(
-            ErrorCode.invalid_replica_assignment, f"{list(replicas)} is no set of brokers"
+            ErrorCode.invalid_replica_assignment, f"{list(replicas)} is not a valid replica list"
         )
 
 
@@ -114,19 +114,20 @@ def decide_election(
     even if it lacks records.
 
     Raises:
-        KafkaError: no such partition, ELECTION_NOT_NEEDED, or nobody can be elected.
+        KafkaError: no such partition, ELECTION_NOT_NEEDED, or no replica can be elected.
     """
     found, partition = _find(image, topic, index)
     first = partition.replicas[0]
     if partition.leader == first or (is_unclean and partition.leader != NO_LEADER):
         raise KafkaError(
-            ErrorCode.election_not_needed, f"broker {partition.leader} leads {topic}-{index}"
+            ErrorCode.election_not_needed,
+            f"broker {partition.leader} already leads {topic}-{index}",
         )
     if not is_unclean:
         if first not in partition.isr or not can_lead(image, first):
             raise KafkaError(
                 ErrorCode.preferred_leader_not_available,
-                f"broker {first} is away, or not in sync with {topic}-{index}",
+                f"broker {first} is offline, or not in the ISR of {topic}-{index}",
             )
         return PartitionChangeRecord(index, found.topic_id, leader=first)
     record = change_isr(
@@ -138,6 +139,6 @@ def decide_election(
     )
     if record is None or record.leader is None:
         raise KafkaError(
-            ErrorCode.eligible_leaders_not_available, f"no replica of {topic}-{index} is there"
+            ErrorCode.eligible_leaders_not_available, f"no replica of {topic}-{index} is available"
         )
     return record

@@ -187,7 +187,7 @@ class RecordCodec:
         for tag, (start, stop) in found.items():
             name, field_type, tagged = self._tagged[tag]
             if version < tagged.since:
-                raise ProtocolError(f"{name} in version {version}, before there was one")
+                raise ProtocolError(f"{name} does not exist in version {version}")
             value, behind = field_type.read(buffer, start, stop)
             expect_position(behind, stop)
             if value != tagged.absent:

@@ -414,7 +414,7 @@ def decode_record(encoded: bytes) -> MetadataRecord:
         if frame != FRAME_VERSION or codec is None or version > codec.newest:
             raise StorageError(
                 f"metadata record of type {record_id}, version {version}, frame {frame}: "
-                "this flowlog does not know it, and a newer one may"
+                "unknown to this flowlog; a newer one may support it"
             )
         record, position = codec.decode(encoded, position, version)
         expect_end(position, len(encoded))

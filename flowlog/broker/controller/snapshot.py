@@ -147,7 +147,7 @@ def image_records(image: MetadataImage) -> Iterator[MetadataRecord]:
 
     Removed topics appear as a creation and a removal, so their leftover logs can be deleted.
     """
-    assert not image.is_in_transaction, "half a transaction belongs into no snapshot"
+    assert not image.is_in_transaction, "a snapshot cannot hold part of a transaction"
     for name in sorted(image.features, key=lambda name: (name != METADATA_VERSION, name)):
         yield FeatureLevelRecord(name, image.features[name])
     for _, broker in sorted(image.brokers.items()):
@@ -251,7 +251,7 @@ def decode_snapshot(snapshot_id: SnapshotId, encoded: bytes) -> Snapshot:
     except CorruptBatchError as error:
         raise StorageError(f"{snapshot_id.file_name} is damaged: {error}") from error
     if not controls or not isinstance(controls[-1], SnapshotFooter):
-        raise StorageError(f"{snapshot_id.file_name} was cut short: its last record is missing")
+        raise StorageError(f"{snapshot_id.file_name} is truncated: its last record is missing")
     headers = [one for one in controls if isinstance(one, SnapshotHeader)]
     versions = [one.kraft_version for one in controls if isinstance(one, KRaftVersion)]
     voters = [one.voters for one in controls if isinstance(one, KRaftVoters)]

@@ -54,7 +54,7 @@ async def test_a_damaged_record_is_refused_with_what_to_do(is_clean: bool) -> No
     with pytest.raises(FlowlogError, match="offsets 4 to 4 are damaged") as error:
         load(files)
     assert error.value.code == "METADATA_DAMAGED"
-    assert "copy" in (error.value.hint or "")
+    assert "backup" in (error.value.hint or "")
 
 
 async def test_a_log_that_is_another_than_at_its_clean_stop_is_refused() -> None:
@@ -62,6 +62,6 @@ async def test_a_log_that_is_another_than_at_its_clean_stop_is_refused() -> None
     files = MemoryFiles()
     path = await written(files, is_clean=True)
     write_file(files, path.replace(f"{0:020d}", f"{50:020d}"), b"")
-    with pytest.raises(FlowlogError, match="not as it was flushed") as error:
+    with pytest.raises(FlowlogError, match="differs from what was flushed") as error:
         load(files)
     assert error.value.code == "METADATA_DAMAGED"
