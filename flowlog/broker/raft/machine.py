@@ -227,13 +227,13 @@ class RaftMachine:
             self._enter(Role.RESIGNED, now_ms)  # The fate of its last records is unknown.
         elif self.state.leader_id != NO_NODE:
             self._enter(Role.FOLLOWER, now_ms)
-        elif self.state.voted == self.me and self._may_stand:
+        elif self.state.voted == self.me and self._may_be_candidate:
             self._enter(Role.CANDIDATE, now_ms)
             self._ask_for_votes(is_pre_vote=False)
         else:
             self._enter(Role.UNATTACHED, now_ms)
         if self.is_alone:
-            self._stand(now_ms)
+            self._become_candidate(now_ms)
 
     # Public state
 
@@ -289,25 +289,25 @@ class RaftMachine:
         """When `on_timer` has something to do at the earliest; infinity for never."""
         if self.role is Role.LEADER:
             others = map(self._silent_until_ms, self._other_voters())
-            return NEVER if self._is_dismissed else min((self._cut_off_ms(), *others))
-        return self._deadline_ms if self._may_stand else float("inf")
+            return NEVER if self._is_removed else min((self._resign_deadline_ms(), *others))
+        return self._deadline_ms if self._may_be_candidate else float("inf")
 
     def on_timer(self, now_ms: float) -> None:
         """Do what is due."""
         if self.role is Role.LEADER:
-            if self._is_dismissed or now_ms >= self._cut_off_ms():
+            if self._is_removed or now_ms >= self._resign_deadline_ms():
                 self._resign(now_ms)
             else:
                 self._announce(now_ms)
-        elif not self._may_stand or now_ms < self._deadline_ms:
+        elif not self._may_be_candidate or now_ms < self._deadline_ms:
             return
         elif self.role is Role.RESIGNED:
             self._change(State(self.epoch + 1))
             self._enter(Role.UNATTACHED, now_ms)
         elif self.is_alone:
-            self._stand(now_ms)
+            self._become_candidate(now_ms)
         else:
-            self._look_for_votes(now_ms)
+            self._start_pre_vote(now_ms)
 
     def _enter(self, role: Role, now_ms: float) -> None:
         self.role = role
@@ -323,7 +323,7 @@ class RaftMachine:
         assert state.epoch >= self.epoch, "epochs grow"
         self.state = state._replace(is_new=self.state.is_new)
 
-    def _take_part(self) -> None:
+    def _clear_is_new(self) -> None:
         """Clear `is_new`: this node has lost nothing that matters, and counts from now on."""
         if self.state.is_new:
             self.state = self.state._replace(is_new=False)
@@ -341,15 +341,15 @@ class RaftMachine:
 
     # Elections
 
-    def _look_for_votes(self, now_ms: float) -> None:
+    def _start_pre_vote(self, now_ms: float) -> None:
         """Start a pre-vote, so that a node that cannot win does not disrupt the quorum."""
         self._enter(Role.PROSPECTIVE, now_ms)
         self._votes = {self.me.node_id}
         self._ask_for_votes(is_pre_vote=True)
 
-    def _stand(self, now_ms: float) -> None:
+    def _become_candidate(self, now_ms: float) -> None:
         """Be a candidate in a new epoch."""
-        self._take_part()
+        self._clear_is_new()
         self._change(State(self.epoch + 1, voted=self.me))
         self._enter(Role.CANDIDATE, now_ms)
         self._votes = {self.me.node_id}
@@ -359,7 +359,7 @@ class RaftMachine:
             self._ask_for_votes(is_pre_vote=False)
 
     @property
-    def _needed_to_stand(self) -> int:
+    def _pre_votes_needed(self) -> int:
         """Pre-votes needed to become a candidate. An empty log needs all: the cluster is new.
 
         Otherwise a node that lost its records could help an empty node beat those that have them.
@@ -402,7 +402,7 @@ class RaftMachine:
                 now_ms  # The sender has lost the leader too, and would vote for this node.
             )
         if is_granted and not vote.is_pre_vote:
-            self._take_part()
+            self._clear_is_new()
             self._change(State(self.epoch, voted=vote.candidate))
             self._enter(Role.UNATTACHED, now_ms)
         return self._answer(ErrorCode.none, is_granted=is_granted)
@@ -432,9 +432,9 @@ class RaftMachine:
             return
         if answer.is_granted:
             self._votes.add(node_id)
-            if self._vote_count >= (self._needed_to_stand if vote.is_pre_vote else self._majority):
+            if self._vote_count >= (self._pre_votes_needed if vote.is_pre_vote else self._majority):
                 if vote.is_pre_vote:
-                    self._stand(now_ms)
+                    self._become_candidate(now_ms)
                 else:
                     self._lead(now_ms)
             return
@@ -453,7 +453,7 @@ class RaftMachine:
         self._since_ms = now_ms
         self._announce(now_ms)
 
-    def _cut_off_ms(self) -> float:
+    def _resign_deadline_ms(self) -> float:
         """When this leader must resign, unless a majority fetches before then."""
         heard = sorted(
             (
@@ -567,7 +567,7 @@ class RaftMachine:
         """Handle a fetch response; return whether to apply it to the log."""
         is_news = (answer.epoch, answer.leader_id) != (self.epoch, self.leader_id)
         if answer.error is not ErrorCode.none and not is_news:
-            return False  # No sign that the leader still leads: an election goes on.
+            return False  # No sign that the leader still leads: an election continues.
         self._follow(answer.epoch, answer.leader_id, now_ms)
         if (
             answer.error is not ErrorCode.none
@@ -605,7 +605,7 @@ class RaftMachine:
             and end.offset >= high_watermark
             and self._heard >= {key.node_id for key in self._other_voters()}
         ):
-            self._take_part()
+            self._clear_is_new()
         high_watermark = min(high_watermark, end.offset)
         if high_watermark > self.high_watermark:
             self.high_watermark = high_watermark
@@ -629,13 +629,13 @@ class RaftMachine:
             KafkaError: it is already a voter, is offline or lagging, or voters cannot change now.
         """
         if added.node_id in self.voters:
-            raise KafkaError(ErrorCode.duplicate_voter, f"node {added.node_id} votes already")
+            raise KafkaError(ErrorCode.duplicate_voter, f"node {added.node_id} is already a voter")
         progress = self.progress.get(added, Progress())
         if (
             min(progress.fetched_ms, progress.caught_up_ms)
             < now_ms - self._timeouts.check_quorum_ms
         ):
-            message = f"node {added.node_id} does not follow the metadata, or is behind"
+            message = f"node {added.node_id} is not fetching the metadata log, or is behind"
             raise KafkaError(ErrorCode.request_timed_out, message)
         voters = [self._named(key, now_ms) for key in self.voters.values()]
         return self._checked([*voters, added], now_ms)
@@ -644,11 +644,11 @@ class RaftMachine:
         """The voter set minus `removed`, for a new record. Raises KafkaError as `with_voter`."""
         listed = self.as_listed(removed)
         if self.voters.get(removed.node_id) != listed:
-            message = f"no voter has the number {removed.node_id} and that data folder"
+            message = f"no voter has node id {removed.node_id} and that directory id"
             raise KafkaError(ErrorCode.voter_not_found, message)
         others = [self._named(key, now_ms) for key in self.voters.values() if key != listed]
         if not others:
-            raise KafkaError(ErrorCode.invalid_request, "somebody has to keep the metadata")
+            raise KafkaError(ErrorCode.invalid_request, "the last voter cannot be removed")
         return self._checked(others, now_ms)
 
     def same_voters(self, now_ms: float) -> list[Key]:
@@ -664,7 +664,7 @@ class RaftMachine:
         progress = self._progress_of(key)
         is_away = progress.fetched_ms < now_ms - self._timeouts.check_quorum_ms
         if is_away or progress.directory_id is None:
-            message = f"node {key.node_id} is away: the first change needs all that go on voting"
+            message = f"node {key.node_id} is offline: the first change needs all remaining voters"
             raise KafkaError(ErrorCode.request_timed_out, message)
         return Key(key.node_id, progress.directory_id)
 
@@ -678,9 +678,7 @@ class RaftMachine:
         if self.role is not Role.LEADER:
             raise KafkaError(ErrorCode.not_leader_or_follower)
         if not self.may_change_voters:
-            raise KafkaError(
-                ErrorCode.request_timed_out, "another change of the voters is going on"
-            )
+            raise KafkaError(ErrorCode.request_timed_out, "another voter change is in progress")
         since_ms = now_ms - self._timeouts.check_quorum_ms
         present = [
             key
@@ -688,7 +686,7 @@ class RaftMachine:
             if key == self._me or self._progress_of(self.as_listed(key)).fetched_ms >= since_ms
         ]
         if len(present) < _majority_of(voters):
-            message = "too few of the voters would be there: nothing could be decided any more"
+            message = "too few voters would be online to form a majority"
             raise KafkaError(ErrorCode.invalid_request, message)
         return voters
 
@@ -702,12 +700,12 @@ class RaftMachine:
         return self.high_watermark >= self.voter_list.end_offset
 
     @property
-    def _is_dismissed(self) -> bool:
+    def _is_removed(self) -> bool:
         """Whether the record that removes this leader from the voter set is committed."""
         return not self.is_voter and self._is_list_committed
 
     @property
-    def _may_stand(self) -> bool:
+    def _may_be_candidate(self) -> bool:
         """Whether this node may run for leader: a voter, or one whose removal is uncommitted."""
         if self.is_voter or self._is_list_committed:
             return self.is_voter

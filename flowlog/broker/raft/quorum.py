@@ -189,7 +189,7 @@ class Quorum:
         self._changed = asyncio.Event()
         self._seen: object = None
         self._timer_ms = 0.0
-        """What `_keep_time` sleeps until."""
+        """What `_run_timers` sleeps until."""
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
         self._calls: dict[anyio.CancelScope, Address] = {}
@@ -320,8 +320,8 @@ class Quorum:
         """Take part until cancelled; `follower` is given every batch once, in order."""
         try:
             async with anyio.create_task_group() as self._tasks:
-                self._heed_voters()
-                self._tasks.start_soon(self._keep_time)
+                self._apply_voters()
+                self._tasks.start_soon(self._run_timers)
                 self._tasks.start_soon(self._follow)
                 await self._apply(follower)
         finally:
@@ -337,7 +337,7 @@ class Quorum:
     def _now_ms(self) -> float:
         return self._clock.monotonic_ms()
 
-    async def _keep_time(self) -> None:
+    async def _run_timers(self) -> None:
         while True:
             self._timer_ms = self.machine.next_timer_ms()
             wait_ms = self._timer_ms - self._now_ms()
@@ -533,7 +533,7 @@ class Quorum:
         if row.diverging_epoch.end_offset >= 0:
             known = log.epochs.end_offset_for(row.diverging_epoch.epoch, log.log_end_offset)
             end_offset = min(max(0, known[1]), row.diverging_epoch.end_offset)
-            logger.info("metadata log cut from %d to %d", position.offset, end_offset)
+            logger.info("metadata log truncated from %d to %d", position.offset, end_offset)
             if end_offset < self.applied:
                 raise StorageError(
                     f"node {answer.leader_id} lacks metadata from {end_offset} on, which was committed "
@@ -541,12 +541,12 @@ class Quorum:
                 )
             log.truncate_to(end_offset)
             self._voters.truncate_to(end_offset)
-            self._heed_voters()
+            self._apply_voters()
             return True
         if row.records:
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
             if self._note_voters(self._voters, iter_batches(row.records)):
-                self._heed_voters()
+                self._apply_voters()
             await self._group_commit.wait_flushed(log, log.log_end_offset)
         self.machine.learn_high_watermark(row.high_watermark)
         self._note_change()
@@ -576,8 +576,8 @@ class Quorum:
         self.snapshots.write(snapshot_id, bytes(encoded))
         self.log.truncate_fully_and_start_at(snapshot_id.end_offset)
         self._voters.begin(snapshot_id.end_offset, snapshot.voters)
-        self._heed_voters()
-        logger.info("metadata up to %d taken from a snapshot", snapshot_id.end_offset)
+        self._apply_voters()
+        logger.info("metadata up to %d loaded from a snapshot", snapshot_id.end_offset)
         self._note_change()
         return True
 
@@ -608,12 +608,12 @@ class Quorum:
                     has_any = True
         return has_any
 
-    def _heed_voters(self) -> None:
+    def _apply_voters(self) -> None:
         """Apply the latest voter set, after the log was opened or its voters records changed."""
         self.machine.set_voters(self._voters.latest)
         if self.voters:
             addresses = self.addresses
-            logger.info("the metadata is kept by the nodes %s", sorted(addresses))
+            logger.info("the metadata quorum's voters are %s", sorted(addresses))
             self._remember_voters(
                 ",".join(f"{node}@{at}" for node, at in sorted(addresses.items()))
             )
@@ -632,7 +632,7 @@ class Quorum:
         epoch = self.machine.epoch
         end_offset = self._write(control_batch(records, timestamp_ms=self._clock.now_ms()))
         self._voters.append(end_offset, voters)
-        self._heed_voters()
+        self._apply_voters()
         await self._flush()
         while self.machine.high_watermark < end_offset:
             if self.machine.epoch != epoch or not self.machine.is_leader:
@@ -646,7 +646,7 @@ class Quorum:
         deadline_ms = self._now_ms() + min(request.max_wait_ms, FETCH_WAIT_MS)
         position = Position(wanted.last_fetched_epoch, wanted.fetch_offset)
         replica = Key(request.replica_id, wanted.replica_directory_id)
-        if wanted.current_leader_epoch == self.machine.epoch and self._lacks(position):
+        if wanted.current_leader_epoch == self.machine.epoch and self._needs_snapshot(position):
             assert self.snapshots.newest is not None
             self.machine.hear(replica, self._now_ms())
             row = FetchPartitionResult(wanted.index, snapshot_id=self.snapshots.newest)
@@ -677,7 +677,7 @@ class Quorum:
                 return row
             await self.wait_changed(left_ms / 1000)
 
-    def _lacks(self, position: Position) -> bool:
+    def _needs_snapshot(self, position: Position) -> bool:
         """Whether a follower needs the snapshot: this log cannot continue from its position."""
         start = Position(
             self._end.epoch_before(self.log.log_start_offset), self.log.log_start_offset
@@ -733,7 +733,7 @@ class Quorum:
         if newest is None or newest.end_offset < self.log.log_start_offset:
             raise StorageError(
                 f"the metadata up to {self.log.log_start_offset} is missing: its snapshot is gone. "
-                "Start this broker with an empty data folder, and it copies everything from the others"
+                "Start this broker with an empty data folder, and it replicates everything from the others"
             )
         await follower.load(decode_snapshot(newest, self.snapshots.read(newest)))
         self.applied = newest.end_offset

@@ -72,7 +72,7 @@ class StateFile:
         except FileNotFoundError:
             return State(is_new=True)
         except StorageError as error:
-            logger.error("%s; this node votes again once all others have answered", error)
+            logger.error("%s; this node votes again once all others have responded", error)
             return State(is_new=True)
 
     def write(self, state: State, kraft_version: int) -> None:

@@ -59,7 +59,9 @@ class VoterHistory:
 
     def append(self, end_offset: int, voters: Sequence[Voter]) -> None:
         """A record was appended."""
-        assert not self._records or end_offset >= self._records[-1].end_offset, "they come in order"
+        assert not self._records or end_offset >= self._records[-1].end_offset, (
+            "voters records are appended in order"
+        )
         self._records.append(VotersRecord(end_offset, tuple(voters)))
 
     def truncate_to(self, end_offset: int) -> None:

@@ -140,7 +140,7 @@ class TrustsEmptyFolders(RaftMachine):
         super().__init__(me, voters, log, state._replace(is_new=False), **others)
 
     @property
-    def _needed_to_stand(self) -> int:
+    def _pre_votes_needed(self) -> int:
         return self._majority
 
 
@@ -201,7 +201,7 @@ def leader_of_three() -> RaftMachine:
 
 def test_a_voter_is_its_number_and_its_folder() -> None:
     machine = leader_of_three()
-    with pytest.raises(KafkaError, match="no voter has the number 2 and that data folder"):
+    with pytest.raises(KafkaError, match="no voter has node id 2 and that directory id"):
         machine.without_voter(Key(2, UUID(int=7)), 3)
     assert machine.on_vote(
         Vote(Key(2), 5, Position(4, 9), is_pre_vote=False, voter=Key(1, UUID(int=7))), 3
@@ -210,7 +210,7 @@ def test_a_voter_is_its_number_and_its_folder() -> None:
 
 def test_only_who_has_caught_up_becomes_a_voter() -> None:
     machine, newcomer = leader_of_three(), Key(4, UUID(int=104))
-    with pytest.raises(KafkaError, match="does not follow the metadata, or is behind"):
+    with pytest.raises(KafkaError, match="is not fetching the metadata log, or is behind"):
         machine.with_voter(newcomer, 3)
     machine.on_fetch(newcomer, 1, Position(1, 1), 3)
     with pytest.raises(KafkaError, match="or is behind"):
@@ -222,7 +222,7 @@ def test_only_who_has_caught_up_becomes_a_voter() -> None:
 def test_no_change_leaves_too_few_voters_to_decide_anything() -> None:
     machine, later_ms = leader_of_three(), 4_000
     machine.on_fetch(machine.voters[2], 1, Position(1, 2), later_ms)
-    with pytest.raises(KafkaError, match="too few of the voters would be there"):
+    with pytest.raises(KafkaError, match="too few voters would be online"):
         machine.without_voter(machine.voters[2], later_ms)
     assert [key.node_id for key in machine.without_voter(machine.voters[3], later_ms)] == [1, 2]
 
@@ -248,7 +248,7 @@ def test_a_dead_voter_of_a_fixed_list_can_be_taken_out() -> None:
     later_ms = 4_000
     machine.on_fetch(second, 1, Position(1, 2), later_ms)
     assert machine.without_voter(Key(3), later_ms) == [Key(1, UUID(int=101)), second]
-    with pytest.raises(KafkaError, match="node 3 is away"):
+    with pytest.raises(KafkaError, match="node 3 is offline"):
         machine.without_voter(Key(2), later_ms)
 
 
