@@ -147,7 +147,7 @@ class Cluster:
                 tasks.start_soon(self.fetcher.run)
                 tasks.start_soon(self._isr_keeper.run)
                 tasks.start_soon(self.voter_changes.run)
-                tasks.start_soon(self._look_after_brokers)
+                tasks.start_soon(self._monitor_brokers)
         finally:
             for asking in (self._asking, self._heartbeats, self._proposals):
                 asking.close()
@@ -156,7 +156,7 @@ class Cluster:
 
     # As the active controller
 
-    async def _look_after_brokers(self) -> None:
+    async def _monitor_brokers(self) -> None:
         """Fence brokers that miss heartbeats, and rebalance leaders periodically."""
         led_epoch, balanced_s = -1, time.monotonic()
         while True:
@@ -172,7 +172,7 @@ class Cluster:
                     await self._begin_cluster()
                 if is_new or (quiet := self.sessions.quiet(image, now_ms, QUIET_MS)):
                     quiet = [b.node_id for b in image.live_brokers()] if is_new else quiet
-                    await self._end_sessions_of_the_dead(quiet)
+                    await self._end_dead_sessions(quiet)
                 for node_id in self.sessions.overdue(image, self._clock.monotonic_ms()):
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
                 await self._leader_search.look(now_ms)
@@ -180,9 +180,9 @@ class Cluster:
                     balanced_s = time.monotonic()
                     await self.controller.change(prefer_first_replicas)
             except (KafkaError, StorageError) as error:
-                logger.info("the controller's rounds: %s", error)
+                logger.info("the controller's periodic check failed: %s", error)
 
-    async def _end_sessions_of_the_dead(self, node_ids: Sequence[int]) -> None:
+    async def _end_dead_sessions(self, node_ids: Sequence[int]) -> None:
         """End the sessions of brokers whose process has ended, without waiting for the timeout."""
         for node_id in node_ids:
             address = self.address_of(node_id)
@@ -194,7 +194,7 @@ class Cluster:
         """Recheck before fencing: a heartbeat may have been queued behind a long change."""
         if node_id not in self.sessions.overdue(image, self._clock.monotonic_ms()):
             return []
-        logger.warning("broker %d is gone: others lead its partitions", node_id)
+        logger.warning("broker %d is fenced: other brokers lead its partitions", node_id)
         return list(fence(image, node_id))
 
     async def _begin_cluster(self) -> None:

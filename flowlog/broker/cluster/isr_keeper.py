@@ -95,7 +95,7 @@ class IsrKeeper:
             if response.error_code:
                 raise KafkaError(ErrorCode(response.error_code))
         except KafkaError as error:
-            logger.info("the controller does not hear who is in sync: %s", error)
+            logger.info("cannot send ISR changes to the controller: %s", error)
             for partition, _ in proposals.values():
                 if partition.replicas is not None:
                     partition.replicas.unanswered()

@@ -58,10 +58,10 @@ async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> Broker
     if config.voters:
         found[VOTERS] = config.text(VOTERS) or ""
     elif servers := config.strings(JOIN):
-        found = await _ask_anybody(servers, identity)
+        found = await _query_any_node(servers, identity)
     elif remembered := identity.get(VOTERS):
-        found[VOTERS] = _at_home(config, remembered)
-        logger.info("a member of the cluster of %s, as the data folder says", remembered)
+        found[VOTERS] = _with_own_address(config, remembered)
+        logger.info("rejoining the cluster of %s, as recorded in the data folder", remembered)
     else:
         return config
     cluster_id = config.text(CLUSTER_ID) or found.get(CLUSTER_ID) or identity.get(CLUSTER_ID)
@@ -87,7 +87,7 @@ def _identity(config: BrokerConfig, files: FileSystem) -> Mapping[str, str]:
     return found
 
 
-def _at_home(config: BrokerConfig, voters: str) -> str:
+def _with_own_address(config: BrokerConfig, voters: str) -> str:
     """If this broker is the only voter, use its current listener address, which may be new."""
     node_id, listener = config.integer("node.id"), config.listener
     if voters.partition("@")[0] == str(node_id) and "," not in voters:
@@ -95,7 +95,7 @@ def _at_home(config: BrokerConfig, voters: str) -> str:
     return voters
 
 
-async def _ask_anybody(servers: Iterable[str], identity: Mapping[str, str]) -> dict[str, str]:
+async def _query_any_node(servers: Iterable[str], identity: Mapping[str, str]) -> dict[str, str]:
     remembered = identity.get(VOTERS, "")
     addresses = [*servers, *(one.partition("@")[2] for one in remembered.split(",") if one)]
     peers = Peers("joining")
@@ -109,7 +109,7 @@ async def _ask_anybody(servers: Iterable[str], identity: Mapping[str, str]) -> d
                     logger.info("%s", error)
             if remembered:
                 return {VOTERS: remembered}
-            logger.warning("waiting for an answer of %s", ", ".join(addresses), extra=RARELY)
+            logger.warning("waiting for a response from %s", ", ".join(addresses), extra=RARELY)
             await anyio.sleep(RETRY_S)
     finally:
         peers.close()
@@ -129,12 +129,12 @@ async def _ask(peers: Peers, address: Address) -> dict[str, str]:
     quorum: Any = await peer.call(DESCRIBE_QUORUM, 2, question, timeout_s=ANSWER_S)
     row = quorum.topics[0].partitions[0] if quorum.topics else None
     if row is None or row.error_code:
-        raise PeerError(f"{address} does not know yet who keeps the metadata")
+        raise PeerError(f"{address} does not know the voters yet")
     if all(api.api_key != ADD_RAFT_VOTER for api in served.api_keys):
         raise FlowlogError(
-            f"the broker at {address} is a cluster of its own",
+            f"the broker at {address} is standalone",
             code="NOT_A_CLUSTER",
-            hint=f"restart it with --voters {row.leader_id}@{address}, and others can join it",
+            hint=f"restart it with --voters {row.leader_id}@{address} so that others can join it",
         )
     at = {node.node_id: node.listeners[0] for node in quorum.nodes}
     voters = ",".join(

@@ -18,7 +18,7 @@ from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, PartitionImage, TopicImage
 from flowlog.broker.controller.leadership import can_lead, headless, lead_with_longest
 from flowlog.broker.controller.records import PartitionChangeRecord
-from flowlog.broker.peers import ANY_COPY, Address, Peer, PeerError, Peers
+from flowlog.broker.peers import ANY_REPLICA, Address, Peer, PeerError, Peers
 from flowlog.wire import messages
 
 OFFSET_FOR_LEADER_EPOCH, VERSION = 23, 4
@@ -71,8 +71,8 @@ class LeaderSearch:
             if record is not None:
                 name = f"{image.topic_name(key[0])}-{key[1]}"
                 logger.warning(
-                    "%s: all replicas have crashed; broker %s has the longest log and leads, of "
-                    "(epoch, end) %s",
+                    "%s: all replicas have crashed; broker %s has the longest log and is "
+                    "elected; logs as (epoch, end offset): %s",
                     name,
                     record.leader,
                     ends[key],
@@ -113,7 +113,7 @@ class LeaderSearch:
             )
             topics.setdefault(topic.name, []).append(row)
         request = m.OffsetForLeaderEpochRequest(
-            replica_id=ANY_COPY,
+            replica_id=ANY_REPLICA,
             topics=tuple(
                 m.OffsetForLeaderTopic(topic=name, partitions=tuple(rows))
                 for name, rows in topics.items()
@@ -135,7 +135,7 @@ class LeaderSearch:
                 peer, {k: epochs[k] for k in epochs.keys() - ends.keys()}
             )
         except PeerError as error:
-            logger.info("broker %d does not say where its logs end: %s", node_id, error)
+            logger.info("broker %d did not report its log end offsets: %s", node_id, error)
             return {}
 
 

@@ -78,7 +78,7 @@ class Membership:
             try:
                 if self.epoch < 0:
                     await self._register()
-                await self._beat()
+                await self._heartbeat()
             except KafkaError as error:
                 logger.warning("broker %d: %s", self._node_id, error, extra=RARELY)
                 await anyio.sleep(RETRY_S)
@@ -91,7 +91,7 @@ class Membership:
         with anyio.move_on_after(SHUTDOWN_S, shield=True):
             while self.epoch >= 0:
                 try:
-                    if await self._beat():
+                    if await self._heartbeat():
                         return
                 except KafkaError:
                     return
@@ -130,7 +130,7 @@ class Membership:
         self.epoch = response.broker_epoch
         logger.info("broker %d has registered, epoch %d", self._node_id, self.epoch)
 
-    async def _beat(self) -> bool:
+    async def _heartbeat(self) -> bool:
         """Send one heartbeat; return whether this broker may shut down."""
         m = messages.broker_heartbeat
         request = m.BrokerHeartbeatRequest(

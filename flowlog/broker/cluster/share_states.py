@@ -55,15 +55,15 @@ class ClusterShareStates:
 
     def __init__(
         self,
-        keeper_of: Callable[[SharePartitionKey], SharePersister],
+        persister_of: Callable[[SharePartitionKey], SharePersister],
         partition_exists: PartitionExists,
     ) -> None:
-        """`keeper_of` returns a state's coordinator, or raises KafkaError if none is known.
+        """`persister_of` returns a state's coordinator, or raises KafkaError if none is known.
 
         `partition_exists` uses this broker's metadata; the coordinator may not know a new topic
         yet.
         """
-        self._keeper_of = keeper_of
+        self._persister_of = persister_of
         self._partition_exists = partition_exists
         self._turns: WeakValueDictionary[SharePartitionKey, anyio.Lock] = WeakValueDictionary()
 
@@ -72,32 +72,36 @@ class ClusterShareStates:
     ) -> None:
         await self._ask(
             key,
-            lambda keeper: keeper.initialize(
+            lambda persister: persister.initialize(
                 key, state_epoch=state_epoch, start_offset=start_offset
             ),
         )
 
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
-        return await self._ask(key, lambda keeper: keeper.read(key, leader_epoch=leader_epoch))
+        return await self._ask(
+            key, lambda persister: persister.read(key, leader_epoch=leader_epoch)
+        )
 
     async def write(self, key: SharePartitionKey, update: ShareStateUpdate) -> None:
-        await self._ask(key, lambda keeper: keeper.write(key, update))
+        await self._ask(key, lambda persister: persister.write(key, update))
 
     async def delete(self, key: SharePartitionKey) -> None:
-        await self._ask(key, lambda keeper: keeper.delete(key))
+        await self._ask(key, lambda persister: persister.delete(key))
 
     async def summary(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareStateSummary:
-        return await self._ask(key, lambda keeper: keeper.summary(key, leader_epoch=leader_epoch))
+        return await self._ask(
+            key, lambda persister: persister.summary(key, leader_epoch=leader_epoch)
+        )
 
     async def _ask(
-        self, key: SharePartitionKey, question: Callable[[SharePersister], Awaitable[R]]
+        self, key: SharePartitionKey, operation: Callable[[SharePersister], Awaitable[R]]
     ) -> R:
         until_s, pause_s = anyio.current_time() + GIVE_UP_S, PAUSE_S
         turn = self._turns.setdefault(key, anyio.Lock())
         async with turn:
             while True:
                 try:
-                    return await question(self._keeper_of(key))
+                    return await operation(self._persister_of(key))
                 except KafkaError as error:
                     if anyio.current_time() >= until_s or not self._may_change(
                         key, error.error_code
@@ -113,7 +117,7 @@ class ClusterShareStates:
         return error in COORDINATOR_AWAY
 
 
-class Keepers:
+class CoordinatorLookup:
     """Finds the coordinator of a share partition's state in the metadata."""
 
     def __init__(self, cluster: Cluster, local: ShareStateCoordinator) -> None:

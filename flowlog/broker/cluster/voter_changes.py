@@ -56,7 +56,7 @@ class VoterChanges:
         """
         key = Key(voter.node_id, voter.directory_id)
         self._quorum.machine.with_voter(key, self._clock.monotonic_ms())
-        await self._check_answers(voter)
+        await self._check_reachable(voter)
         keys = self._quorum.machine.with_voter(key, self._clock.monotonic_ms())
         await self._quorum.write_voters([*self._known(keys[:-1]), voter])
 
@@ -92,11 +92,11 @@ class VoterChanges:
         addresses = self._quorum.addresses
         return [written.get(key.node_id) or _voter(key, addresses[key.node_id]) for key in keys]
 
-    async def _check_answers(self, voter: Voter) -> None:
+    async def _check_reachable(self, voter: Voter) -> None:
         """Check that the voter is reachable; otherwise it could neither vote nor be elected."""
         address = Address(*voter.endpoints[0][1:]) if voter.endpoints else None
         if address is None:
-            raise KafkaError(ErrorCode.invalid_request, "it has to be said where the node listens")
+            raise KafkaError(ErrorCode.invalid_request, "the node's listener address is required")
         request = messages.api_versions.ApiVersionsRequest()
         try:
             await self._peers.at(address).call(API_VERSIONS, 0, request, timeout_s=ANSWER_S)
@@ -110,7 +110,7 @@ class VoterChanges:
         """Keep this node's address in the voter set up to date."""
         while True:
             await anyio.sleep(LOOK_S)
-            voter = self._misplaced()
+            voter = self._corrected_entry()
             if voter is None:
                 continue
             try:
@@ -120,10 +120,10 @@ class VoterChanges:
                     await self._ask_leader(voter)
             except (KafkaError, StorageError) as error:
                 logger.info(
-                    "the voters' list has an old address of this node: %s", error, extra=RARELY
+                    "the voter set has an old address for this node: %s", error, extra=RARELY
                 )
 
-    def _misplaced(self) -> Voter | None:
+    def _corrected_entry(self) -> Voter | None:
         """This node's corrected entry, if the voter set has another address for it."""
         address = self._quorum.own_address
         for voter in self._quorum.voters:
