@@ -27,8 +27,8 @@ EPOCH_MAX: Final = 2**31 - 1
 NO_REPLICA: Final = -1
 
 TopicKey = str | UUID | None  # a name up to Fetch 12, an id after it
-_Told = tuple[int, int, int]  # high watermark, last stable offset, log start
-_NOTHING: Final[_Told] = (-1, -1, -1)
+_SentOffsets = tuple[int, int, int]  # high watermark, last stable offset, log start
+_NOTHING: Final[_SentOffsets] = (-1, -1, -1)
 
 
 class FetchSession:
@@ -42,7 +42,7 @@ class FetchSession:
         self.last_used_ms = now_ms
         self.uses_topic_ids = uses_topic_ids(request)
         self._wanted: dict[TopicKey, dict[int, FetchPartition]] = {}
-        self._told: dict[tuple[TopicKey, int], _Told] = {}
+        self._told: dict[tuple[TopicKey, int], _SentOffsets] = {}
         self.update(request)
 
     def __len__(self) -> int:
@@ -85,13 +85,13 @@ class FetchSession:
         changed: list[FetchTopicResult] = []
         for topic in topics:
             key = _key(topic)
-            rows = [row for row in topic.partitions if self._is_news(key, row)]
+            rows = [row for row in topic.partitions if self._has_changed(key, row)]
             if rows:
                 changed.append(FetchTopicResult(topic.name, topic.topic_id, rows))
                 self._read_later(key, [row.index for row in rows if row.records])
         return changed
 
-    def _is_news(self, key: TopicKey, row: FetchPartitionResult) -> bool:
+    def _has_changed(self, key: TopicKey, row: FetchPartitionResult) -> bool:
         told = (row.high_watermark, row.last_stable_offset, row.log_start_offset)
         is_error = (
             row.error_code != 0
@@ -129,7 +129,7 @@ UNUSED_MS: Final = 120_000
 
 
 class FetchSessions:
-    """At most `slots_max` sessions. A client that gets none goes on with full fetches."""
+    """At most `slots_max` sessions. A client that gets none continues with full fetches."""
 
     def __init__(
         self,
@@ -150,7 +150,7 @@ class FetchSessions:
         return len(self._sessions)
 
     def session_of(self, request: FetchRequest) -> FetchSession | None:
-        """The session that the request opens or goes on with; None for a fetch without one.
+        """The session that the request opens or continues; None for a fetch without one.
 
         Raises:
             KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or
@@ -159,7 +159,7 @@ class FetchSessions:
         if request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
             self._sessions.pop(request.session_id, None)
             return self._open(request) if request.session_epoch == INITIAL_EPOCH else None
-        return self._go_on(request)
+        return self._continue(request)
 
     def _open(self, request: FetchRequest) -> FetchSession | None:
         now_ms = self._clock.monotonic_ms()
@@ -180,7 +180,7 @@ class FetchSessions:
         del self._sessions[oldest.session_id]
         return True
 
-    def _go_on(self, request: FetchRequest) -> FetchSession | None:
+    def _continue(self, request: FetchRequest) -> FetchSession | None:
         session = self._sessions.get(request.session_id)
         if session is None:
             raise KafkaError(ErrorCode.fetch_session_id_not_found)

@@ -99,9 +99,9 @@ class ReplicaFetcher:
         leaders = {followed.leader for followed in self._partitions.followed.values()}
         for leader in leaders - self._running - {-1}:
             self._running.add(leader)
-            self._tasks.start_soon(self._copy_from, leader)
+            self._tasks.start_soon(self._replicate_from, leader)
 
-    async def _copy_from(self, leader: int) -> None:
+    async def _replicate_from(self, leader: int) -> None:
         """Fetch from one broker for as long as it leads a partition that we follow."""
         is_answered = True
         try:
@@ -123,7 +123,9 @@ class ReplicaFetcher:
                 try:
                     is_answered = await self._fetch(self._peers.at(address), wanted, wait_ms)
                 except PeerError as error:
-                    logger.info("copies of broker %d wait: %s", leader, error, extra=RARELY)
+                    logger.info(
+                        "replication from broker %d is stalled: %s", leader, error, extra=RARELY
+                    )
                     await asyncio.sleep(RECONNECT_S)
         finally:
             self._running.discard(leader)
@@ -181,7 +183,7 @@ class ReplicaFetcher:
         followed.retry_ms = self._clock.monotonic_ms() + followed.backoff_ms
         if followed.backoff_ms == RETRY_MS:
             name = f"{followed.topic}-{followed.index}"
-            logger.warning("the copy of %s waits: %s", name, error, extra=RARELY)
+            logger.warning("replication of %s is stalled: %s", name, error, extra=RARELY)
 
     def _throttle_of(self, followed: Followed) -> Throttle | None:
         throttle = self._throttle
@@ -229,14 +231,14 @@ class ReplicaFetcher:
         """Apply a fetch response to one replica. Raises KafkaError, OSError or PeerError."""
         log, error = followed.log, ErrorCode(row.error_code)
         if error is ErrorCode.offset_out_of_range:
-            await self._start_anew(peer, followed)
+            await self._handle_out_of_range(peer, followed)
             return
         if error is not ErrorCode.none:
             raise KafkaError(error)
         if row.diverging_epoch.end_offset >= 0:
             _, end_offset = log.epochs.end_offset_for(row.diverging_epoch.epoch, log.log_end_offset)
             end_offset = min(max(0, end_offset), row.diverging_epoch.end_offset)
-            logger.info("%s is cut from %d to %d", log.name, log.log_end_offset, end_offset)
+            logger.info("%s is truncated from %d to %d", log.name, log.log_end_offset, end_offset)
             followed.truncate_to(end_offset)
             return
         if row.records:
@@ -249,7 +251,7 @@ class ReplicaFetcher:
         if row.log_start_offset > log.log_start_offset:
             log.delete_records_before(min(row.log_start_offset, followed.high_watermark))
 
-    async def _start_anew(self, peer: Peer, followed: Followed) -> None:
+    async def _handle_out_of_range(self, peer: Peer, followed: Followed) -> None:
         """Recover when the replica ends after the leader's log end or before its log start."""
         log = followed.log
         latest = await self._ask_offset(peer, followed, LATEST)
@@ -257,7 +259,7 @@ class ReplicaFetcher:
             followed.truncate_to(latest)
             return
         earliest = await self._ask_offset(peer, followed, EARLIEST)
-        logger.info("%s starts anew at %d, as its leader's log does", log.name, earliest)
+        logger.info("%s is reset to its leader's log start offset %d", log.name, earliest)
         log.truncate_fully_and_start_at(earliest)
         followed.high_watermark = earliest
         followed.close_reader()

@@ -230,7 +230,7 @@ class Partition:
 
         Raises:
             KafkaError: the batch breaks a rule, or another broker leads; nothing was written.
-            TooLongHereError: `log.conform` has to read it first; nothing was written.
+            NeedsThreadError: `log.conform` has to read it first; nothing was written.
             OSError: the disk failed.
         """
         if not self.is_led_here:

@@ -39,7 +39,7 @@ from .partition import Partition
 from .replicas import Replicas
 
 UNFINISHED: Final = (
-    ". Transactions that were open may hold up readers of committed records: flowlog txn find-hanging "
+    ". Transactions that were open may block read_committed consumers: flowlog txn find-hanging "
     "--max-timeout 0 shows them, and flowlog txn abort ends them"
 )
 
@@ -49,7 +49,7 @@ RECORDS_AT_ONCE: Final = 50
 """Yield after this many records: opening a log takes time, and a request may create thousands."""
 
 
-def sort_out_logs(image: MetadataImage, directories: LogManager) -> None:
+def reconcile_logs(image: MetadataImage, directories: LogManager) -> None:
     """Delete the leftover logs of deleted topics; set aside all other logs without a topic.
 
     Leftovers come from a crash between a metadata record and its work on disk. The others come from
@@ -66,7 +66,7 @@ def sort_out_logs(image: MetadataImage, directories: LogManager) -> None:
             logger.error(
                 "storage.stray: the metadata does not know the topic of %s-%d; its log is not served, "
                 "and kept as %s. It is served again once the metadata knows its topic; -X %s=true "
-                "makes one of it",
+                "restores it as a topic",
                 directories.strays()[topic_id, index].identity.topic,
                 index,
                 aside,
@@ -211,7 +211,7 @@ class Partitions:
         except KeyError:
             raise KafkaError(ErrorCode.unknown_topic_or_partition) from None
 
-    def followed_copy(self, topic: str | None, topic_id: UUID | None, index: int) -> Partition:
+    def follower_replica(self, topic: str | None, topic_id: UUID | None, index: int) -> Partition:
         """This broker's follower replica of a partition, for a consumer (KIP-392).
 
         Raises KafkaError NOT_LEADER_OR_FOLLOWER: there is none.
@@ -234,7 +234,7 @@ class Partitions:
             )
         return followed.reader
 
-    def copy_of(self, topic: str, index: int) -> PartitionLog | None:
+    def replica_log(self, topic: str, index: int) -> PartitionLog | None:
         """The local replica's log, whether leader or follower."""
         if (led := self.of_topic(topic).get(index)) is not None:
             return led.log
@@ -255,7 +255,7 @@ class Partitions:
             raise KafkaError(ErrorCode.not_leader_or_follower)
 
     def open_all(self) -> None:
-        """Open the partitions in the image. Call `sort_out_logs` first.
+        """Open the partitions in the image. Call `reconcile_logs` first.
 
         A crash between a metadata record and its work on disk leaves partitions without a log.
         """
@@ -263,8 +263,10 @@ class Partitions:
             is_there = self.directories.has(*key) or self.directories.is_lost(*key)
             if self._is_known(*key) and not is_there:
                 name = self.name(*key)
-                logger.warning("storage.stray: %s has its topic again and is served", name)
-                self.directories.bring_back(*key)
+                logger.warning(
+                    "storage.stray: the topic of %s is known again; its log is served", name
+                )
+                self.directories.restore_stray(*key)
         for topic in self._image.topics.values():
             for image in topic.partitions:
                 key = topic.topic_id, image.index
@@ -273,39 +275,39 @@ class Partitions:
                     # A log with a gap would be mistaken for complete up to its end.
                     end_offset = log.cut_at_damage()
                     logger.error(
-                        "storage.damage: the copy of %s is good up to offset %d, and gets the rest from "
+                        "storage.damage: the replica of %s is intact up to offset %d, and fetches the rest from "
                         "other brokers",
                         self.name(*key),
                         end_offset,
                     )
                 if self.directories.is_given_up(*key):
                     logger.warning(
-                        "storage.anew: %s begins anew, empty%s",
+                        "storage.anew: %s is recreated empty%s",
                         self.name(*key),
                         UNFINISHED if topic.name == "__transaction_state" else "",
                     )
                 if log is None and self.directories.is_lost(*key):
-                    if self._has_other_copies(image):
-                        self._make_anew(key)
+                    if self._has_other_replicas(image):
+                        self._recreate_replica(key)
                     else:
                         self._offline.add(key)
                         self.directories.report_lost(topic.name, *key)
                 self._open(topic, image)
 
-    def _make_anew(self, key: tuple[UUID, int]) -> None:
+    def _recreate_replica(self, key: tuple[UUID, int]) -> None:
         """Set aside a damaged replica, so that it is recreated from other brokers."""
         aside = "nothing"
         if self.directories.has(*key):
             aside = self.directories.set_aside(*key)
         self.directories.delete(*key)
         logger.error(
-            "storage.damage: the copy of %s is damaged and is made anew from other brokers; %s is kept, "
-            "and may go once the copy is in sync",
+            "storage.damage: the replica of %s is damaged and is recreated from other brokers; %s is kept, "
+            "and can be deleted once the replica is in sync",
             self.name(*key),
             aside,
         )
 
-    def _has_other_copies(self, image: PartitionImage) -> bool:
+    def _has_other_replicas(self, image: PartitionImage) -> bool:
         """Whether another broker has every committed record, and so leads or could lead."""
         return bool({*image.isr, *image.elr, *image.last_known_elr} - {self._node_id})
 
@@ -341,15 +343,17 @@ class Partitions:
             return
         led = self._by_id.get(topic.topic_id, {}).get(image.index)
         if self._node_id not in image.replicas:
-            self._give_up(topic, image, led)
+            self._drop_reassigned(topic, image, led)
         elif image.leader != self._node_id or not self.may_lead:
             self._follow(topic, image, led)
         elif led is None:
             self._lead(topic, image)
         else:
-            self._go_on(topic, image, led)
+            self._update_leader(topic, image, led)
 
-    def _go_on(self, topic: TopicImage, image: PartitionImage, partition: Partition) -> None:
+    def _update_leader(
+        self, topic: TopicImage, image: PartitionImage, partition: Partition
+    ) -> None:
         """Update a partition that this broker still leads; its epoch or followers may differ."""
         now_ms = self._clock.monotonic_ms()
         if len(image.replicas) == 1:
@@ -417,7 +421,9 @@ class Partitions:
         followed.leader = NO_LEADER if image.leader == self._node_id else image.leader
         followed.leader_epoch = image.leader_epoch
 
-    def _give_up(self, topic: TopicImage, image: PartitionImage, led: Partition | None) -> None:
+    def _drop_reassigned(
+        self, topic: TopicImage, image: PartitionImage, led: Partition | None
+    ) -> None:
         """Drop a replica that was reassigned away; keep its log while there is no leader."""
         key = topic.topic_id, image.index
         self._stop_leading(led)
@@ -428,7 +434,7 @@ class Partitions:
         if image.leader == NO_LEADER:
             self._moved_away.add(key)
             return
-        logger.info("%s-%d was moved away, its copy is deleted", topic.name, key[1])
+        logger.info("%s-%d was reassigned; the local replica is deleted", topic.name, key[1])
         self._moved_away.discard(key)
         self.directories.delete(*key)
 

@@ -20,7 +20,7 @@ JOINING_MS: Final = 250
 
 
 @dataclass(slots=True)
-class Copy:
+class FollowerState:
     """A follower's progress: it has all records below `end_offset`."""
 
     end_offset: int = -1
@@ -39,7 +39,7 @@ class Replicas:
     """Kept by the leader of a partition with followers, for one leader epoch."""
 
     __slots__ = (
-        "_copies",
+        "_followers",
         "_is_asked",
         "_joining",
         "_me",
@@ -61,8 +61,8 @@ class Replicas:
         self._joining: set[int] = set()
         """Followers outside the ISR that keep up. Commits wait for them: under a steady load they
         would never reach the high watermark otherwise."""
-        self._copies = {
-            node: Copy(caught_up_ms=now_ms) for node in partition.replicas if node != me
+        self._followers = {
+            node: FollowerState(caught_up_ms=now_ms) for node in partition.replicas if node != me
         }
 
     def follow(self, partition: PartitionImage, now_ms: float) -> None:
@@ -71,27 +71,29 @@ class Replicas:
             return
         self.partition_epoch = partition.partition_epoch
         self.isr, self.proposed = frozenset(partition.isr), None
-        known = self._copies
-        self._copies = {
-            node: known.get(node) or Copy(caught_up_ms=now_ms)
+        known = self._followers
+        self._followers = {
+            node: known.get(node) or FollowerState(caught_up_ms=now_ms)
             for node in partition.replicas
             if node != self._me
         }
 
     def has(self, node_id: int) -> bool:
         """Whether the node is a follower of this partition, in sync or not."""
-        return node_id in self._copies
+        return node_id in self._followers
 
     def in_sync_with(self, offset: int) -> list[int]:
         """The followers in sync that have everything below `offset`."""
         return [
-            n for n, copy in self._copies.items() if n in self.isr and copy.end_offset >= offset
+            n
+            for n, follower in self._followers.items()
+            if n in self.isr and follower.end_offset >= offset
         ]
 
     def broker_epoch_of(self, node_id: int) -> int:
         """The broker epoch of the follower's last fetch; -1 if none in this leader epoch."""
-        copy = self._copies.get(node_id)
-        return -1 if copy is None else copy.broker_epoch
+        follower = self._followers.get(node_id)
+        return -1 if follower is None else follower.broker_epoch
 
     def on_fetch(
         self,
@@ -103,23 +105,27 @@ class Replicas:
         broker_epoch: int = -1,
     ) -> None:
         """Record a follower's fetch from `end_offset`."""
-        copy = self._copies[node_id]
+        follower = self._followers[node_id]
         if end_offset >= leader_end:
-            copy.caught_up_ms = now_ms
-        elif end_offset >= copy.leader_end:
-            copy.caught_up_ms = max(copy.caught_up_ms, copy.fetched_ms)
-        copy.keeps_up = end_offset >= copy.leader_end >= 0
-        copy.end_offset, copy.leader_end, copy.fetched_ms = end_offset, leader_end, now_ms
-        copy.broker_epoch = broker_epoch
+            follower.caught_up_ms = now_ms
+        elif end_offset >= follower.leader_end:
+            follower.caught_up_ms = max(follower.caught_up_ms, follower.fetched_ms)
+        follower.keeps_up = end_offset >= follower.leader_end >= 0
+        follower.end_offset, follower.leader_end, follower.fetched_ms = (
+            end_offset,
+            leader_end,
+            now_ms,
+        )
+        follower.broker_epoch = broker_epoch
 
     def committed_end(self, leader_end: int) -> int:
         """The lowest log end offset among current, proposed and joining ISR members."""
         end = leader_end
-        for node, copy in self._copies.items():
-            if copy.end_offset < end and (
+        for node, follower in self._followers.items():
+            if follower.end_offset < end and (
                 node in self.isr or node in self._joining or node in (self.proposed or ())
             ):
-                end = copy.end_offset
+                end = follower.end_offset
         return end
 
     def propose(
@@ -142,15 +148,15 @@ class Replicas:
             self._is_asked = True
             return self.proposed
         wanted = {self._me}
-        for node, copy in self._copies.items():
+        for node, follower in self._followers.items():
             if node in self.isr:
-                is_behind = copy.end_offset < leader_end
-                if not is_behind or now_ms - copy.caught_up_ms <= lag_max_ms:
+                is_behind = follower.end_offset < leader_end
+                if not is_behind or now_ms - follower.caught_up_ms <= lag_max_ms:
                     wanted.add(node)
-            elif copy.end_offset >= self.epoch_start and may_join(node, copy.broker_epoch):
-                if copy.end_offset >= high_watermark:
+            elif follower.end_offset >= self.epoch_start and may_join(node, follower.broker_epoch):
+                if follower.end_offset >= high_watermark:
                     wanted.add(node)
-                elif copy.keeps_up and now_ms - copy.fetched_ms <= JOINING_MS:
+                elif follower.keeps_up and now_ms - follower.fetched_ms <= JOINING_MS:
                     self._joining.add(node)
         if wanted == self.isr:
             return None

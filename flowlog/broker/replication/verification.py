@@ -91,7 +91,7 @@ class Verifications:
             raise KafkaError(
                 ErrorCode.out_of_order_sequence_number,
                 f"sequence {batch.base_sequence} of producer {batch.producer_id}; "
-                f"{expected} comes first",
+                f"expected {expected}",
             )
 
     def end(self, producer_id: int) -> None:

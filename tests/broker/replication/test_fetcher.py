@@ -336,7 +336,7 @@ async def test_all_that_is_said_between_a_copy_and_its_leader(
 
 async def test_a_consumer_of_a_copy_is_woken_by_what_comes(partitions: Partitions) -> None:
     """It may read what its leader calls committed, and looks again where that cuts the copy."""
-    copy = partitions.followed_copy("clicks", None, 0)
+    copy = partitions.follower_replica("clicks", None, 0)
     enough, more = FetchWaiter(1), FetchWaiter(1 << 30)
     copy.watch(enough)
     copy.watch(more)
@@ -347,7 +347,7 @@ async def test_a_consumer_of_a_copy_is_woken_by_what_comes(partitions: Partition
     leader = ScriptedLeader([{0: {"diverging_epoch": SimpleNamespace(epoch=1, end_offset=0)}}])
     await copy_until_done(partitions, leader)
     assert more.is_awake
-    assert partitions.followed_copy("clicks", None, 0).high_watermark == 0
+    assert partitions.follower_replica("clicks", None, 0).high_watermark == 0
 
 
 async def test_a_new_leader_is_fetched_from_without_waiting_for_the_long_poll(

@@ -20,7 +20,7 @@ from flowlog.broker.controller.records import (
     TopicRecord,
 )
 from flowlog.broker.replication.log_config import log_config
-from flowlog.broker.replication.partitions import Partitions, sort_out_logs
+from flowlog.broker.replication.partitions import Partitions, reconcile_logs
 from flowlog.broker.storage.files.names import directory_name
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
@@ -74,7 +74,7 @@ class Broker:
             clock=self.clock,
             **self._options,
         )
-        sort_out_logs(self.image, self.directories)
+        reconcile_logs(self.image, self.directories)
         self.partitions.open_all()
 
     def apply(self, record: MetadataRecord) -> None:
@@ -89,7 +89,7 @@ class Broker:
         return self.directories.has(CLICKS, 0)
 
     def write(self) -> None:
-        log = self.partitions.copy_of("clicks", 0)
+        log = self.partitions.replica_log("clicks", 0)
         assert log is not None
         log.append_as_leader(BATCH, leader_epoch=5, now_ms=1)
 
@@ -148,7 +148,7 @@ def test_of_a_damaged_copy_the_good_beginning_is_kept_where_others_have_the_rest
         for _ in range(3):
             broker.write()
         broker.damage_log()
-        log = broker.partitions.copy_of("clicks", 0)
+        log = broker.partitions.replica_log("clicks", 0)
         assert log is not None
         assert log.log_end_offset == end_offset
 
@@ -191,7 +191,7 @@ def test_settings_count_for_a_log_as_soon_as_they_are_changed(leader: int) -> No
     broker.config = LogConfig(retention_ms=5)
     changed = ConfigRecord(ResourceType.TOPIC, "clicks", "retention.ms", "5")
     run_at_once(broker.partitions.on_metadata([changed]))
-    log = broker.partitions.copy_of("clicks", 0)
+    log = broker.partitions.replica_log("clicks", 0)
     assert log is not None
     assert log.config == broker.config
 

@@ -43,7 +43,7 @@ from flowlog.broker.controller.records import (
     TopicRecord,
 )
 from flowlog.broker.replication.partition import FetchWaiter
-from flowlog.broker.replication.partitions import Partitions, sort_out_logs
+from flowlog.broker.replication.partitions import Partitions, reconcile_logs
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
@@ -102,7 +102,7 @@ class PartitionsOfABroker(RuleBasedStateMachine):
         )
         self.partitions.may_lead = False
         self.partitions.incarnation_id = UUID(int=self.life)
-        sort_out_logs(self.image, self.directories)
+        reconcile_logs(self.image, self.directories)
         self.partitions.open_all()
 
     def config_of(self, topic: str) -> LogConfig:
@@ -231,11 +231,11 @@ class PartitionsOfABroker(RuleBasedStateMachine):
             if self.leads(partition):
                 found = self.partitions.find(topic.name, partition.index)
             else:
-                found = self.partitions.followed_copy(topic.name, None, partition.index)
+                found = self.partitions.follower_replica(topic.name, None, partition.index)
         except KafkaError:
             return
         if not self.leads(partition):
-            by_id = self.partitions.followed_copy(None, topic.topic_id, partition.index)
+            by_id = self.partitions.follower_replica(None, topic.topic_id, partition.index)
             assert by_id is found
         found.watch(waiter)
         key = topic.topic_id, partition.index
@@ -275,7 +275,7 @@ class PartitionsOfABroker(RuleBasedStateMachine):
         assert self.partitions.followed.keys() == followed.keys()
         for name, topic_id in (("nobodys", None), (None, UUID(int=5)), (None, None)):
             with pytest.raises(KafkaError):
-                self.partitions.followed_copy(name, topic_id, 0)
+                self.partitions.follower_replica(name, topic_id, 0)
         assert set(self.directories.log_keys()) - {(TOPIC_ID, 0)} == self.written.keys()
         for topic, partition in led.values():
             self.check_led(topic, partition)
@@ -296,7 +296,7 @@ class PartitionsOfABroker(RuleBasedStateMachine):
         found = self.partitions.find(topic.name, partition.index)
         assert self.partitions.find_by_id(topic.topic_id, partition.index) is found
         assert self.partitions.of_topic(topic.name)[partition.index] is found
-        assert self.partitions.copy_of(topic.name, partition.index) is found.log
+        assert self.partitions.replica_log(topic.name, partition.index) is found.log
         assert (found.topic, found.leader_epoch) == (topic.name, partition.leader_epoch)
         assert found.log.config == self.config_of(topic.name)
         assert (found.replicas is None) == (len(partition.replicas) == 1)
@@ -319,7 +319,7 @@ class PartitionsOfABroker(RuleBasedStateMachine):
         leader = NO_LEADER if partition.leader == ME else partition.leader
         assert (found.leader, found.leader_epoch) == (leader, partition.leader_epoch)
         assert found.log.config == self.config_of(topic.name)
-        assert self.partitions.copy_of(topic.name, partition.index) is found.log
+        assert self.partitions.replica_log(topic.name, partition.index) is found.log
         with pytest.raises(KafkaError) as refused:
             self.partitions.find(topic.name, partition.index)
         assert refused.value.error_code is ErrorCode.not_leader_or_follower
