@@ -119,7 +119,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
                 if topic_id is not None:
                     await self.share.topic_deleted(shard, topic_id)
 
-    async def set_back(self, ends: Mapping[tuple[str, int], int]) -> None:
+    async def rewind_to_ends(self, ends: Mapping[tuple[str, int], int]) -> None:
         """Rewind committed offsets that exceed `ends`, the log end offsets by topic and index.
 
         Otherwise groups would skip the next records, which reuse the lost offsets.
@@ -128,10 +128,10 @@ class GroupCoordinator(Coordinator[GroupShard]):
             await shard.wait_loaded()
             with suppress(KafkaError):
                 shard.check_active()
-                decision = offset_requests.set_back(shard.machine, ends)
+                decision = offset_requests.rewind_to_ends(shard.machine, ends)
                 await result_of(shard.write(decision))
                 for record in decision.records:
-                    logger.warning("groups.anew: %s goes on at the end of %s-%d", *record[:3])
+                    logger.warning("groups.anew: %s resumes at the end of %s-%d", *record[:3])
 
     # Members.
 

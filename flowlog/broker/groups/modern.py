@@ -135,8 +135,8 @@ class Waiting(enum.Enum):
     Members of share groups use only SESSION; JOIN and SYNC belong to the classic protocol.
     """
 
-    SESSION = "its session ended without a heartbeat"
-    REVOCATION = "it did not give up partitions within its rebalance timeout"
+    SESSION = "its session timed out"
+    REVOCATION = "it did not revoke partitions within its rebalance timeout"
     JOIN = "it did not rejoin within its rebalance timeout"
     SYNC = "it did not sync within its rebalance timeout"
 

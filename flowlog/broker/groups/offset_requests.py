@@ -131,7 +131,7 @@ def forget_topic(
     return Decision(None, tuple(gone))
 
 
-def set_back(
+def rewind_to_ends(
     shard: GroupShard, ends: Mapping[tuple[str, int], int]
 ) -> Decision[None, GroupsRecord]:
     """Rewind committed offsets to the log end in partitions that lost records."""

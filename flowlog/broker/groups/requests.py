@@ -134,7 +134,7 @@ class CommitRequest(NamedTuple):
         return self.producer is not None
 
     @property
-    def is_from_nobody(self) -> bool:
+    def is_from_non_member(self) -> bool:
         """Whether it claims no membership: a tool, or a client that assigns partitions itself."""
         return self.generation_id < 0 and not self.member_id and self.group_instance_id is None
 

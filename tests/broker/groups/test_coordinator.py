@@ -146,7 +146,7 @@ async def test_a_silent_member_is_gone_when_its_session_ends() -> None:
         view = groups.describe(GROUP)
         assert view is not None
         assert view.state is GroupState.EMPTY
-        assert view.rebalances[-1].reason == "the session of m1 ended without a heartbeat"
+        assert view.rebalances[-1].reason == "the session of m1 timed out"
 
 
 async def test_heartbeats_keep_a_member_for_an_hour() -> None:

@@ -27,7 +27,7 @@ def test_each_rebalance_leaves_its_reason_with_its_time_and_generation() -> None
     assert (first.started_ms, first.generation_id) == (EPOCH_MS, 0)
     assert first.reason == f"adding new member {member.member_id}; client reason: it starts"
     assert (second.started_ms, second.generation_id) == (EPOCH_MS + 10_000, 1)
-    assert second.reason == f"the session of {member.member_id} ended without a heartbeat"
+    assert second.reason == f"the session of {member.member_id} timed out"
 
 
 def test_only_the_last_reasons_are_kept() -> None:

@@ -119,7 +119,7 @@ class Members:
         assert member.member_id not in self._by_id, f"{member.member_id} is a member already"
         if member.group_instance_id is not None:
             assert member.group_instance_id not in self._ids_by_instance, (
-                "two static members in one"
+                "duplicate group instance id"
             )
             self._ids_by_instance[member.group_instance_id] = member.member_id
         self.pending.pop(member.member_id, None)
@@ -251,7 +251,7 @@ class ClassicGroup:
         self.topics: frozenset[str] | None = None  # subscribed by members; None: not known
         self.join_deadline_ms: int | None = None
         self.initial_delay_left_ms: int | None = None  # set while the first members are awaited
-        self.newcomers = False  # somebody new came since the initial delay was last extended
+        self.newcomers = False  # a new member joined since the initial delay was last extended
         self.sync_deadline_ms: int | None = None
         self.rebalances: RebalanceHistory = new_history()
 
@@ -346,7 +346,7 @@ class ClassicGroup:
         """
         if commit.generation_id < 0 and self.state is GroupState.EMPTY:
             return ErrorCode.none
-        if commit.is_from_nobody:
+        if commit.is_from_non_member:
             return ErrorCode.none if commit.is_transactional else ErrorCode.unknown_member_id
         error = self.membership_error(commit.member_id, commit.group_instance_id)
         if error is not ErrorCode.none:

@@ -144,7 +144,7 @@ def _undo(
 def join(group: ClassicGroup, request: Join, now: Now) -> JoinDecision:
     """Decide a JoinGroup for a group that exists or was created for it."""
     if not _has_room_for(group, request.member_id):
-        return _turn_away(group, request, now)
+        return _refuse_full_group(group, request, now)
     if not group.supports(request.protocol_type, request.protocols):
         return refuse(request, ErrorCode.inconsistent_group_protocol)
     if request.member_id == UNKNOWN_MEMBER_ID:
@@ -178,7 +178,7 @@ def _has_room_for(group: ClassicGroup, member_id: str) -> bool:
     return member is not None or len(group.members) < group.config.max_size
 
 
-def _turn_away(group: ClassicGroup, request: Join, now: Now) -> JoinDecision:
+def _refuse_full_group(group: ClassicGroup, request: Join, now: Now) -> JoinDecision:
     group.members.pending.pop(request.member_id, None)
     member = group.members.get(request.member_id)
     if member is not None:

@@ -101,7 +101,7 @@ def _expire_sessions(group: ClassicGroup, now: Now) -> Records:
 
 def _end_session(group: ClassicGroup, member: ClassicMember, now: Now) -> Records:
     remove(group, member)
-    reason = f"the session of {display_name(member)} ended without a heartbeat"
+    reason = f"the session of {display_name(member)} timed out"
     if group.state is GroupState.PREPARING_REBALANCE:
         logger.info("group %s: %s", group.group_id, reason)
         return _complete_if_all_joined(group, now)
@@ -109,7 +109,7 @@ def _end_session(group: ClassicGroup, member: ClassicMember, now: Now) -> Record
 
 
 def _complete_if_all_joined(group: ClassicGroup, now: Now) -> Records:
-    """The first join phase of a group waits its whole delay, unless nobody is left in it."""
+    """The first join phase of a group waits its whole delay, unless the group is empty."""
     if group.state is not GroupState.PREPARING_REBALANCE or not group.members.all_joined:
         return NO_RECORDS
     if group.initial_delay_left_ms is not None and len(group.members):

@@ -97,7 +97,7 @@ def complete_join(group: ClassicGroup, now: Now) -> Records:
             logger.info("group %s: %s did not rejoin in time", group.group_id, member.member_id)
             remove(group, member)
     if len(group.members) and not _elect_joined_leader(group):
-        logger.warning("group %s: no member rejoined, waiting on", group.group_id)
+        logger.warning("group %s: no member rejoined, still waiting", group.group_id)
         wait_ms = max(group.members.rebalance_timeout_ms, SHORTEST_WAIT_MS)
         group.join_deadline_ms = now.monotonic_ms + wait_ms
         return NO_RECORDS

@@ -67,7 +67,7 @@ def join(draft: ConsumerDraft, request: Join) -> JoinDecision:
     is_dynamic = request.group_instance_id is None
     if not request.member_id and is_dynamic and request.needs_member_id_first:
         return Decision(JoinResult(ErrorCode.member_id_required, member_id))
-    replaces_newer = _take_place(draft, request, member_id)
+    replaces_newer = _replace_static(draft, request, member_id)
     classic = ClassicMetadata(request.session_timeout_ms, request.protocols)
     changed = update_member(draft, member_id, _metadata(request, subscription, classic))
     is_downgraded = replaces_newer and can_downgrade(draft)
@@ -84,7 +84,7 @@ def join(draft: ConsumerDraft, request: Join) -> JoinDecision:
         protocol_name=request.protocols[0].name,
     )
     if is_downgraded:
-        reason = f"{request.group_instance_id} came back with the protocol that all others have"
+        reason = f"{request.group_instance_id} rejoined with the same protocol as all other members"
         downgrade(draft, reason=reason, rebalances=not is_settled)
     else:
         _time_sync(draft, member_id, request)
@@ -108,7 +108,7 @@ def _subscription(draft: ConsumerDraft, request: Join) -> Subscription:
     )
 
 
-def _take_place(draft: ConsumerDraft, request: Join, member_id: str) -> bool:
+def _replace_static(draft: ConsumerDraft, request: Join, member_id: str) -> bool:
     """Replace a static member; return whether the old member used the KIP-848 protocol."""
     instance_id = request.group_instance_id
     if instance_id is None:

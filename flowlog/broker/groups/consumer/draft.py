@@ -158,13 +158,13 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
             target=state.targets.get(member_id, NOTHING),
             subscribed=topic_ids(state.topics_of(state.members[member_id]), self.topics),
             subscription_changed=subscription_changed,
-            is_owned=lambda topic_id, n: self._is_others(topic_id, n, member_id),
+            is_owned=lambda topic_id, n: self._is_owned_by_other(topic_id, n, member_id),
         )
         current = reconcile(state.held_by(member_id), goal, owned)
         self.put_assignment(member_id, current)
         return current
 
-    def _is_others(self, topic_id: UUID, partition: int, member_id: str) -> bool:
+    def _is_owned_by_other(self, topic_id: UUID, partition: int, member_id: str) -> bool:
         return self.state.owners.get((topic_id, partition), member_id) != member_id
 
     def time_revocation(self, member_id: str, current: CurrentAssignment) -> None:

@@ -170,7 +170,7 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         epoch = commit.generation_id
         if epoch < 0 and not self.state.members:
             return ErrorCode.none
-        if commit.is_transactional and commit.is_from_nobody:
+        if commit.is_transactional and commit.is_from_non_member:
             return ErrorCode.none
         member = self.state.members.get(commit.member_id)
         if member is None:

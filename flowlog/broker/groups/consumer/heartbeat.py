@@ -302,11 +302,9 @@ def update_member(draft: ConsumerDraft, member_id: str, metadata: MemberMetadata
     name = metadata.instance_id or member_id
     if changed:
         draft.look_at_topics()
-        draft.raise_epoch(
-            f"{name} joins" if before is None else f"{name} subscribes to other topics"
-        )
+        draft.raise_epoch(f"{name} joins" if before is None else f"{name} changed its subscription")
     elif draft.group.topics_version != draft.topics.version and draft.look_at_topics():
-        draft.raise_epoch("the topics that it consumes changed")
+        draft.raise_epoch("the subscribed topics changed")
     return changed
 
 

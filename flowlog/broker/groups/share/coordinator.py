@@ -125,7 +125,7 @@ class ShareGroupCoordinator:
             first = await result_of(answer)
             if not self._needs_states(shard, request):
                 return first
-            if not await self._make_states(shard, request.group_id):
+            if not await self._initialize_states(shard, request.group_id):
                 return first
             again = request._replace(member_epoch=first.member_epoch, topics=None, rack_id=None)
             second = await result_of(shard.write(shard.machine.share_heartbeat(again, shard.now())))
@@ -135,7 +135,7 @@ class ShareGroupCoordinator:
             assignment=first.assignment if second.assignment is None else second.assignment
         )
 
-    async def _make_states(self, shard: Shard, group_id: str) -> bool:
+    async def _initialize_states(self, shard: Shard, group_id: str) -> bool:
         """Initialise missing share states; return whether to rerun the heartbeat."""
         async with self._locks.of(group_id):
             group = shard.machine.groups.get(group_id)
@@ -279,7 +279,7 @@ class ShareGroupCoordinator:
         self, keys: Iterable[SharePartitionKey]
     ) -> dict[SharePartitionKey, ShareStateSummary | KafkaError]:
         """Read the state summary of each share partition."""
-        return await ask_for_all(keys, partial(self._persister.summary, leader_epoch=-1))
+        return await gather_results(keys, partial(self._persister.summary, leader_epoch=-1))
 
     async def topic_deleted(self, shard: Shard, topic_id: UUID) -> None:
         """Remove a deleted topic from the state metadata of the shard's share groups."""
@@ -309,7 +309,7 @@ def _failed(error: KafkaError) -> HeartbeatResult:
     return HeartbeatResult(error.error_code, error.message)
 
 
-async def ask_for_all(
+async def gather_results(
     keys: Iterable[SharePartitionKey], ask: Callable[[SharePartitionKey], Awaitable[R]]
 ) -> dict[SharePartitionKey, R | KafkaError]:
     """Collect each key's result or error, concurrently: the states may be on another broker."""
@@ -332,7 +332,7 @@ async def ask_for_all(
 async def change_all(
     keys: Iterable[SharePartitionKey], change: Callable[[SharePartitionKey], Awaitable[None]]
 ) -> None:
-    """Like `ask_for_all`, but raise one of the errors, if any, after all calls finish."""
-    for answer in (await ask_for_all(keys, change)).values():
+    """Like `gather_results`, but raise one of the errors, if any, after all calls finish."""
+    for answer in (await gather_results(keys, change)).values():
         if answer is not None:
             raise answer

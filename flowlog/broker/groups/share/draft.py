@@ -33,7 +33,7 @@ class ShareDraft(ModernDraft[ShareMember, ShareAssignment, StatePartitionsRecord
 
     group: ShareGroup
     state: ShareGroupState
-    new_epoch_line = "share group %s goes to epoch %d: %s"
+    new_epoch_line = "share group %s rebalances to epoch %d: %s"
 
     def step(self, member_id: str) -> ShareAssignment:
         """Give a member its target at once; shared partitions need no revocation."""
@@ -60,11 +60,11 @@ class ShareDraft(ModernDraft[ShareMember, ShareAssignment, StatePartitionsRecord
         if self.group.topics_version == self.topics.version and not self.records:
             return None
         if self.metadata_hash() != self.state.metadata_hash:
-            return "the topics that it consumes changed"
+            return "the subscribed topics changed"
         given = set(chain.from_iterable(map(each_partition, self.state.targets.values())))
         wanted = set(each_partition(assignable(self.state, self.topics)))
         if given != wanted and self.state.members:
-            return "partitions got ready to be consumed"
+            return "partitions became assignable"
         return None
 
     def compute_target(self) -> Mapping[str, Target]:

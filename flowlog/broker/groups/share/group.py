@@ -134,7 +134,7 @@ class ShareGroup(ModernGroup[ShareMember, ShareAssignment, StatePartitionsRecord
         return ErrorCode.group_id_not_found
 
     def on_commit(self, commit: CommitRequest, now_ms: int) -> None:
-        raise AssertionError("a share group commits nothing")
+        raise AssertionError("a share group does not commit offsets")
 
     def fetch_error(self, member_id: str | None, member_epoch: int) -> ErrorCode:
         """Never an error: like an unknown group, a share group reports no offsets."""

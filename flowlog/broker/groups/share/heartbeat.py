@@ -216,7 +216,7 @@ def _update_member(draft: ShareDraft, request: ShareHeartbeat) -> None:
     draft.put_member(member_id, member)
     reason = draft.reason_to_rebalance()
     if member.topics != known.topics:
-        reason = f"{member_id} {'joins' if before is None else 'subscribes to other topics'}"
+        reason = f"{member_id} {'joins' if before is None else 'changed its subscription'}"
     if reason is not None:
         draft.raise_epoch(reason)
     draft.group.topics_version = draft.topics.version

@@ -31,7 +31,7 @@ def assign(
     for topic_ids in _together(subscriptions):
         members = sorted(m for m, topics in subscriptions.items() if topic_ids <= topics)
         rows = [(t, p) for t in sorted(topic_ids) for p in sorted(partitions.get(t, ()))]
-        for member_id, (topic_id, partition) in _share_out(members, rows, before):
+        for member_id, (topic_id, partition) in _distribute(members, rows, before):
             given[member_id].setdefault(topic_id, set()).add(partition)
     return {m: {t: frozenset(ps) for t, ps in topics.items()} for m, topics in given.items()}
 
@@ -44,7 +44,7 @@ def _together(subscriptions: Mapping[str, Set[UUID]]) -> list[frozenset[UUID]]:
     return [frozenset({topic_id}) for topic_id in set().union(*distinct)]
 
 
-def _share_out(
+def _distribute(
     members: Sequence[str], rows: Sequence[Partition], before: Mapping[str, Target]
 ) -> set[tuple[str, Partition]]:
     """Pairs of a member and a partition that it gets."""
