@@ -68,7 +68,7 @@ def partitions_to_retry(outcomes: Outcomes) -> Partitions:
     """The partitions to which the marker must be resent."""
     refused = {key: code.name for key, code in outcomes.items() if code not in SETTLED}
     if refused:
-        logger.warning("markers are sent again, partitions refused them: %s", refused)
+        logger.warning("retrying markers that partitions refused: %s", refused)
     return tuple(refused)
 
 
@@ -129,7 +129,7 @@ class MarkerSender:
             transactional_id = self._new.pop()
             ending = self._current_ending(transactional_id)
             if ending is None:
-                self._set_over(transactional_id)
+                self._notify_ended(transactional_id)
                 continue
             outcomes = self._write(ending, ending.transaction.partitions)
             if isinstance(outcomes, Awaitable):
@@ -178,7 +178,7 @@ class MarkerSender:
         """Whether this completion is still needed; a reloaded coordinator starts it again."""
         current = self._current_ending(ending.transactional_id)
         if current is None:
-            self._set_over(ending.transactional_id)
+            self._notify_ended(ending.transactional_id)
         return current == ending
 
     def _write(self, ending: Ending, partitions: Partitions) -> Outcomes | Awaitable[Outcomes]:
@@ -196,12 +196,14 @@ class MarkerSender:
             if decision is not None:
                 shard.carry_out(decision)
         except KafkaError as error:
-            logger.warning("the end of %s was not written down: %s", transactional_id, error)
+            logger.warning(
+                "cannot write the completion of transaction %s: %s", transactional_id, error
+            )
             return False
-        self._set_over(transactional_id)
+        self._notify_ended(transactional_id)
         return True
 
-    def _set_over(self, transactional_id: str) -> None:
+    def _notify_ended(self, transactional_id: str) -> None:
         over = self._over.pop(transactional_id, None)
         if over is not None:
             over.set()

@@ -75,4 +75,4 @@ class RefillingIds:
             try:
                 await self._ids.refill()
             except (KafkaError, OSError) as error:  # the next `take` triggers a retry
-                logger.warning("no producer ids: %s", error)
+                logger.warning("cannot allocate producer ids: %s", error)
