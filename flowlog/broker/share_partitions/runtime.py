@@ -269,7 +269,7 @@ class SharePartitionRuntime:
             try:
                 await self._written(self._next_write)
             except KafkaError as error:
-                logger.info("%r: not written yet: %s", self, error)
+                logger.info("%r: state not written yet: %s", self, error)
 
     def mark_stale(self) -> None:
         """Give up ownership of the durable state; unwritten changes are rejected."""
@@ -301,9 +301,9 @@ class SharePartitionRuntime:
             change.complete_count,
         )
         try:
-            self._check_ours()
+            self._check_not_fenced()
             await self._persister.write(self.key, update)
-            self._check_ours()
+            self._check_not_fenced()
             is_written = True
         except KafkaError as error:
             write.error = error
@@ -320,7 +320,7 @@ class SharePartitionRuntime:
             self._writing = None
             write.done.set()
 
-    def _check_ours(self) -> None:
+    def _check_not_fenced(self) -> None:
         """Raises KafkaError FENCED_STATE_EPOCH once the state was reinitialised."""
         if self.is_stale:
             raise KafkaError(ErrorCode.fenced_state_epoch)

@@ -206,15 +206,15 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                 for record in decision.records:
                     self._tell(record.key)
 
-    async def set_back(self, ends: Mapping[tuple[UUID, int], int]) -> None:
+    async def rewind_to_ends(self, ends: Mapping[tuple[UUID, int], int]) -> None:
         """Truncate states that exceed `ends`, the log end offsets by topic id and index."""
         for shard in self._shards:
             with suppress(KafkaError):
-                decision = shard.machine.set_back(ends, shard.now())
+                decision = shard.machine.rewind_to_ends(ends, shard.now())
                 await result_of(shard.write(decision))
                 for record in decision.records:
                     logger.warning(
-                        "groups.anew: share group %s goes on at the end of %s-%d", *record.key
+                        "groups.anew: share group %s resumes at the end of %s-%d", *record.key
                     )
 
     # `SharePersister`.

@@ -87,14 +87,14 @@ def _merged(batches: list[StateBatch], start_offset: int) -> list[StateBatch]:
     batches.sort(key=_first_offset)
     merged: list[StateBatch] = []
     for piece in _pieces(batches):
-        if merged and _are_one(merged[-1], piece):
+        if merged and _can_merge(merged[-1], piece):
             merged[-1] = merged[-1]._replace(last_offset=piece.last_offset)
         else:
             merged.append(piece)
     return merged
 
 
-def _are_one(left: StateBatch, right: StateBatch) -> bool:
+def _can_merge(left: StateBatch, right: StateBatch) -> bool:
     return left.last_offset + 1 == right.first_offset and left[2:] == right[2:]
 
 

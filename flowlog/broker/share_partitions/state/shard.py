@@ -76,7 +76,7 @@ def check_batches(batches: Iterable[StateBatch]) -> None:
             and batch.delivery_state in DELIVERY_STATES
             and 0 <= batch.delivery_count <= DELIVERY_COUNT_MAX
         ):
-            raise KafkaError(ErrorCode.invalid_request, f"{batch} cannot be")
+            raise KafkaError(ErrorCode.invalid_request, f"{batch} is invalid")
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +236,7 @@ class ShareStateShard:
         gone = (key for key in self.states if key.topic_id == topic_id)
         return Decision(None, tuple(SnapshotRecord(key, None) for key in gone))
 
-    def set_back(
+    def rewind_to_ends(
         self, ends: Mapping[tuple[UUID, int], int], now: Now
     ) -> Decision[None, StateRecord]:
         """Truncate states after partitions lost records, as new records reuse those offsets."""
