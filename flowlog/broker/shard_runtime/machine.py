@@ -40,7 +40,7 @@ class Reply(Generic[R]):
 
     @property
     def value(self) -> R:
-        assert self.is_answered, "asked for an answer before there was one"
+        assert self.is_answered, "the reply has no value yet"
         return cast(R, self._value)
 
     def answer(self, value: R) -> None:
@@ -53,7 +53,7 @@ class Reply(Generic[R]):
     def listen(self, listener: Callable[[], None]) -> None:
         """Call `listener` when the answer comes; at most one may listen, before the answer."""
         assert self._listener is None, "a reply has one listener"
-        assert not self.is_answered, "there is nothing to listen for any more"
+        assert not self.is_answered, "the reply is already complete"
         self._listener = listener
 
 

@@ -251,14 +251,14 @@ class ShardRuntime(Generic[M]):
             try:
                 self._carry_out(decision)
             except KafkaError as error:  # nobody waits for it; the machine was told
-                logger.warning("%s: a timed write failed: %s", self.name, error)
+                logger.warning("%s: a write started by a timer failed: %s", self.name, error)
 
     def _carry_out(self, decision: Decision[Any, Any]) -> Write | None:
         """Write the decision's records, if any; return None if there is no commit to wait for."""
         try:
             return self._append(decision) if decision.records else None
         finally:
-            self._look_at_deadline()
+            self._report_deadline()
 
     def _append(self, decision: Decision[Any, Any]) -> Write | None:
         """Append and replay; None when that is already committed."""
@@ -302,9 +302,9 @@ class ShardRuntime(Generic[M]):
 
     def _finish(self, write: Write, error: ErrorCode) -> None:
         write.finish(error, self.now())
-        self._look_at_deadline()
+        self._report_deadline()
 
-    def _look_at_deadline(self) -> None:
+    def _report_deadline(self) -> None:
         deadline_ms = self.machine.next_deadline_ms()
         if deadline_ms is not None:
             self._on_deadline(deadline_ms)
