@@ -134,9 +134,9 @@ HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
 |---|---|---|---|
 """
 
-_USERS = "no: users and their secrets are not there yet"
-_NODES = "between the nodes of a cluster; clients are not told of it"
-_VOTERS = "by a cluster, whose voters can change; not by a broker that is alone"
+_USERS = "no: users and credentials are not implemented yet"
+_NODES = "between the nodes of a cluster; not advertised to clients"
+_VOTERS = "by a cluster, whose voters can change; not by a standalone broker"
 _METRICS = "no: as Kafka without a receiver of clients' metrics"
 _STREAMS = "no: groups of Kafka Streams' own protocol"
 

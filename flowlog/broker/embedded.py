@@ -1,6 +1,6 @@
 """`Broker`: a broker inside your own program, for tests, notebooks and small tools.
 
-It lives in a thread of its own with its own event loop. So the caller needs none, and may start it
+It runs in its own thread with its own event loop. So the caller needs none, and may start it
 in one task and close it in another, as in a notebook, where each cell is a task.
 """
 
@@ -73,7 +73,7 @@ class Broker:
 
         Raises:
             ConfigError: a setting is unknown or does not fit.
-            FlowlogError: the address cannot be used, or the broker runs already.
+            FlowlogError: the address cannot be used, or the broker is already running.
             OSError: the data folder cannot be used.
         """
         thread = self._start_thread()
@@ -129,7 +129,7 @@ class Broker:
 
     def _start_thread(self) -> _BrokerThread:
         if self._thread is not None:
-            raise FlowlogError("the broker runs already", code="ALREADY_STARTED")
+            raise FlowlogError("the broker is already running", code="ALREADY_STARTED")
         self._thread = thread = _BrokerThread(self._properties, self._data_dir)
         thread.start()
         return thread

@@ -134,9 +134,9 @@ class Listener:
         else:
             self._note_refused(error.strerror or str(error))
         self._loop.remove_reader(listening)
-        self._loop.call_later(PAUSE_SECONDS, self._go_on, listening)
+        self._loop.call_later(PAUSE_SECONDS, self._resume, listening)
 
-    def _go_on(self, listening: socket.socket) -> None:
+    def _resume(self, listening: socket.socket) -> None:
         if listening.fileno() >= 0:
             self._loop.add_reader(listening, self._accept, listening)
 

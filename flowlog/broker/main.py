@@ -122,7 +122,7 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
     # A single write: a process waiting for this line may close the pipe right after it.
     sys.stderr.write(
         f"ready: broker {config.integer('node.id')} on {address}, data in {folders}; "
-        f"{_copies_in_words(config)}\n"
+        f"{_describe_replication(config)}\n"
     )
     sys.stderr.flush()
 
@@ -141,17 +141,19 @@ def address_in_words(config: BrokerConfig, host: str, port: int, *, here: str) -
     return f"{shown} ({'; '.join(notes)})" if notes else shown
 
 
-def _copies_in_words(config: BrokerConfig) -> str:
+def _describe_replication(config: BrokerConfig) -> str:
     """Describe the replication and durability of records, for the `ready` line."""
     if not config.voters:
-        return f"one copy of each record: {_loss_in_words(config)}"
+        return f"one replica of each record: {_describe_durability(config)}"
     copies = config.integer("default.replication.factor")
     if copies == 1:
-        return "one copy of each record unless a topic asks for more (default.replication.factor)"
-    return f"{copies} copies of each record"
+        return (
+            "one replica of each record unless a topic asks for more (default.replication.factor)"
+        )
+    return f"{copies} replicas of each record"
 
 
-def _loss_in_words(config: BrokerConfig) -> str:
+def _describe_durability(config: BrokerConfig) -> str:
     if config.string("durability") == "fsync":
         return "acknowledged once on disk, lost only with the disk"
     return "a power cut can lose the last seconds (durability=fsync waits for the disk)"

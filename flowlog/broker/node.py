@@ -54,7 +54,7 @@ from flowlog.broker.controller.snapshot import SnapshotFolder, partition_record
 from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
-from flowlog.broker.replication.partitions import Partitions, sort_out_logs
+from flowlog.broker.replication.partitions import Partitions, reconcile_logs
 from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.directory_survey import (
     RESTORE,
@@ -119,7 +119,7 @@ class Node:
         )
         log = PartitionMetadataLog(directory, self.group_commit, clock.now_ms, me)
         image = self._load_image(log)
-        sort_out_logs(image, directory)
+        reconcile_logs(image, directory)
         if config.boolean(RESTORE):
             self._restore_topics(log, image)
         elif config.boolean(START_ANEW) and not image.topics and directory.strays():
@@ -173,9 +173,9 @@ class Node:
         kept = replace(KEPT, segment_bytes=snapshot_bytes)  # Only whole segments are deleted.
         log = directory.get(TOPIC_ID, 0)
         if log is None or log.has_damage:
-            log = self._metadata_anew()
+            log = self._recreate_metadata_log()
         log.config = kept
-        log.segments.active.log.ensure_made()
+        log.segments.active.log.ensure_created()
         log.flush()  # Recovered records count in elections, so they must be durable.
         snapshots = SnapshotFolder(directory.files, log.directory)
         if snapshots.newest is not None and snapshots.newest.end_offset > log.log_end_offset:
@@ -199,20 +199,20 @@ class Node:
         self._set_up(ClusterController(self.quorum, image))
         self.partitions.may_lead = False
 
-    def _metadata_anew(self) -> PartitionLog:
+    def _recreate_metadata_log(self) -> PartitionLog:
         """Create an empty metadata log, to be filled by replication. The node is then `is_new`."""
         if self.directory.has(TOPIC_ID, 0):
             aside = self.directory.set_aside(TOPIC_ID, 0)
             logger.error(
-                "storage.damage: the metadata log is damaged: it is copied again from the other "
-                "brokers, and what was found is kept as %s",
+                "storage.damage: the metadata log is damaged: it is fetched again from the other "
+                "brokers; the damaged log is kept as %s",
                 aside,
             )
         return self.directory.create(TOPIC, TOPIC_ID, 0, KEPT)
 
     def open_partitions(self) -> None:
         """Once metadata is loaded, open the local partitions and set aside stray logs."""
-        sort_out_logs(self.controller.image, self.directory)
+        reconcile_logs(self.controller.image, self.directory)
         self.partitions.open_all()
 
     def _load_image(self, log: PartitionMetadataLog) -> MetadataImage:
@@ -225,12 +225,12 @@ class Node:
         if image.brokers and self.node_id not in image.brokers:
             known = min(image.brokers)
             raise ConfigError(
-                f"the metadata log knows broker {known}, and this one has node.id={self.node_id}",
+                f"the metadata log belongs to broker {known}, but this one has node.id={self.node_id}",
                 hint=f"start with --node-id {known}",
             )
         if log.is_empty and len(directory.log_keys()) > 1 and not self.config.boolean(START_ANEW):
             raise refusal(
-                f"the metadata log in {directory.paths[0]} is empty, and there are logs of topics",
+                f"the metadata log in {directory.paths[0]} is empty, but topic logs exist",
                 "restore its folder from a backup",
                 directory.paths,
             )
@@ -429,8 +429,8 @@ class Node:
             if error.errno not in NO_SPACE or self.node_id not in self.controller.image.brokers:
                 raise
             logger.error(
-                "storage.full: the disk of %s is completely full: only reads work. Remove other"
-                " files from it, and topics can be deleted again",
+                "storage.full: the disk of %s is completely full: only reads work. Remove other "
+                "files from it so that topics can be deleted",
                 self.directory.paths[0],
             )
 

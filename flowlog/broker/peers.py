@@ -21,7 +21,7 @@ CONNECT_S: Final = 2.0
 _request_start: Final = Struct(">ihhih")
 _size: Final = Struct(">i")
 
-ANY_COPY: Final = -3
+ANY_REPLICA: Final = -3
 """Replica id that lets the controller's leader search query followers. Clients send -1 and -2."""
 
 
@@ -82,9 +82,9 @@ class _Link(asyncio.BufferedProtocol):
         (size,) = _size.unpack_from(buffer)
         end = SIZE_BYTES + size
         if not SIZE_BYTES <= size <= RESPONSE_BYTES_MAX:
-            self._fail(PeerError(f"an answer of {size} bytes"))
+            self._fail(PeerError(f"invalid response size: {size} bytes"))
         elif filled > end or self._response is None or self._response.done():
-            self._fail(PeerError("an answer to no request"))
+            self._fail(PeerError("a response without a request"))
         elif end > len(buffer):
             self._buffer = memoryview(bytearray(end))
             self._buffer[:filled] = buffer[:filled]
@@ -130,11 +130,11 @@ class Peer:
                 return await self._exchange(api_key, version, body, deadline_s - loop.time())
             except ConnectionRefusedError as error:
                 self.close()
-                raise PeerGoneError(f"nobody listens on {self.address}") from error
+                raise PeerGoneError(f"nothing is listening on {self.address}") from error
             except (TimeoutError, OSError, EOFError) as error:
                 self.close()
                 why = str(error) or type(error).__name__
-                raise PeerError(f"{self.address} did not answer: {why}") from error
+                raise PeerError(f"{self.address} did not respond: {why}") from error
             except asyncio.CancelledError:
                 self.close()  # The response would be mistaken for the next request's.
                 raise

@@ -11,7 +11,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin import topics
-from flowlog.broker.groups.share.coordinator import ask_for_all
+from flowlog.broker.groups.share.coordinator import gather_results
 from flowlog.broker.handlers.common.context import Api
 from flowlog.broker.replication.partition import Partition
 from flowlog.records.builder import build_batch
@@ -187,7 +187,7 @@ async def test_others_are_served_while_a_share_group_gets_many_partitions() -> N
         turns.note()
 
     keys: Any = range(1000)
-    assert len(await ask_for_all(keys, ask)) == 1000
+    assert len(await gather_results(keys, ask)) == 1000
     assert len(set(turns.seen)) >= 5
 
 

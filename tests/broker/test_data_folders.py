@@ -561,9 +561,7 @@ async def test_logs_that_are_shorter_in_an_older_copy_are_offline(
             for name in home.in_first:
                 assert await read(client, name) == [name.encode(), b"more"]
         for name in home.in_second:
-            assert (
-                f"{name}-0 is offline: it ends at 1, and it was on the disk up to 2" in caplog.text
-            )
+            assert f"{name}-0 is offline: it ends at 1, but was flushed up to 2" in caplog.text
     shutil.rmtree(home.second)
     newer.rename(home.second)
     async with Running(*home.both) as client:

@@ -52,7 +52,7 @@ def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
     with first:
         with admin_of(first) as admin:
             cluster_id = admin.describe().cluster_id
-        with pytest.raises(FlowlogError, match="a cluster of its own"):
+        with pytest.raises(FlowlogError, match="is standalone"):
             second.start()
     first.properties["controller.quorum.voters"] = f"1@127.0.0.1:{port}"
     with first, second, admin_of(second) as admin:

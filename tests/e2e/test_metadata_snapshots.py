@@ -45,7 +45,8 @@ def test_a_broker_that_slept_for_long_goes_on_from_a_snapshot(tmp_path: Path) ->
         os.kill(sleeper.pid, signal.SIGCONT)
         _check(cluster)
         wait_until(
-            lambda: any("taken from a snapshot" in line for line in sleeper.lines), what="caught up"
+            lambda: any("loaded from a snapshot" in line for line in sleeper.lines),
+            what="caught up",
         )
         cluster.kill()
         cluster.start()

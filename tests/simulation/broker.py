@@ -49,7 +49,7 @@ from flowlog.broker.handlers.common.replica_fetch import read_copy
 from flowlog.broker.raft.machine import Position, RaftMachine
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partition import Partition
-from flowlog.broker.replication.partitions import Followed, Partitions, sort_out_logs
+from flowlog.broker.replication.partitions import Followed, Partitions, reconcile_logs
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
@@ -140,7 +140,7 @@ class SimulatedBroker:
         metadata = self.directory.get(METADATA_ID, 0) or self.directory.create(
             METADATA, METADATA_ID, 0
         )
-        metadata.segments.active.log.ensure_made()  # A folder without one is refused.
+        metadata.segments.active.log.ensure_created()  # A folder without one is refused.
         metadata.flush()
         self.partitions = Partitions(
             self.image,
@@ -190,7 +190,7 @@ class SimulatedBroker:
             self.applied += 1
             self._apply(() if isinstance(records, KRaftVoters) else records or ())
             if not self.is_open and self.machine.has_caught_up(Position(epoch, self.applied)):
-                sort_out_logs(self.image, self.directory)
+                reconcile_logs(self.image, self.directory)
                 self.partitions.open_all()
                 self.is_open = True
         if self._writing is not None:
@@ -281,7 +281,9 @@ class SimulatedBroker:
 
     def ends(self) -> dict[int, tuple[int, int]]:
         """Where the copies here end: epoch and offset."""
-        copies = {index: self.partitions.copy_of(TOPIC, index) for index in range(len(REPLICAS))}
+        copies = {
+            index: self.partitions.replica_log(TOPIC, index) for index in range(len(REPLICAS))
+        }
         return {
             index: (log.epochs.latest_epoch, log.log_end_offset)
             for index, log in copies.items()
@@ -494,7 +496,7 @@ class SimulatedBroker:
     async def _offset_of(self, followed: Followed, leader: int) -> Any:
         """Where the leader's log ends; nothing is ever deleted at its start."""
         there = self.world.brokers.get(leader)
-        log = None if there is None else there.partitions.copy_of(TOPIC, followed.index)
+        log = None if there is None else there.partitions.replica_log(TOPIC, followed.index)
         if log is None:
             raise KafkaError(ErrorCode.not_leader_or_follower)
         row = SimpleNamespace(error_code=0, offset=log.log_end_offset)

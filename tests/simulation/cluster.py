@@ -268,7 +268,7 @@ class ClusterWorld(World):
         for state in self.image.topics[TOPIC].partitions:
             assert len(state.isr) == len(state.replicas) == 3, f"not in sync: {state}"
             for node_id in state.replicas:
-                log = self.brokers[node_id].partitions.copy_of(TOPIC, state.index)
+                log = self.brokers[node_id].partitions.replica_log(TOPIC, state.index)
                 assert log is not None
                 batches = [bytes(batch.encoded) for batch in log.reader.batches()]
                 assert batches == self.committed[state.index], f"the replica on {node_id} differs"

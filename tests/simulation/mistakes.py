@@ -78,7 +78,7 @@ def _changes_voters_twice_at_once() -> AbstractContextManager[Any]:
 
 def _commits_what_one_follower_has() -> AbstractContextManager[Any]:
     def committed_end(self: Replicas, leader_end: int) -> int:
-        return min(leader_end, max(copy.end_offset for copy in self._copies.values()))
+        return min(leader_end, max(follower.end_offset for follower in self._followers.values()))
 
     return patch.object(Replicas, "committed_end", committed_end)
 
@@ -205,7 +205,7 @@ def _empty_folders_vote() -> Iterator[None]:
     majority = property(lambda it: it._majority)
     with (
         patch.object(RaftMachine, "__init__", make_old),
-        patch.object(RaftMachine, "_needed_to_stand", majority),
+        patch.object(RaftMachine, "_pre_votes_needed", majority),
     ):
         yield
 

@@ -60,10 +60,10 @@ class Coordinators:
         self.share_states = share_state_coordinator(config, image, partitions, topics, clock)
         states: SharePersister = self.share_states
         if cluster is not None:
-            from flowlog.broker.cluster.share_states import ClusterShareStates, Keepers
+            from flowlog.broker.cluster.share_states import ClusterShareStates, CoordinatorLookup
 
-            keepers = Keepers(cluster, self.share_states)
-            states = ClusterShareStates(keepers, partition_exists(image))
+            lookup = CoordinatorLookup(cluster, self.share_states)
+            states = ClusterShareStates(lookup, partition_exists(image))
         self.shares = share_partitions(config, image, partitions, node.configs, states, clock)
         self.share_states.add_reset_listener(self.shares.on_reset)
         self.groups = GroupCoordinator(
@@ -117,8 +117,10 @@ class Coordinators:
         await abort_open_transactions(
             self.transactions, self._partitions, self.markers, only_hanging=False
         )
-        await self.groups.set_back({(one.topic, one.index): end for one, end in ends})
-        await self.share_states.set_back({(one.log.topic_id, one.index): end for one, end in ends})
+        await self.groups.rewind_to_ends({(one.topic, one.index): end for one, end in ends})
+        await self.share_states.rewind_to_ends(
+            {(one.log.topic_id, one.index): end for one, end in ends}
+        )
 
     async def abort_hanging_transactions(self) -> None:
         """Abort transactions that are open in a partition but not at their coordinator.

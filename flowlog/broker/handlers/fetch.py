@@ -281,7 +281,7 @@ def _find(topic: FetchTopic, index: int, context: RequestContext) -> Partition:
         is_led_elsewhere = error.error_code is ErrorCode.not_leader_or_follower
         if not is_led_elsewhere or context.version < READS_FOLLOWERS_SINCE:
             raise
-        return partitions.followed_copy(topic.name, topic.topic_id, index)
+        return partitions.follower_replica(topic.name, topic.topic_id, index)
 
 
 def _nearer_replica(

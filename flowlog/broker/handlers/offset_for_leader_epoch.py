@@ -12,7 +12,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.peers import ANY_COPY
+from flowlog.broker.peers import ANY_REPLICA
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
@@ -28,7 +28,7 @@ def handle(request: Any, context: RequestContext) -> Any:
                 topic=topic.topic,
                 partitions=tuple(
                     _end_of_copy(topic.topic, query, context)
-                    if request.replica_id == ANY_COPY
+                    if request.replica_id == ANY_REPLICA
                     else _end_offset(topic.topic, query, context)
                     for query in topic.partitions
                 ),
@@ -57,7 +57,7 @@ def _end_of_copy(topic: str, query: Any, context: RequestContext) -> Any:
     row = messages.offset_for_leader_epoch.EpochEndOffset(
         partition=query.partition, leader_epoch=-1, end_offset=-1
     )
-    log = context.services.partitions.copy_of(topic, query.partition)
+    log = context.services.partitions.replica_log(topic, query.partition)
     if log is None:
         row.error_code = ErrorCode.unknown_topic_or_partition
     else:

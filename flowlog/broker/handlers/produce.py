@@ -36,7 +36,7 @@ from flowlog.broker.handlers.common.transaction_gate import (
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.verification import Verification
 from flowlog.broker.storage.files.file_system import Buffer
-from flowlog.broker.storage.record_reading import TooLongHereError
+from flowlog.broker.storage.record_reading import NeedsThreadError
 from flowlog.errors import KafkaError
 from flowlog.records.batch import RejectedRecordsError
 from flowlog.wire.produce import (
@@ -152,7 +152,7 @@ async def _finish(
             try:
                 _check_still_leader(partition)
                 _append(partition, records, row, context, uncommitted, verification)
-            except TooLongHereError:
+            except NeedsThreadError:
                 now_ms = context.services.clock.now_ms()
                 conformed = await partition.log.conform(records, now_ms=now_ms)
                 _check_still_leader(partition)
@@ -269,7 +269,7 @@ def _append_topic(
                 deferred.append(Deferred(partition, records, row, verification))
             else:
                 _append(partition, records, row, context, uncommitted, verification)
-        except TooLongHereError:
+        except NeedsThreadError:
             assert partition is not None
             assert records is not None
             deferred.append(Deferred(partition, records, row, verification))
