@@ -1,7 +1,7 @@
-"""`flowlog app`: what an app has on a cluster, and how to have it compute everything anew.
+"""`flowlog app`: describe an app's resources on a cluster, reset it, or rebuild it.
 
-APP is the app's code (module:attr or file.py[:attr]), or just its name. With the code it is known
-which topics are the app's; by name alone, they are told by theirs.
+APP is the app's code (module:attr or file.py[:attr]), or just its name. The code lists the app's
+topics exactly; without it, they are recognised by their names.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import click
 from flowlog.errors import ConfigError, FlowlogError
 
 from . import options
-from .app_rebuild import note_what_is_gone, rebuild_command
+from .app_rebuild import rebuild_command, warn_of_deleted_records
 from .apps import load_app
 from .commands import Group, confirm
 from .output import Column, emit, emit_document, table_section
@@ -65,7 +65,7 @@ def describe_command(app: str) -> None:
 
     chosen = options.current()
     cluster = chosen.cluster()
-    name, topology = _found(cluster, app)
+    name, topology = _resolve_app(cluster, app)
     inventory = take_inventory(cluster, name, topology)
     members = members_of(cluster, name)
     if topology is None:
@@ -140,12 +140,12 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
         raise ConfigError(f"--to {position}: an app begins at start, end or @TIME")
     if not _is_code(app) and begin.anchor is not Anchor.START:
         raise ConfigError(
-            f"--to {position} needs the app's code, which says what it reads",
+            f"--to {position} needs the app's code to find its input topics",
             hint="give APP as module:attr or file.py",
         )
     chosen = options.current()
     cluster = chosen.cluster()
-    name, topology = _found(cluster, app)
+    name, topology = _resolve_app(cluster, app)
     inventory = take_inventory(cluster, name, topology)
     plan = plan_reset(cluster, inventory, begin, topology=topology, state_dir=Path(state_dir))
     if plan.is_empty:
@@ -157,7 +157,7 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
             + chosen.completed(f"flowlog topics delete {' '.join(inventory.unused_topics)}")
         )
     if begin.anchor is Anchor.START:
-        note_what_is_gone(chosen, plan.sources)
+        warn_of_deleted_records(chosen, plan.sources)
     if dry_run:
         return
     if not yes:
@@ -170,10 +170,10 @@ def _is_code(app: str) -> bool:
     return ":" in app or app.endswith(".py")
 
 
-def _found(cluster: Any, app: str) -> tuple[str, Topology | None]:
-    """What the app's things are named after, and its topology where its code is given.
+def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
+    """The application id, and the topology if the app's code is given.
 
-    A mere name means the version that is live.
+    A bare name means the live version.
     """
     from flowlog.streams.runtime.versions.log import VersionLog
     from flowlog.streams.topology.names import application_id
@@ -268,7 +268,7 @@ def _topic_rows(inventory: Inventory, topology: Topology | None) -> list[dict[st
 def _problem_rows(
     cluster: Any, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
-    """What a worker would stop with at its start; needs the code."""
+    """The errors that would keep a worker from starting; needs the app's code."""
     from flowlog.streams.runtime.admin.start_checks import moved_offsets, problems
 
     if topology is None:

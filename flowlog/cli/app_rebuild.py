@@ -57,7 +57,9 @@ def rebuild_command(
 
     parse_http(http)
     if ":" not in app and not app.endswith(".py"):
-        raise ConfigError(f"{app!r} is no code", hint="give APP as module:attr or file.py")
+        raise ConfigError(
+            f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
+        )
     loaded = load_app(app)
     chosen = options.current()
     folder = Path(state_dir)
@@ -75,7 +77,7 @@ def rebuild_command(
             f"only version {plan.version} reads {', '.join(plan.new_sources)}: nothing is written for"
             " records that are there before the switch"
         )
-    note_what_is_gone(chosen, (*plan.sources, *plan.new_sources))
+    warn_of_deleted_records(chosen, (*plan.sources, *plan.new_sources))
     if dry_run:
         return
     if not yes:
@@ -84,13 +86,13 @@ def rebuild_command(
     _run(chosen, rebuild, plan, loaded, own_folder, http, app)
 
 
-def note_what_is_gone(chosen: options.Options, sources: Sequence[str]) -> None:
-    """Say from which topics records have been deleted that the old tables may have counted."""
+def warn_of_deleted_records(chosen: options.Options, sources: Sequence[str]) -> None:
+    """Warn about input topics that have lost records which the old tables may have counted."""
     from flowlog.streams.runtime.admin.reset import shortened
 
     cluster = chosen.cluster()
     for topic in shortened(cluster, [name for name in sources if name in cluster.topic_names()]):
-        chosen.note(f"the first records of {topic} are gone: the new tables will be without them")
+        chosen.note(f"the first records of {topic} were deleted: the new tables will lack them")
 
 
 def _plan_rows(plan: RebuildPlan) -> list[dict[str, Any]]:
@@ -114,19 +116,19 @@ def _abort(chosen: options.Options, rebuild: Rebuild, *, dry_run: bool) -> None:
         chosen.note(f"would delete the state of version {versions.next} of {rebuild.app}")
     else:
         rebuild.abort()
-        chosen.note(f"version {versions.next} of {rebuild.app} is given up")
+        chosen.note(f"aborted the rebuild of version {versions.next} of {rebuild.app}")
 
 
 def _finish(chosen: options.Options, rebuild: Rebuild, *, yes: bool, dry_run: bool) -> None:
-    """The switch was made, and the command interrupted after it."""
+    """Finish a rebuild that was interrupted after the switch."""
     versions = rebuild.versions()
     rows = [{"action": "delete", "kind": "topic", "name": topic} for topic in versions.leftover]
     emit(chosen, PLAN_COLUMNS, rows)
     if dry_run:
         return
-    warning = f"version {versions.live} of {rebuild.app} is live; this deletes what"
+    warning = f"version {versions.live} of {rebuild.app} is live; this deletes the state of"
     if not yes:
-        confirm(rebuild.app, f"{warning} version {versions.replaced} had")
+        confirm(rebuild.app, f"{warning} version {versions.replaced}")
     rebuild.clean_up()
     chosen.note(f"version {versions.replaced} of {rebuild.app} is deleted")
 
@@ -140,7 +142,7 @@ def _run(
     http: str,
     app: str,
 ) -> None:
-    """Build, switch over, delete the old version, and work until somebody else does."""
+    """Build, switch over, delete the old version, and run until another worker starts."""
     from flowlog.streams.runtime.worker import Worker
     from flowlog.streams.state.rocks import delete_stores
 
@@ -153,23 +155,23 @@ def _run(
         client_config=dict(settings.properties),
     )
     with stop_event() as stop:
-        beside, is_live = _Beside(worker, stop), False
+        thread, is_live = _WorkerThread(worker, stop), False
         try:
             rebuild.begin(plan)
-            beside.start()
-            rebuild.lead(beside.pause)
+            thread.start()
+            rebuild.lead(thread.pause)
             is_live = True
             chosen.note(f"version {plan.version} of {plan.app} is live")
             _clean_up(chosen, rebuild, app)
             command = chosen.completed(f"flowlog worker {app}")
             chosen.note(f"this worker keeps running until another one starts: {command}")
             while not stop.is_set() and not rebuild.has_other_workers():
-                beside.pause(1.0)
+                thread.pause(1.0)
         except KeyboardInterrupt:
             if not is_live:
                 raise
         finally:
-            beside.stop()
+            thread.stop()
             _give_up(chosen, rebuild, app)
             if state_dir.is_dir():
                 delete_stores(state_dir)
@@ -178,27 +180,27 @@ def _run(
 def _clean_up(chosen: options.Options, rebuild: Rebuild, app: str) -> None:
     try:
         rebuild.clean_up()
-    except FlowlogError as error:  # the new version works all the same
+    except FlowlogError as error:  # the new version works regardless
         command = chosen.completed(f"flowlog app rebuild {app}")
         chosen.note(f"the old version is not deleted yet: {error}; later: {command}")
 
 
 def _give_up(chosen: options.Options, rebuild: Rebuild, app: str) -> None:
-    """Unless the switch was made: let the old version know that it goes on alone."""
+    """Abort the rebuild unless the switch was made; the old version keeps running."""
     try:
         if rebuild.abort(only_own=True):
-            chosen.note("given up; the old version goes on")
+            chosen.note("rebuild aborted; the old version keeps running")
     except FlowlogError as error:
         command = chosen.completed(f"flowlog app rebuild {app} --abort")
-        chosen.note(f"the old version goes on; to delete the state of the new one: {command}")
+        chosen.note(f"the old version keeps running; to delete the state of the new one: {command}")
         chosen.note(f"it was not deleted yet: {error}")
 
 
-class _Beside:
+class _WorkerThread:
     """The new version's worker, in a thread of its own."""
 
     def __init__(self, worker: Worker, asked: threading.Event) -> None:
-        """`asked`: set when the person wants to stop."""
+        """`asked`: set when the user requests a stop."""
         self._worker = worker
         self._asked = asked
         self._stop = threading.Event()
@@ -212,8 +214,8 @@ class _Beside:
         """Wait.
 
         Raises:
-            KeyboardInterrupt: the person wants to stop.
-            Exception: what the worker ended with.
+            KeyboardInterrupt: the user requested a stop.
+            Exception: the error that stopped the worker.
         """
         if self._asked.wait(seconds):
             raise KeyboardInterrupt

@@ -72,7 +72,7 @@ def load_app(text: str) -> Any:
     """Import the module and return its app.
 
     Raises:
-        FlowlogError: APP_NOT_FOUND (no such module or attribute, or it is no app), APP_FAILED
+        FlowlogError: APP_NOT_FOUND (no such module or attribute, or it is not an app), APP_FAILED
             (importing it raised).
     """
     target = parse_target(text)
@@ -132,7 +132,7 @@ def _pick(module: ModuleType, target: AppTarget) -> Any:
         raise FlowlogError(
             f"{target.module} has no app named {target.attribute!r}",
             code=NOT_FOUND,
-            hint=f"did you mean {close[0]!r}?" if close else "it makes no fl.App",
+            hint=f"did you mean {close[0]!r}?" if close else "it defines no fl.App",
         )
     if "app" in apps:
         return apps["app"]
@@ -141,7 +141,7 @@ def _pick(module: ModuleType, target: AppTarget) -> Any:
         return next(iter(apps.values()))
     if not apps:
         raise FlowlogError(
-            f"{target.module} makes no app", code=NOT_FOUND, hint='as in app = fl.App("shop")'
+            f"{target.module} defines no app", code=NOT_FOUND, hint='as in app = fl.App("shop")'
         )
     names = ", ".join(sorted(distinct.values()))
     raise FlowlogError(
@@ -150,7 +150,7 @@ def _pick(module: ModuleType, target: AppTarget) -> Any:
 
 
 def is_app(value: object) -> bool:
-    """Whether the value is an `fl.App`, told without importing the streams package."""
+    """Whether the value is an `fl.App`, checked without importing the streams package."""
     return any(
         base.__name__ == "App" and base.__module__.startswith("flowlog.")
         for base in type(value).__mro__
@@ -187,7 +187,7 @@ def _short(filename: str | None) -> str:
 
 
 class _import_path:
-    """While inside, and afterwards: modules in the folder can be imported, as `python -m` does."""
+    """Makes the folder's modules importable, as `python -m` does; not undone on exit."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = str(folder)

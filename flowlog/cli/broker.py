@@ -31,10 +31,10 @@ def broker_properties(
     file: Path | None,
     environ: Mapping[str, str],
 ) -> dict[str, str]:
-    """All settings as text by Kafka's name; the command line goes before environment and file.
+    """All settings as text by Kafka's name; the command line overrides environment and file.
 
     Raises:
-        ConfigError: the file cannot be read or holds something that is no setting.
+        ConfigError: the file cannot be read or holds something that is not a setting.
     """
     from_file = {} if file is None else read_file(file, environ)
     return {**from_file, **dict(environment_properties(environ)), **dict(given)}
@@ -59,7 +59,7 @@ def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
     """The settings under `[broker]`, as text.
 
     Raises:
-        ConfigError: not TOML, an unknown section, a value that is no setting, an unset variable.
+        ConfigError: not TOML, an unknown section, an invalid value, an unset variable.
     """
     import tomllib
 
@@ -72,7 +72,7 @@ def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
             close = get_close_matches(section, _SECTIONS, n=1)
             raise ConfigError(
                 f"{path}: unknown section {section!r}",
-                hint=f"did you mean {close[0]!r}?" if close else "settings stand under [broker]",
+                hint=f"did you mean {close[0]!r}?" if close else "settings go under [broker]",
             )
     broker = document.get("broker", {})
     if not isinstance(broker, dict):
@@ -198,19 +198,19 @@ def command(
     settings = broker_properties(given, file=find_file(file), environ=os.environ)
     if not insecure:
         refuse_open_listener(settings)
-    from .processes.several_brokers import run_several, warn_of_others
+    from .processes.several_brokers import run_several, warn_if_started_alone
 
     if processes > 1:
         return run_several(processes, settings, _repeated(file, properties, insecure=insecure))
     gc.set_threshold(100_000)  # Imports make many objects and little garbage.
     from flowlog.broker.main import run_broker
 
-    warn_of_others(settings)
+    warn_if_started_alone(settings)
     return run_broker(settings)
 
 
 def _repeated(file: str | None, properties: Iterable[str], *, insecure: bool) -> list[str]:
-    """What every one of several brokers is to be told, too."""
+    """The arguments to pass to every broker process."""
     arguments = [] if file is None else ["--config", file]
     arguments += ["--insecure"] * insecure
     if (level := options.current().log_level) != "":
@@ -229,7 +229,7 @@ def _flags(
     voters: str | None,
     join: str | None,
 ) -> Iterator[tuple[str, str]]:
-    """The flags in Kafka's spelling; only those given, so that file and environment count."""
+    """The given flags as Kafka settings; the file and environment supply the rest."""
     if node_id is not None:
         yield "node.id", str(node_id)
     if listen is not None:

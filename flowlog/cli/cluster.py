@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from flowlog.client.placement import Replicas, TopicPartition
     from flowlog.client.settings import Address
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 IN_SYNC: Final = "min.insync.replicas"
 SAY_S: Final = 10.0
 
@@ -164,28 +164,28 @@ def health_command(watch: bool, exit_when_healthy: bool, limit_s: float | None) 
     if not watch:
         with _admin(chosen) as admin:
             problems = admin.describe().problems(SystemClock().now_ms())
-        _tell_health(chosen, problems)
+        _print_health(chosen, problems)
         return ExitCode.UNHEALTHY if problems else ExitCode.OK
     deadline_s = None if limit_s is None else time.monotonic() + limit_s
     before: list[Problem] | None = None
     while True:
-        problems = _problems_or_silence(chosen)
+        problems = _watched_problems(chosen)
         if problems != before:
             if problems and not chosen.output:
                 kinds = Counter(problem.problem for problem in problems)
                 print(", ".join(f"{count} {kind}" for kind, count in kinds.items()), flush=True)
             else:
-                _tell_health(chosen, problems)
+                _print_health(chosen, problems)
             before = problems
         if not problems and exit_when_healthy:
             return ExitCode.OK
         if deadline_s is not None and time.monotonic() >= deadline_s:
             return ExitCode.UNHEALTHY if problems else ExitCode.OK
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def _problems_or_silence(chosen: Options) -> list[Problem]:
-    """While it is watched, a cluster that does not answer is one more problem."""
+def _watched_problems(chosen: Options) -> list[Problem]:
+    """With --watch, an unreachable cluster is reported as a problem instead of an error."""
     from flowlog.client.cluster_admin import Problem
     from flowlog.client.errors import ClientError
 
@@ -196,7 +196,7 @@ def _problems_or_silence(chosen: Options) -> list[Problem]:
         return [Problem("no-answer", chosen.settings().bootstrap, str(error))]
 
 
-def _tell_health(chosen: Options, problems: Sequence[Problem]) -> None:
+def _print_health(chosen: Options, problems: Sequence[Problem]) -> None:
     rows = [problem._asdict() for problem in problems]
     if rows or chosen.output in ("json", "csv"):
         emit(chosen, PROBLEM_COLUMNS, rows)
@@ -209,7 +209,7 @@ def _tell_health(chosen: Options, problems: Sequence[Problem]) -> None:
 @click.argument("node", type=int, required=False)
 @click.option("--apply", is_flag=True, help="Change it; without this only the plan is shown.")
 @click.option(
-    "--address", metavar="HOST:PORT", help="With add: the controller listener of an Apache Kafka."
+    "--address", metavar="HOST:PORT", help="With add: an Apache Kafka node's controller listener."
 )
 def quorum_command(change: str | None, node: int | None, apply: bool, address: str | None) -> None:
     """Show the metadata quorum and each node's lag.
@@ -230,7 +230,7 @@ def quorum_command(change: str | None, node: int | None, apply: bool, address: s
 def _change_quorum(
     chosen: Options, node: int, address: str | None, *, is_added: bool, apply: bool
 ) -> None:
-    """A node that votes with the folder of an earlier life loses that vote before it gets a new one."""
+    """Add or remove a voter. A voter with an outdated directory id is removed, then added again."""
     from flowlog.client.settings import ClientSettings
 
     with _admin(chosen) as admin:
@@ -242,7 +242,7 @@ def _change_quorum(
             return
         if voter is None and not (is_added and other):
             raise FlowlogError(
-                f"node {node} does not {'follow' if is_added else 'keep'} the metadata",
+                f"node {node} is not {'an observer' if is_added else 'a voter'} of the metadata quorum",
                 code="NODE_NOT_FOUND",
                 hint="start it with --join first" if is_added else "",
                 try_command="flowlog cluster quorum",
@@ -252,7 +252,7 @@ def _change_quorum(
             addresses[node] = ClientSettings(address).addresses()[0]
         if is_added and not (node in addresses and admin.is_controller(addresses[node])):
             raise FlowlogError(
-                f"it is not known where node {node} listens as a controller",
+                f"the controller listener of node {node} is unknown",
                 code="NOT_A_CONTROLLER",
                 hint="give its controller listener with --address HOST:PORT",
             )
@@ -276,11 +276,13 @@ def _change_quorum(
         if is_added:
             _add_voter(admin, node, addresses[node], chosen.settings().timeout_s)
     spare = (len(after) - 1) // 2
-    chosen.note(f"{plural(len(after), 'node')} keep the metadata; {spare} of them may die")
+    chosen.note(
+        f"the quorum has {plural(len(after), 'voter')} and tolerates {plural(spare, 'failure')}"
+    )
 
 
 def _add_voter(admin: ClusterAdmin, node: int, address: Address, timeout_s: float) -> None:
-    """A new node needs a moment until it counts: the leader refuses it so long."""
+    """Add a voter, with retries: the leader briefly refuses a new node."""
     from flowlog.client.errors import ClientError
 
     deadline_s = time.monotonic() + timeout_s
@@ -291,7 +293,7 @@ def _add_voter(admin: ClusterAdmin, node: int, address: Address, timeout_s: floa
         except ClientError as error:
             if error.code != "REQUEST_TIMED_OUT" or time.monotonic() > deadline_s:
                 raise
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
 def _show_quorum(chosen: Options) -> None:
@@ -344,7 +346,7 @@ def leaders_command(dry_run: bool) -> None:
             for one in admin.describe().partitions
             if one.leader not in (None, one.replicas[0])
         }
-        outcomes = admin.elect_first_replicas(wanted) if wanted and not dry_run else {}
+        outcomes = admin.elect_preferred_leaders(wanted) if wanted and not dry_run else {}
     rows = [
         {
             "topic": one.topic,
@@ -363,7 +365,7 @@ def _parse_rate(_context: click.Context, _parameter: click.Parameter, text: str)
         return None
     rate = parse_size(text.removesuffix("/s"))
     if not rate:
-        raise click.BadParameter(f"{text!r} is no rate: give bytes a second, such as 50MB")
+        raise click.BadParameter(f"{text!r} is not a rate: give bytes a second, such as 50MB")
     return rate
 
 
@@ -399,7 +401,7 @@ def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | 
         moves = _plan(state, leaving=nodes)
         _emit_plan(chosen, state, moves)
         if not plan:
-            _carry_out(chosen, admin, moves, wait=wait, throttle=throttle)
+            _reassign(chosen, admin, moves, wait=wait, throttle=throttle)
             for node in nodes if wait else ():
                 chosen.note(f"broker {node} has no partitions any more")
 
@@ -429,13 +431,13 @@ def reassign_command(
             if moves:
                 admin.reassign({(move.topic, move.partition): None for move in moves})
                 admin.remove_throttle()
-            chosen.note(f"called off {plural(len(moves), 'move')}")
+            chosen.note(f"cancelled {plural(len(moves), 'reassignment')}")
             return
         state = admin.describe()
         wanted = _plan(state, copies=copies)
         _emit_plan(chosen, state, wanted)
         if apply:
-            _carry_out(chosen, admin, wanted, wait=wait, throttle=throttle)
+            _reassign(chosen, admin, wanted, wait=wait, throttle=throttle)
             if copies > 1 and wait:
                 admin.set_for_all_brokers(IN_SYNC, str((copies + 1) // 2))
         elif wanted:
@@ -447,7 +449,7 @@ def reassign_command(
 @command.command("throttle")
 @click.argument("rate", callback=_parse_rate)
 def throttle_command(rate: int | None) -> None:
-    """Limit the moves that are going on to RATE bytes a second for each broker, such as 50MB.
+    """Limit ongoing reassignments to RATE bytes a second for each broker, such as 50MB.
 
     off removes the limit.
     """
@@ -459,7 +461,7 @@ def throttle_command(rate: int | None) -> None:
         elif moves := admin.moves():
             _throttle(chosen, admin, {(m.topic, m.partition): m.adding for m in moves}, rate)
         else:
-            chosen.note("nothing was changed: no partition moves")
+            chosen.note("nothing was changed: no reassignment is in progress")
 
 
 def _throttle(
@@ -467,18 +469,18 @@ def _throttle(
 ) -> None:
     admin.throttle(wanted, rate)
     chosen.note(
-        f"throttled to {short_size(rate)}/s for each broker. Unless drain or reassign waits until "
-        "the moves end, run flowlog cluster throttle off then"
+        f"throttled to {short_size(rate)}/s for each broker. Unless drain or reassign is waiting, "
+        "run flowlog cluster throttle off when the reassignments finish"
     )
 
 
 def _plan(
     state: ClusterState, *, leaving: Sequence[int] = (), copies: int = 1
 ) -> dict[TopicPartition, Replicas]:
-    """What should move, to brokers that are there; `leaving`: only what these brokers have.
+    """Plan reassignments to live brokers; with `leaving`, move only those brokers' replicas.
 
     Raises:
-        FlowlogError: a move is going on, or there are not enough brokers.
+        FlowlogError: a reassignment is in progress, or there are not enough brokers.
     """
     from flowlog.client.placement import plan_placement
 
@@ -513,7 +515,7 @@ def _emit_plan(
     emit(chosen, PLAN_COLUMNS, rows)
 
 
-def _carry_out(
+def _reassign(
     chosen: Options,
     admin: ClusterAdmin,
     wanted: Mapping[TopicPartition, Replicas],
@@ -521,24 +523,26 @@ def _carry_out(
     wait: bool,
     throttle: int | None,
 ) -> None:
-    """Move partitions; then the first of the new replicas lead them."""
+    """Reassign the partitions, then elect their preferred leaders."""
     if not wanted:
         return
     if throttle is not None:
         _throttle(chosen, admin, wanted, throttle)
     admin.reassign(wanted)
     if not wait:
-        chosen.note(f"{plural(len(wanted), 'partition')} move; flowlog cluster info shows them")
+        chosen.note(
+            f"reassigning {plural(len(wanted), 'partition')}; flowlog cluster info shows them"
+        )
         return
     said_s = time.monotonic()
     while left := [move for move in admin.moves() if (move.topic, move.partition) in wanted]:
         if time.monotonic() - said_s >= SAY_S:
             said_s = time.monotonic()
-            chosen.note(f"{len(left)} of {plural(len(wanted), 'partition')} still move")
-        time.sleep(LOOK_S)
+            chosen.note(f"{len(left)} of {plural(len(wanted), 'partition')} still moving")
+        time.sleep(POLL_S)
     if not admin.moves():
         admin.remove_throttle()  # It may have been set while this waited.
-    admin.elect_first_replicas(wanted)
+    admin.elect_preferred_leaders(wanted)
 
 
 @command.command("unregister")
@@ -551,4 +555,4 @@ def unregister_command(node: int, yes: bool) -> None:
         if not yes:
             confirm(str(node), f"this unregisters broker {node}")
         admin.unregister(node)
-    chosen.note(f"broker {node} is forgotten")
+    chosen.note(f"broker {node} is unregistered")

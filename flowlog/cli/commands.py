@@ -1,6 +1,6 @@
 """Command classes: common options everywhere, sub-commands imported only when they are called.
 
-`flowlog --help` must come at once, so a group knows its commands by name, module and one line of
+`flowlog --help` must be fast, so a group knows its commands by name, module and one line of
 help; the module, and what it imports, is loaded for the command that runs.
 """
 
@@ -52,7 +52,7 @@ class Command(click.Command):
 
 
 class LocalCommand(Command):
-    """A command that asks no broker."""
+    """A command that does not connect to a broker."""
 
     connects = False
 
@@ -119,7 +119,7 @@ class Group(click.Group):
 def _common(*, connects: bool, prints: bool) -> list[click.Parameter]:
     connection = options.connection_options() if connects else []
     output = options.output_options() if prints else []
-    return [*connection, *output, *options.talk_options()]
+    return [*connection, *output, *options.verbosity_options()]
 
 
 def _format_options(
@@ -138,7 +138,7 @@ def _format_options(
 
 
 def confirm(name: str, warning: str) -> None:
-    """Have the person type the name; without a terminal, refuse.
+    """Ask the user to type the name; without a terminal, refuse.
 
     Raises:
         FlowlogError: CONFIRMATION_NEEDED.

@@ -29,7 +29,7 @@ _POLL_S: Final = 0.2
 
 
 class Tail:
-    """Takes records from a reader until enough came or every partition reached its end."""
+    """Prints records until the count is reached or every partition is at its end."""
 
     def __init__(
         self, count: int | None, wanted: Callable[[ReceivedRecord], bool], show: RecordPrinter
@@ -42,7 +42,7 @@ class Tail:
         self._size_bytes = 0
 
     def run(self, reader: RecordReader, ends: dict[Partition, int] | None) -> None:
-        """Print until done; `ends` are exclusive, None reads on for ever."""
+        """Print until done; `ends` are exclusive, None reads forever."""
         open_ends = None if ends is None else dict(ends)
         while open_ends is None or open_ends:
             for record in self._poll(reader, open_ends):
@@ -99,7 +99,7 @@ def _close(reader: RecordReader, open_ends: dict[Partition, int], partition: Par
 def _close_if_reached(
     reader: RecordReader, open_ends: dict[Partition, int] | None, partition: Partition
 ) -> None:
-    """At a partition's end: control records may fill it up to the end that was asked for."""
+    """Handle partition EOF: the last offsets before the requested end may be control records."""
     if open_ends is None or partition not in open_ends:
         return
     if reader.positions([partition])[partition] >= 0:
@@ -204,7 +204,7 @@ def _partitions(cluster: Any, topics: tuple[str, ...], numbers: tuple[int, ...])
                 raise ClientError(
                     f"topic {topic!r} has no partition {number}",
                     code="PARTITION_NOT_FOUND",
-                    hint=f"it has {len(existing)}, from 0",
+                    hint=f"it has {len(existing)}, numbered from 0",
                 )
     return [
         Partition(t, n)
@@ -217,7 +217,7 @@ def _partitions(cluster: Any, topics: tuple[str, ...], numbers: tuple[int, ...])
 def _bounds(
     cluster: Any, wanted: list[Partition], start: str, stop: str | None
 ) -> tuple[dict[Partition, int], dict[Partition, int] | None]:
-    """Where each partition starts, and where those end that have anything to read."""
+    """Start and end offsets; with `stop`, partitions with nothing to read are omitted."""
     from flowlog.client.positions import resolve
 
     starts = resolve(cluster, _position(start), wanted)

@@ -68,7 +68,7 @@ def command(seconds: float | None, speed: float | None, port: int) -> int:
 
 
 class _Guard:
-    """While inside, a child that ends interrupts the main thread, which is busy drawing."""
+    """A context manager that interrupts the main thread (busy drawing) when a child exits."""
 
     def __init__(self, session: DevSession) -> None:
         self.ended: ChildExited | None = None
@@ -94,10 +94,10 @@ class _Guard:
 
 
 def _child_failed(event: ChildExited, log: IO[bytes]) -> FlowlogError:
-    """The error to raise, with what the child said last as the hint."""
+    """The error to raise, with the child's error line or last line as the hint."""
     log.seek(0)
     lines = log.read().decode("utf-8", "replace").strip().splitlines()
     said = next((line for line in lines if line.startswith("error[")), lines[-1] if lines else "")
     return FlowlogError(
-        f"the {event.name} ended with {event.exit_code}", code="DEMO_FAILED", hint=said
+        f"the {event.name} exited with {event.exit_code}", code="DEMO_FAILED", hint=said
     )

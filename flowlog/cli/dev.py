@@ -19,7 +19,7 @@ from flowlog.cli.processes.children import (
     Event,
     Events,
     FilesChanged,
-    StopAsked,
+    StopRequested,
     stop_signals,
 )
 from flowlog.cli.processes.session import DevSession, wait_event
@@ -32,7 +32,7 @@ from .exits import ExitCode
 
 
 def watch_folders(source: Path) -> list[Path]:
-    """The folders whose Python files make a reload, none below another's responsibility.
+    """The folders whose Python files trigger a reload; each is watched non-recursively.
 
     A file's own folder, without its sub-folders except packages: so an app in a home folder does
     not watch the whole disk.
@@ -171,16 +171,16 @@ class DevLoop:
     def _handle(self, event: Event) -> int | None:
         """React to one event; an exit code ends the loop."""
         match event:
-            case StopAsked():
+            case StopRequested():
                 return ExitCode.OK
             case ChildLine(name=name, text=text):
                 print(f"{name}: {text}", file=sys.stderr, flush=True)
             case FilesChanged(paths=paths):
                 self._reload(paths)
             case ChildExited(name="broker", exit_code=code):
-                raise FlowlogError(f"the broker ended with {code}", code="BROKER_FAILED")
+                raise FlowlogError(f"the broker exited with {code}", code="BROKER_FAILED")
             case ChildExited(name=name, exit_code=code) if name.startswith("broker-"):
-                _say(f"{name} ended with {code}; it starts again")
+                _say(f"{name} exited with {code}; restarting it")
                 self._session.start_broker(name)
             case ChildExited(child=child, exit_code=code) if child is self._session.worker:
                 return self._worker_ended(code)
@@ -196,9 +196,9 @@ class DevLoop:
     def _worker_ended(self, code: int) -> int | None:
         self._session.worker = None
         if not self._reloads:
-            _say(f"the app ended with {code}")
+            _say(f"the app exited with {code}")
             return ExitCode.FAILED if code else ExitCode.OK
-        _say(f"the app ended with {code}; it starts again when a file is saved")
+        _say(f"the app exited with {code}; it restarts when a file is saved")
         return None
 
 
@@ -221,7 +221,7 @@ def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> 
         else f"flowlog consume TOPIC --from start{suffix}"
     )
     rows += [("try" if number == 0 else "", text) for number, text in enumerate(tries)]
-    rows.append(("stop", "Ctrl-C; twice, at once"))
+    rows.append(("stop", "Ctrl-C; twice to stop immediately"))
     lines = [f"flowlog {flowlog.__version__} dev", ""]
     lines += [f"  {label:<8} {text}" for label, text in rows]
     return "\n".join([*lines, ""])
@@ -232,7 +232,7 @@ def _http_suffix(session: DevSession) -> str:
 
 
 def _second_stop_kills(session: DevSession) -> None:
-    """While stopping in order, Ctrl-C means now: the default handlers raise in the main thread."""
+    """During a graceful shutdown, a second Ctrl-C or SIGTERM kills everything immediately."""
 
     def kill(_number: int, _frame: object) -> None:
         session.kill()

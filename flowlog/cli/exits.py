@@ -49,7 +49,7 @@ def exit_code(error: BaseException) -> ExitCode:
 
 
 def first_cause(error: Exception) -> Exception:
-    """What a task group wrapped: the first error raised on purpose in it, else the first."""
+    """Unwrap an exception group: its first `FlowlogError`, else its first error."""
     if not isinstance(error, ExceptionGroup):
         return error
     known, _rest = error.split(FlowlogError)
@@ -57,7 +57,7 @@ def first_cause(error: Exception) -> Exception:
 
 
 def error_lines(error: BaseException) -> list[str]:
-    """The error as at most three lines: what happened, why perhaps, what to try."""
+    """The error as at most three lines: message, hint, command to try."""
     if isinstance(error, FlowlogError):
         return _lines(error.code, str(error), error.hint, error.try_command)
     if isinstance(error, OSError):

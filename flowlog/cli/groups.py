@@ -194,7 +194,7 @@ def delete_command(groups: tuple[str, ...], yes: bool) -> None:
 
 
 def _refuse_app(cluster: Any, group: str) -> None:
-    """An app's tables hold what it has read: with other offsets they would be wrong."""
+    """Refuse an app's group: its tables would no longer match its offsets."""
     from flowlog.errors import FlowlogError
     from flowlog.streams.runtime.kafka.positions import committed_positions
 

@@ -1,4 +1,4 @@
-"""Options that every command takes, before or after its name, and what they add up to.
+"""Options that every command takes, before or after its name.
 
 `flowlog -b HOST:PORT topics list` and `flowlog topics list -b HOST:PORT` mean the same; the
 innermost wins. Environment: FLOWLOG_BOOTSTRAP, FLOWLOG_TIMEOUT, NO_COLOR.
@@ -57,7 +57,7 @@ class Options:
         )
 
     def completed(self, command: str) -> str:
-        """A command that a person may try, with the address of the cluster that this one asks."""
+        """Add this run's bootstrap address to a suggested command that needs it."""
         words = command.split()
         is_complete = not self.bootstrap or {"-b", "--bootstrap", "--help"}.intersection(words)
         if (
@@ -70,14 +70,14 @@ class Options:
         return f"{command} -b {self.bootstrap}"
 
     def note(self, text: str) -> None:
-        """Say something beside the output: on standard error, not with --quiet."""
+        """Print a note on standard error, unless --quiet is given."""
         if not self.quiet:
             print(escaped(text), file=sys.stderr)
 
     def configure_logging(self, *, least: int = 0) -> None:
-        """Log to standard error: warnings; with -v what happens, with -vv all; with -q errors.
+        """Log to standard error. Level: warning; info with -v, debug with -vv, error with -q.
 
-        `least` is the verbosity that counts as none given.
+        `least` is the minimum verbosity.
         """
         verbosity = max(self.verbosity, least)
         level = _LEVELS[min(verbosity, 2)]
@@ -126,7 +126,7 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
 
 
 def _from_environment(context: click.Context, parameter: click.Parameter) -> bool:
-    """A variable is seen again at every level, and must not undo an option of an outer one."""
+    """Environment variables are read at every command level and must not override an outer flag."""
     assert parameter.name is not None
     return context.get_parameter_source(parameter.name) is ParameterSource.ENVIRONMENT
 
@@ -180,17 +180,17 @@ def output_options() -> list[click.Parameter]:
     ]
 
 
-def talk_options() -> list[click.Parameter]:
-    """How much is said beside the results."""
+def verbosity_options() -> list[click.Parameter]:
+    """Verbosity and colour."""
     return [
         _option("quiet", "-q", "--quiet", is_flag=True, help="Only errors on standard error."),
-        _option("verbosity", "-v", "--verbose", count=True, help="More; -vv with tracebacks."),
+        _option("verbosity", "-v", "--verbose", count=True, help="Log more; -vv adds tracebacks."),
         _option("no_color", "--no-color", is_flag=True, envvar="NO_COLOR", help="No colours."),
     ]
 
 
 def log_option() -> click.Parameter:
-    """How much a process that keeps running logs."""
+    """The log level of a long-running process."""
     return _option(
         "log_level",
         "--log-level",

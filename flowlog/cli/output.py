@@ -1,4 +1,4 @@
-"""Results as a table, JSON, JSON lines or CSV, with the same frozen field names in all of them.
+"""Results as a table, JSON, JSON lines or CSV, with the same stable field names in all of them.
 
 A table has lower-case headers, no lines, numbers to the right. Only on a terminal numbers are
 shortened (1.2k) and headers dimmed: a pipe gets plain digits.
@@ -31,7 +31,7 @@ _SHORT: Final[Mapping[str, Callable[[Any], str]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A field of the rows: its frozen name, and how a table shows it.
+    """A field of the rows: its stable name, and how a table shows it.
 
     `kind` is text, number (an id or offset: never shortened), count, bytes or seconds; a `wide`
     column is left out of `-o table`.
@@ -84,7 +84,7 @@ def emit_document(
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """What a table may do for a person's eyes."""
+    """Table formatting for terminals."""
 
     dim_header: bool = False
     shorten: bool = False

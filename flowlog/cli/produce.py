@@ -171,7 +171,7 @@ def _one_line() -> Generator[bytes, None, None]:
 
 
 def _lines(file: str, count: int | None) -> Generator[bytes, None, None]:
-    """Lines without their ends; a FILE starts again while `count` asks for more."""
+    """Lines without their newlines; with `count`, a FILE is read repeatedly."""
     if file == "-":
         yield from _stripped(sys.stdin.buffer)
         return

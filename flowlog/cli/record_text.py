@@ -1,7 +1,7 @@
 """Records as lines of text, both ways: plain lines, `-f` formats, JSON objects.
 
 The JSON form is the same for produce and consume, so `consume -o jsonl | produce --format jsonl`
-copies records. Key, value and header values are strings where they are UTF-8; others stand as
+copies records. Key, value and header values are strings where they are UTF-8; others appear as
 base64 in `key_base64` and so on. null is no key, or a tombstone.
 """
 
@@ -51,7 +51,7 @@ def compile_format(text: str) -> Callable[[ReceivedRecord], str]:
     """A function that writes a record in the format; a newline is added where none ends it.
 
     Raises:
-        ConfigError: a letter after % that means nothing.
+        ConfigError: an unknown letter after %.
     """
     text = re.sub(r"\\[nt0\\]", lambda match: _ESCAPES[match[0]], text)
     pieces: list[Callable[[ReceivedRecord], str]] = []
@@ -189,11 +189,11 @@ class RecordPrinter:
         self._out.flush()
 
     def close(self) -> None:
-        """Nothing is open at the end of lines."""
+        """Line output needs no terminator."""
 
 
 class JsonPrinter(RecordPrinter):
-    """One JSON document: a list that grows while records come."""
+    """One JSON list, written incrementally."""
 
     def __init__(self) -> None:
         super().__init__(record_json)

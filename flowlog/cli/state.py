@@ -20,9 +20,9 @@ from .commands import Group, LocalCommand
 from .output import Column, emit
 from .text import to_json
 
-_ANSWER_LIMIT_BYTES = 256 * 1024 * 1024
+_RESPONSE_LIMIT_BYTES = 256 * 1024 * 1024
 PAGE_ROWS: Final = 1000
-ANSWER_MARGIN_S: Final = 5.0
+RESPONSE_MARGIN_S: Final = 5.0
 
 http_option = click.option(
     "--http",
@@ -35,7 +35,7 @@ http_option = click.option(
 
 
 class StateGroup(Group):
-    """Its commands ask a worker, not a broker."""
+    """Its commands query a worker, not a broker."""
 
     command_class = LocalCommand
 
@@ -50,7 +50,7 @@ def command() -> None:
 def stores_command(http: str) -> None:
     """List the tables."""
     chosen = options.current()
-    rows = table_rows(ask(http, "/v1/tables", timeout_s=chosen.timeout_s or 10))
+    rows = table_rows(query_worker(http, "/v1/tables", timeout_s=chosen.timeout_s or 10))
     names = list(dict.fromkeys(name for row in rows for name in row))
     columns = [Column(name, _kind([row.get(name) for row in rows])) for name in names]
     emit(
@@ -60,8 +60,8 @@ def stores_command(http: str) -> None:
     )
 
 
-def question_options(command: Callable[..., None]) -> Callable[..., None]:
-    """What can be said with every question."""
+def query_options(command: Callable[..., None]) -> Callable[..., None]:
+    """The options that all queries share."""
     for option in (
         click.option(
             "--wait",
@@ -84,7 +84,7 @@ def question_options(command: Callable[..., None]) -> Callable[..., None]:
 @command.command("get")
 @click.argument("table")
 @click.argument("key")
-@question_options
+@query_options
 @http_option
 def get_command(
     table: str, key: str, http: str, stale_ok: bool, wait: str, **rows: str | None
@@ -92,7 +92,7 @@ def get_command(
     """Print what TABLE holds for KEY, as JSON."""
     chosen = options.current()
     path = f"/v1/tables/{quote(table, safe='')}/{quote(key, safe='')}"
-    answer = ask(http, path, _query(rows, stale_ok, wait), timeout_s=_timeout_s(wait))
+    answer = query_worker(http, path, _query(rows, stale_ok, wait), timeout_s=_timeout_s(wait))
     indent = 2 if chosen.output == "json" else None
     print(to_json(answer, indent=indent))
 
@@ -102,11 +102,11 @@ def get_command(
 @click.option("--prefix", help="Only keys that begin with this.")
 @click.option("--from-key", metavar="KEY", help="Only this key and those after it.")
 @click.option("--to-key", metavar="KEY", help="Only keys before this one.")
-@question_options
+@query_options
 @click.option(
-    "--limit", type=click.IntRange(min=1), default=100, show_default=True, help="At most so many."
+    "--limit", type=click.IntRange(min=1), default=100, show_default=True, help="Maximum entries."
 )
-@click.option("--all", "wants_all", is_flag=True, help="However many there are.")
+@click.option("--all", "wants_all", is_flag=True, help="Print all entries, ignoring --limit.")
 @click.option("--after", metavar="PLACE", help="Continue an earlier scan from this cursor.")
 @http_option
 def scan_command(
@@ -126,7 +126,7 @@ def scan_command(
     while wants_all or left > 0:
         query["limit"] = str(PAGE_ROWS if wants_all else min(left, PAGE_ROWS))
         path = f"/v1/tables/{quote(table, safe='')}"
-        answer = ask(http, path, query, timeout_s=_timeout_s(wait))
+        answer = query_worker(http, path, query, timeout_s=_timeout_s(wait))
         left -= len(answer["entries"])
         if chosen.output == "json":
             entries += answer["entries"]
@@ -149,34 +149,36 @@ def _query(rows: Mapping[str, str | None], stale_ok: bool, wait: str) -> dict[st
 
 
 def _timeout_s(wait: str) -> float:
-    """Longer than the worker waits: it can say what is wrong, this program cannot."""
-    return to_ms(wait) / 1000 + ANSWER_MARGIN_S
+    """Wait longer than the worker does, so that its more specific error arrives."""
+    return to_ms(wait) / 1000 + RESPONSE_MARGIN_S
 
 
 def table_rows(answer: Any) -> list[dict[str, Any]]:
-    """The entries of an answer: itself if a list, else its one list."""
+    """The entries of a response: the response itself if it is a list, else its only list."""
     if isinstance(answer, Mapping):
         lists = [value for value in answer.values() if isinstance(value, list)]
         answer = lists[0] if len(lists) == 1 else [answer]
     return [row if isinstance(row, dict) else {"name": row} for row in answer]
 
 
-def ask(http: str, path: str, query: Mapping[str, str] | None = None, *, timeout_s: float) -> Any:
-    """The worker's JSON answer.
+def query_worker(
+    http: str, path: str, query: Mapping[str, str] | None = None, *, timeout_s: float
+) -> Any:
+    """Query the worker and return its JSON response.
 
     Raises:
-        FlowlogError: CANNOT_CONNECT, TIMED_OUT, NOT_FOUND, or what the worker says.
+        FlowlogError: CANNOT_CONNECT, TIMED_OUT, NOT_FOUND, or the worker's error.
     """
     address = http.removeprefix("http://").rstrip("/")
     url = f"http://{address}{path}{'?' + urlencode(query) if query else ''}"
-    opener = build_opener(ProxyHandler({}))  # a worker is asked directly, whatever the proxy
+    opener = build_opener(ProxyHandler({}))  # bypass any proxy
     try:
         with opener.open(url, timeout=timeout_s) as response:
-            return json.loads(response.read(_ANSWER_LIMIT_BYTES))
+            return json.loads(response.read(_RESPONSE_LIMIT_BYTES))
     except HTTPError as error:
         raise _refused(error, address) from None
     except TimeoutError:
-        raise FlowlogError(f"no answer from {address}", code="TIMED_OUT") from None
+        raise FlowlogError(f"no response from {address}", code="TIMED_OUT") from None
     except URLError as error:
         reason = getattr(error.reason, "strerror", None) or str(error.reason)
         raise FlowlogError(
@@ -187,7 +189,7 @@ def ask(http: str, path: str, query: Mapping[str, str] | None = None, *, timeout
         ) from None
     except ValueError:
         raise FlowlogError(
-            f"{address} did not answer with JSON", code="BAD_ANSWER", hint="is that a worker?"
+            f"{address} did not respond with JSON", code="BAD_ANSWER", hint="is that a worker?"
         ) from None
 
 
@@ -197,7 +199,7 @@ def _refused(error: HTTPError, address: str) -> FlowlogError:
         fields = json.loads(body)
     except ValueError:
         fields = {}
-    text = _first(fields, ("message", "error", "detail")) or f"{address} answered {error.code}"
+    text = _first(fields, ("message", "error", "detail")) or f"{address} returned HTTP {error.code}"
     if error.code == 404:
         return FlowlogError(text, code="NOT_FOUND", try_command="flowlog state stores")
     hint = _first(fields, ("hint",))

@@ -1,4 +1,4 @@
-"""Values as people read them: counts, sizes, durations, and bytes that may be anything."""
+"""Human-readable counts, sizes, durations and arbitrary bytes."""
 
 from __future__ import annotations
 
@@ -47,17 +47,17 @@ def short_duration(seconds: float) -> str:
 
 
 def printable(text: str) -> str:
-    """Lines of text without what a terminal would obey: control characters come out escaped."""
+    """Escape control characters for a terminal, keeping tabs and newlines."""
     return escaped(text, keep="\t\n")
 
 
 def cell(value: object) -> str:
-    """A value as one cell of a table, whatever a client chose for it."""
+    """An untrusted value as a table cell: escaped and shortened."""
     return shortened(escaped(str(value)), CELL_MAX)
 
 
 def to_json(document: object, *, indent: int | None = None) -> str:
-    """JSON that a terminal can show: what is not printable stands as \\uXXXX, which means the same."""
+    """JSON that is safe for a terminal: unprintable characters are escaped as \\uXXXX."""
     text = json.dumps(document, indent=indent, ensure_ascii=False)
     if text.isprintable():
         return text
@@ -68,7 +68,7 @@ def to_json(document: object, *, indent: int | None = None) -> str:
 
 
 def bytes_as_text(data: bytes | None) -> str:
-    """UTF-8 where it is; else each odd byte as \\xNN; "" for None."""
+    """Decode as UTF-8, with invalid bytes as \\xNN; "" for None."""
     return "" if data is None else data.decode("utf-8", "backslashreplace")
 
 

@@ -35,7 +35,7 @@ GROUP_COLUMNS = (Column("group"), Column("state"), Column("lag", "count"))
 def describe_with_readers(
     cluster: Any, topic: str, *, all_settings: bool, groups: bool
 ) -> dict[str, Any]:
-    """All about a topic, under frozen names; raises TOPIC_NOT_FOUND."""
+    """A topic's full description, with stable field names; raises TOPIC_NOT_FOUND."""
     from flowlog.client.configs import ResourceKind, describe_settings
     from flowlog.client.topics import describe_topic
 
@@ -56,7 +56,7 @@ def describe_with_readers(
 
 
 def topic_sections(chosen: Options, document: Row) -> list[str]:
-    """A table for each list of the document that has something in it."""
+    """A table for each non-empty list in the document."""
     tables = [
         ("settings", SETTING_COLUMNS),
         ("partitions", PARTITION_COLUMNS),
@@ -76,7 +76,7 @@ def topic_summary(document: Row) -> list[str]:
         f"topic {document['topic']}",
         f"id {document['topic_id'] or '-'}",
         plural(document["partition_count"], "partition"),
-        f"{copies} {'copy' if copies == 1 else 'copies'}",
+        plural(copies, "replica"),
         f"at most {plural(document['records'], 'record')}",
     ]
 

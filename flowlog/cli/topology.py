@@ -19,7 +19,7 @@ Document = Mapping[str, Any]
 
 
 def as_text(document: Document) -> str:
-    """Indented lines: per part what it reads, a line for each step, what it writes; the stores."""
+    """Indented text: each sub-topology's sources, steps and sinks, then the stores."""
     lines = [f"app {document['app']}"]
     for part in document["sub_topologies"]:
         lines += ["", f"sub-topology {part['number']}"]
@@ -49,7 +49,7 @@ def _step_lines(steps: list[Document]) -> Iterator[str]:
 
 @dataclass(frozen=True, slots=True)
 class _Arrow:
-    """From one identifier to another; to a store no records flow, it is kept."""
+    """An edge between two identifiers; `flows` is false for an edge to a store."""
 
     start: str
     end: str
@@ -57,7 +57,7 @@ class _Arrow:
 
 
 class _Drawing:
-    """Identifiers and arrows: names may hold what a drawing language takes for its own."""
+    """Generated identifiers and arrows: names may contain a diagram language's own syntax."""
 
     def __init__(self, document: Document) -> None:
         self.parts = document["sub_topologies"]
@@ -74,7 +74,7 @@ class _Drawing:
         return self._steps[part["number"], name]
 
     def arrows(self) -> Iterator[_Arrow]:
-        """All of them, in the order of the graph."""
+        """All arrows, in graph order."""
         for part in self.parts:
             for step in part["steps"]:
                 me = self.step(part, step["name"])
@@ -141,7 +141,7 @@ def _dot(text: str) -> str:
 
 
 class TopologyCommand(LocalCommand):
-    """Has forms of its own instead of tables."""
+    """Has its own output formats instead of tables."""
 
     prints = False
 

@@ -58,7 +58,7 @@ def command() -> None:
 @click.option("-s", "--state", "states", multiple=True, help="Only in this state, as Ongoing.")
 @click.option("--producer-id", "producer_ids", multiple=True, type=int)
 @click.option(
-    "--longer-than", type=click.FloatRange(min=0), metavar="SECONDS", help="Running for longer."
+    "--longer-than", type=click.FloatRange(min=0), metavar="SECONDS", help="Minimum duration."
 )
 @click.option("--match", "pattern", metavar="REGEX", help="Only ids that match this pattern.")
 def list_command(
@@ -106,7 +106,7 @@ def describe_command(transactional_id: str) -> None:
 
 @command.command("describe-producers")
 @click.argument("topic")
-@click.option("-p", "--partition", type=click.IntRange(min=0), help="Only this one.")
+@click.option("-p", "--partition", type=click.IntRange(min=0), help="Only this partition.")
 def describe_producers_command(topic: str, partition: int | None) -> None:
     """Show the producers that a topic's partitions remember, and their open transactions."""
     chosen = options.current()
@@ -154,8 +154,8 @@ def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
 def abort_command(topic: str, partition: int, start_offset: int, yes: bool, force: bool) -> None:
     """Abort the transaction that is open in a partition from START_OFFSET on.
 
-    One that its coordinator knows of ends by itself, and may yet be committed in other
-    partitions: that is refused without --force.
+    If its coordinator knows the transaction, --force is required: it will end by itself, and may
+    still be committed in other partitions.
     """
     chosen = options.current()
     with _admin(chosen) as admin:
@@ -170,7 +170,7 @@ def abort_command(topic: str, partition: int, start_offset: int, yes: bool, forc
             )
         _open_at(admin, topic, partition, start_offset)  # It may have ended meanwhile.
         if not yes:
-            confirm(topic, f"aborting it hides its records in {topic}-{partition} for good")
+            confirm(topic, f"aborting it hides its records in {topic}-{partition} permanently")
         admin.abort(state)
     chosen.note(f"aborted in {topic}-{partition} from offset {start_offset} on")
 

@@ -77,7 +77,7 @@ def command(
         if state_memory is not None:
             from flowlog.streams.state.budget import StateMemory
 
-            StateMemory(state_memory)  # a mistake should be told once, not by every process
+            StateMemory(state_memory)  # report an invalid size once, not in every process
             more += ["--state-memory", state_memory]
         return _run_many(app, processes, state_dir, http, more)
     return _run_one(app, state_dir, http, standbys=standbys, state_memory=state_memory)
@@ -105,7 +105,7 @@ def _run_one(
     try:
         with stop_event() as stop:
             worker.run(stop)
-    except FlowlogError as error:  # only here it is known where the code is
+    except FlowlogError as error:  # only the CLI knows the app's path
         error.try_command = error.try_command.replace(" APP", f" {app}")
         raise
     return ExitCode.OK

@@ -1,8 +1,8 @@
-"""One cluster that answers: the connection check, metadata, and awaited admin futures.
+"""A connection to a cluster: the connection check, metadata, and waiting for admin futures.
 
 librdkafka hides why it cannot connect behind "broker transport failure" and waits out its whole
-time limit even when nothing listens. `Cluster` asks the sockets first, so that a wrong address
-fails at once, and keeps what librdkafka reports on the side, so that a refused password says so.
+timeout even when nothing listens. `Cluster` probes with a socket first, so a wrong address fails
+at once. It also collects librdkafka's error callbacks, so authentication failures are reported.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ _SAY_AFTER_S: Final = 2.0
 
 
 class Cluster:
-    """A cluster as an admin sees it. Cheap to make: the first call that needs a broker connects."""
+    """Admin access to a cluster. Cheap to create: it connects on first use."""
 
     def __init__(
         self, settings: ClientSettings, *, on_wait: Callable[[str], None] | None = None
     ) -> None:
-        """Nothing connects yet; `on_wait` is told once what a long wait is for."""
+        """Does not connect yet; `on_wait` is called once with the reason for a long wait."""
         self.settings = settings
         self._on_wait = on_wait
         self._admin: Any = None
@@ -84,17 +84,17 @@ class Cluster:
         from confluent_kafka import KafkaException
 
         try:
-            # librdkafka ends the request itself; the margin only guards against a lost answer.
+            # librdkafka times the request out; the margin only guards against a lost response.
             return future.result(self.timeout_s + 5)
         except KafkaException as error:
             raise client_error(error.args[0], doing) from None
         except TimeoutError:
-            raise ClientError(f"cannot {doing}: no answer", code="TIMED_OUT") from None
+            raise ClientError(f"cannot {doing}: no response", code="TIMED_OUT") from None
 
     def retry(self, call: Callable[[], T]) -> T:
         """Call again while it fails with a retriable error, up to the time limit.
 
-        A topic that was just made has no leader for a moment (NOT_LEADER_FOR_PARTITION).
+        A new topic has no leader for a moment (NOT_LEADER_FOR_PARTITION).
         """
         deadline = time.monotonic() + self.timeout_s
         while True:
@@ -132,7 +132,7 @@ class Cluster:
 
     def _maybe_say(self, waited_s: float) -> None:
         if self._on_wait is not None and waited_s >= _SAY_AFTER_S:
-            self._on_wait(f"waiting for {self.settings.bootstrap} to answer")
+            self._on_wait(f"waiting for {self.settings.bootstrap} to respond")
             self._on_wait = None
 
     def _raise_reported(self, error: KafkaError, *, final: bool) -> None:
@@ -147,7 +147,7 @@ class Cluster:
 
 
 def config_error(error: Exception) -> ConfigError:
-    """librdkafka's complaint about its configuration, as our error."""
+    """Convert a librdkafka configuration error."""
     reason = error.args[0]
     text = reason.str() if hasattr(reason, "str") else str(reason)
     return ConfigError(
@@ -175,5 +175,5 @@ def probe(addresses: tuple[Address, ...], timeout_s: float) -> None:
 
 def _reason(error: OSError) -> str:
     if isinstance(error, TimeoutError):
-        return "no answer"
+        return "no response"
     return (error.strerror or str(error)).lower()

@@ -1,4 +1,4 @@
-"""`ClusterAdmin`: the brokers of a cluster, who has and who leads what, and how that is changed."""
+"""`ClusterAdmin`: describes and changes a cluster's brokers, replicas, leaders and quorum."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ SET, DELETE = 0, 1
 SIDES: Final = ("leader", "follower")
 METADATA_LOG: Final = "__cluster_metadata"
 VOTERS_LISTENER: Final = "CONTROLLER"
-"""What Apache Kafka calls the listener of those who keep the metadata."""
+"""Apache Kafka's name for the controller listener."""
 NO_CONTROLLER: Final = frozenset({TIMED_OUT, CANNOT_CONNECT, "NOT_LEADER_OR_FOLLOWER"})
-"""How a broker answers, or does not, what only a controller knows."""
+"""The errors that controller requests get while there is no active controller."""
 LOST_DIRECTORY: Final = UUID(int=2)
-"""What a new node names as its folder until it may vote; Apache Kafka lists it for minutes."""
+"""The directory id of a new node until it may vote; Apache Kafka lists it for minutes."""
 SILENT_MS: Final = 10_000
-"""A voter asks for news twice a second."""
+"""A healthy voter fetches twice a second."""
 
 
 class Broker(NamedTuple):
-    """A broker that the cluster knows; it may be away."""
+    """A registered broker; `is_away` means fenced."""
 
     node_id: int
     address: Address
@@ -45,7 +45,7 @@ class Broker(NamedTuple):
 
 
 class PartitionState(NamedTuple):
-    """Who has a partition; `leader` is None while nobody leads it."""
+    """A partition's replicas; `leader` is None while it is offline."""
 
     topic: str
     partition: int
@@ -55,7 +55,7 @@ class PartitionState(NamedTuple):
 
 
 class Move(NamedTuple):
-    """A partition on its way to other replicas."""
+    """A partition reassignment in progress."""
 
     topic: str
     partition: int
@@ -73,7 +73,7 @@ class Problem(NamedTuple):
 
 
 class QuorumMember(NamedTuple):
-    """A node that keeps the metadata, or (no voter) a broker that reads it. None: not known."""
+    """A voter or an observer of the metadata quorum. None means unknown."""
 
     node_id: int
     is_voter: bool
@@ -81,10 +81,10 @@ class QuorumMember(NamedTuple):
     fetched_ms: int | None
     caught_up_ms: int | None
     directory_id: UUID | None
-    """Its data folder: with another one it is another voter."""
+    """Part of a voter's identity: with another data directory, the node is a different voter."""
 
     def is_away(self, now_ms: int) -> bool:
-        """Whether it has not asked for news lately."""
+        """Whether it has not fetched recently."""
         return now_ms - (self.fetched_ms or 0) > SILENT_MS
 
 
@@ -97,9 +97,9 @@ class QuorumState(NamedTuple):
     members: tuple[QuorumMember, ...]
 
     def problems(self, now_ms: int) -> list[Problem]:
-        """Voters that have not asked for news lately."""
+        """Voters that have not fetched recently."""
         return [
-            Problem("voter-away", f"node {member.node_id}", "it does not follow the metadata")
+            Problem("voter-away", f"node {member.node_id}", "it is not fetching the metadata log")
             for member in self.members
             if member.is_voter and member.node_id != self.leader and member.is_away(now_ms)
         ]
@@ -111,13 +111,13 @@ class ClusterState:
 
     cluster_id: str
     quorum: QuorumState | None
-    """None: no node leads the metadata."""
+    """None if the quorum has no leader."""
     brokers: tuple[Broker, ...]
     partitions: tuple[PartitionState, ...]
     moves: tuple[Move, ...]
 
     def problems(self, now_ms: int) -> list[Problem]:
-        """What somebody should look at; replicas that a move adds are not missed yet."""
+        """The health problems; replicas that a reassignment is adding may be out of sync."""
         if self.quorum is None:
             detail = (
                 "a majority of the voters is unavailable: nothing can be created, moved or elected"
@@ -145,7 +145,7 @@ class ClusterState:
 
 
 class ClusterAdmin:
-    """Asks the first broker that answers, which passes on what is for the controller."""
+    """Sends requests to the first reachable broker, which forwards controller requests."""
 
     def __init__(self, settings: ClientSettings) -> None:
         """Nothing connects yet. All calls raise `ClientError`."""
@@ -167,7 +167,7 @@ class ClusterAdmin:
         raise AssertionError("settings have an address")
 
     def describe(self) -> ClusterState:
-        """Brokers, partitions, moves and the quorum; also while there is no controller."""
+        """Brokers, partitions, reassignments and the quorum; works without a controller too."""
         try:
             quorum, moves = self.quorum(), tuple(self.moves())
         except ClientError as error:
@@ -203,14 +203,14 @@ class ClusterAdmin:
         )
 
     def quorum(self) -> QuorumState:
-        """Who keeps the metadata, and how far each one is."""
+        """The quorum's members and their replication progress."""
         m = messages.describe_quorum.request
         topic = m.TopicData(
             topic_name=METADATA_LOG, partitions=(m.PartitionData(partition_index=0),)
         )
-        answer = self._call(DESCRIBE_QUORUM, (0, 2), m.DescribeQuorumRequest(topics=(topic,)))
-        check(answer.error_code, "describe the quorum", answer.error_message)
-        row = answer.topics[0].partitions[0]
+        response = self._call(DESCRIBE_QUORUM, (0, 2), m.DescribeQuorumRequest(topics=(topic,)))
+        check(response.error_code, "describe the quorum", response.error_message)
+        row = response.topics[0].partitions[0]
         check(row.error_code, "describe the quorum", row.error_message)
         members = [(True, state) for state in row.current_voters]
         members += [
@@ -236,12 +236,12 @@ class ClusterAdmin:
         )
 
     def moves(self) -> list[Move]:
-        """Partitions that are on their way to other replicas."""
+        """The reassignments in progress."""
         request = messages.list_partition_reassignments.ListPartitionReassignmentsRequest(
             timeout_ms=self._timeout_ms, topics=None
         )
-        answer = self._call(LIST_MOVES, (0, 0), request)
-        check(answer.error_code, "list moves", answer.error_message)
+        response = self._call(LIST_MOVES, (0, 0), request)
+        check(response.error_code, "list reassignments", response.error_message)
         return [
             Move(
                 topic.name,
@@ -249,12 +249,12 @@ class ClusterAdmin:
                 tuple(row.adding_replicas),
                 tuple(row.removing_replicas),
             )
-            for topic in answer.topics
+            for topic in response.topics
             for row in topic.partitions
         ]
 
     def reassign(self, wanted: Mapping[TopicPartition, Replicas | None]) -> None:
-        """Begin to move partitions; None calls a partition's move off."""
+        """Start reassignments; None cancels a partition's reassignment."""
         m = messages.alter_partition_reassignments
         request = m.AlterPartitionReassignmentsRequest(
             timeout_ms=self._timeout_ms,
@@ -269,17 +269,17 @@ class ClusterAdmin:
                 for name, indexes in _by_topic(wanted).items()
             ),
         )
-        answer = self._call(REASSIGN, (0, 1), request)
-        check(answer.error_code, "move partitions", answer.error_message)
-        for topic in answer.responses:
+        response = self._call(REASSIGN, (0, 1), request)
+        check(response.error_code, "move partitions", response.error_message)
+        for topic in response.responses:
             for row in topic.partitions:
                 doing = f"move {topic.name}-{row.partition_index}"
                 check(row.error_code, doing, row.error_message)
 
-    def elect_first_replicas(
+    def elect_preferred_leaders(
         self, wanted: Collection[TopicPartition]
     ) -> dict[TopicPartition, str | None]:
-        """Have the first replica of each partition lead; what was refused comes with the reason."""
+        """Elect preferred leaders; return each partition's error message, or None on success."""
         m = messages.elect_leaders
         request = m.ElectLeadersRequest(
             election_type=0,
@@ -289,10 +289,10 @@ class ClusterAdmin:
             ),
             timeout_ms=self._timeout_ms,
         )
-        answer = self._call(ELECT_LEADERS, (0, 2), request)
-        check(answer.error_code, "elect leaders")
+        response = self._call(ELECT_LEADERS, (0, 2), request)
+        check(response.error_code, "elect leaders")
         outcomes = {}
-        for topic in answer.replica_election_results:
+        for topic in response.replica_election_results:
             for row in topic.partition_result:
                 error = ErrorCode(row.error_code)
                 is_done = error in (ErrorCode.none, ErrorCode.election_not_needed)
@@ -301,19 +301,19 @@ class ClusterAdmin:
         return outcomes
 
     def unregister(self, node_id: int) -> None:
-        """Have the cluster forget a broker that is gone."""
+        """Unregister a broker that has left."""
         request = messages.unregister_broker.UnregisterBrokerRequest(broker_id=node_id)
-        answer = self._call(UNREGISTER, (0, 0), request)
-        check(answer.error_code, f"unregister broker {node_id}", answer.error_message)
+        response = self._call(UNREGISTER, (0, 0), request)
+        check(response.error_code, f"unregister broker {node_id}", response.error_message)
 
     def is_controller(self, address: Address) -> bool:
-        """Whether a listener takes part in elections; that of an Apache Kafka for clients does not."""
+        """Whether the listener serves Vote requests; Apache Kafka's client listeners do not."""
         request = messages.api_versions.ApiVersionsRequest()
         served = self._wire.call(address, API_VERSIONS, (0, 0), request).api_keys
         return any(api.api_key == VOTE for api in served)
 
     def add_voter(self, member: QuorumMember, address: Address) -> None:
-        """Have a broker that follows the metadata vote on it; return once that is settled."""
+        """Promote an observer to a voter; return once the change is complete."""
         m = messages.add_raft_voter.request
         listener = m.Listener(name=VOTERS_LISTENER, host=address.host, port=address.port)
         request = m.AddRaftVoterRequest(
@@ -323,16 +323,16 @@ class ClusterAdmin:
             voter_directory_id=member.directory_id,
             listeners=(listener,),
         )
-        answer = self._call(ADD_VOTER, (0, 1), request)
-        check(answer.error_code, f"make node {member.node_id} a voter", answer.error_message)
+        response = self._call(ADD_VOTER, (0, 1), request)
+        check(response.error_code, f"make node {member.node_id} a voter", response.error_message)
 
     def remove_voter(self, member: QuorumMember) -> None:
-        """Have a node vote no more, alive or dead; return once that is settled."""
+        """Remove a voter, alive or dead; return once the change is complete."""
         request = messages.remove_raft_voter.request.RemoveRaftVoterRequest(
             cluster_id=None, voter_id=member.node_id, voter_directory_id=member.directory_id
         )
-        answer = self._call(REMOVE_VOTER, (0, 0), request)
-        check(answer.error_code, f"take node {member.node_id}'s vote", answer.error_message)
+        response = self._call(REMOVE_VOTER, (0, 0), request)
+        check(response.error_code, f"remove voter {member.node_id}", response.error_message)
 
     def set_for_all_brokers(self, name: str, value: str) -> None:
         """Change a setting that all brokers share."""

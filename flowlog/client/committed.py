@@ -1,7 +1,7 @@
-"""What a group has committed, asked as one of its consumers would ask.
+"""A group's committed offsets, fetched through a consumer.
 
-Not by the admin's `list_consumer_group_offsets`: librdkafka ends the process with a segmentation
-fault where the coordinator answers NOT_COORDINATOR, as each does for a moment on a new cluster
+The admin client's `list_consumer_group_offsets` is avoided: librdkafka segfaults when the
+coordinator returns NOT_COORDINATOR, as every coordinator briefly does on a new cluster
 (confluentinc/librdkafka#5040).
 """
 
@@ -17,7 +17,7 @@ def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
     """confluent-kafka's TopicPartition, with offset and metadata, for each committed partition.
 
     Raises:
-        ClientError: the cluster does not answer, or refuses.
+        ClientError: the request timed out or was refused.
     """
     from confluent_kafka import Consumer, TopicPartition
 
@@ -34,7 +34,7 @@ def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
             {
                 "group.id": group_id,
                 "enable.auto.commit": False,
-                # Not to wait for commits that an open transaction may still make.
+                # Do not wait for the pending offsets of open transactions.
                 "isolation.level": "read_uncommitted",
             }
         )

@@ -11,11 +11,11 @@ from .offsets import Partition
 from .records import ReceivedRecord
 
 _BATCH: Final = 500
-_PASSING: Final = frozenset({"_TRANSPORT", "_ALL_BROKERS_DOWN", "_RESOLVE", "_TIMED_OUT"})
+_TRANSIENT: Final = frozenset({"_TRANSPORT", "_ALL_BROKERS_DOWN", "_RESOLVE", "_TIMED_OUT"})
 
 
 class RecordReader:
-    """A consumer that hands out records and the partitions that were read to their end.
+    """A consumer that yields records and end-of-partition events.
 
     A context manager. With a group, offsets are committed when it closes and every 5 seconds.
     """
@@ -23,7 +23,7 @@ class RecordReader:
     def __init__(self, cluster: Cluster, *, group: str | None, committed_only: bool) -> None:
         self._consumer = _consumer(cluster, group=group, committed_only=committed_only)
         self._group = group
-        self._surprised_at: dict[tuple[str, int], int] = {}
+        self._too_large_at: dict[tuple[str, int], int] = {}
 
     def __enter__(self) -> RecordReader:
         return self
@@ -32,7 +32,7 @@ class RecordReader:
         self.close()
 
     def close(self) -> None:
-        """Give the partitions back."""
+        """Close the consumer, releasing its partitions."""
         self._consumer.close()
 
     def assign(self, offsets: Mapping[Partition, int]) -> None:
@@ -46,7 +46,7 @@ class RecordReader:
         self._consumer.subscribe(list(topics))
 
     def stop_partition(self, partition: Partition) -> None:
-        """Ask for no more records of the partition."""
+        """Pause fetching from the partition."""
         from confluent_kafka import TopicPartition
 
         self._consumer.pause([TopicPartition(partition.topic, partition.number)])
@@ -63,20 +63,22 @@ class RecordReader:
                 yield ReceivedRecord.of(message)
             elif error.name() == "_PARTITION_EOF":
                 yield Partition(message.topic(), message.partition())
-            elif error.fatal() or not (error.name() in _PASSING or self._goes_on(message)):
+            elif error.fatal() or not (
+                error.name() in _TRANSIENT or self._is_spurious_error(message)
+            ):
                 raise reading_error(error)
 
-    def _goes_on(self, message: Any) -> bool:
-        """Whether the client is only surprised by many batches without records.
+    def _is_spurious_error(self, message: Any) -> bool:
+        """Whether this is a spurious MSG_SIZE_TOO_LARGE, caused by many empty batches.
 
-        Compaction leaves such. librdkafka takes them for one record that does not fit into an
-        answer, and reads on behind them; a record that really does not fit is met again and again.
+        Compaction leaves such batches. librdkafka mistakes them for a record too large for a
+        response, and continues after them. A real oversized record fails again at the same offset.
         """
         if message.error().name() != "MSG_SIZE_TOO_LARGE":
             return False
         partition = message.topic(), message.partition()
         offset: int = message.offset()
-        last_offset, self._surprised_at[partition] = self._surprised_at.get(partition), offset
+        last_offset, self._too_large_at[partition] = self._too_large_at.get(partition), offset
         return offset != last_offset
 
     def positions(self, partitions: Sequence[Partition]) -> dict[Partition, int]:
@@ -90,7 +92,7 @@ class RecordReader:
 def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool) -> Any:
     from confluent_kafka import Consumer, KafkaException
 
-    cluster.admin  # noqa: B018 - connect first: a consumer would retry for ever without a word
+    cluster.admin  # noqa: B018 - connect first: a consumer would retry forever, silently
     settings = cluster.settings.librdkafka(
         {
             "group.id": group or "flowlog-cli",
@@ -111,7 +113,7 @@ def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool) -> A
 def first_records(
     cluster: Cluster, offsets: Mapping[Partition, int], *, timeout_s: float
 ) -> dict[Partition, ReceivedRecord]:
-    """The first record at or after each offset, of as many partitions as answer in time.
+    """The first record at or after each offset, for the partitions that respond in time.
 
     Partitions whose readable log ends before a record comes are left out.
     """

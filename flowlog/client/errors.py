@@ -58,8 +58,8 @@ _COORDINATOR_MOVES: Final = (
     "COORDINATOR_NOT_AVAILABLE",
     "COORDINATOR_LOAD_IN_PROGRESS",
 )
-"""Another broker takes a group over, or a busy one has just begun: librdkafka does not call these
-retriable where it hands them on."""
+"""Returned while a group's coordinator moves or loads. librdkafka passes them on without marking
+them retriable."""
 
 _HINTS: Final[Mapping[str, str]] = {
     CANNOT_CONNECT: "is a broker running there, and does it advertise an address you can reach?",
@@ -110,7 +110,7 @@ def code_of(error: KafkaError) -> str:
 
 
 def reading_error(error: KafkaError) -> ClientError:
-    """The error to raise where records cannot be read: some hints are about writing."""
+    """The error for a failed read; replaces the default hints that are about writing."""
     if error.name() == "MSG_SIZE_TOO_LARGE":
         return client_error(
             error,

@@ -69,7 +69,7 @@ def group_lag(
 
 
 def first_unread(committed: int | None, bounds: OffsetRange) -> int:
-    """Where the group would go on: from the start when it has no offset or lost the records."""
+    """Where the group would resume: at the log start if its offset is missing or below it."""
     if committed is None:
         return bounds.start
     return max(bounds.start, min(committed, bounds.end))
@@ -78,7 +78,7 @@ def first_unread(committed: int | None, bounds: OffsetRange) -> int:
 def lag_seconds(lag: int, head_timestamp_ms: int, *, now_ms: int) -> float | None:
     """The age of the oldest unread record, not below zero; 0 when nothing is unread.
 
-    None if the record has no time, or 0, which programs write that know none.
+    None if the timestamp is missing or 0, which some producers write for an unknown time.
     """
     if lag == 0:
         return 0.0
@@ -97,7 +97,7 @@ class TopicReader:
 
 
 def topic_readers(cluster: Cluster, topic: str) -> tuple[TopicReader, ...]:
-    """The groups with offsets of the topic; asks every group, so not for a cluster of thousands."""
+    """The groups with offsets for the topic; queries every group, so it is slow with thousands."""
     ranges = offset_ranges(cluster, partitions_of(cluster, topic))
     readers = []
     for group in list_groups(cluster):
@@ -129,7 +129,7 @@ class OffsetMove:
 def plan_reset(
     cluster: Cluster, group_id: str, position: Position, *, topics: Iterable[str]
 ) -> tuple[OffsetMove, ...]:
-    """Where each partition would go; of the given topics, or of all that the group committed.
+    """Plan new offsets for the given topics, or else for all partitions with committed offsets.
 
     Raises:
         ClientError: TOPIC_NOT_FOUND.

@@ -59,7 +59,7 @@ def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
     """State, assignor, coordinator and members.
 
     Raises:
-        ClientError: GROUP_NOT_FOUND; a group that is dead counts as not there.
+        ClientError: GROUP_NOT_FOUND; also for a dead group.
     """
     futures = cluster.admin.describe_consumer_groups([group_id], request_timeout=cluster.timeout_s)
     try:
@@ -99,10 +99,10 @@ def alter_offsets(
     """Commit these offsets on the group's behalf; it must have no members.
 
     Args:
-        metadata: what is committed with some of them.
+        metadata: offset metadata for some of the partitions.
 
     Raises:
-        ClientError: GROUP_NOT_EMPTY when somebody consumes.
+        ClientError: GROUP_NOT_EMPTY if it has members.
     """
     from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 
@@ -115,16 +115,16 @@ def alter_offsets(
         [ConsumerGroupTopicPartitions(group_id, entries)], request_timeout=cluster.timeout_s
     )
     try:
-        answer = cluster.wait(futures[group_id], doing)
+        response = cluster.wait(futures[group_id], doing)
     except ClientError as error:
-        raise _occupied(error, group_id) from None
-    for entry in answer.topic_partitions:
+        raise _as_group_not_empty(error, group_id) from None
+    for entry in response.topic_partitions:
         if entry.error is not None:
-            raise _occupied(client_error(entry.error, doing), group_id)
+            raise _as_group_not_empty(client_error(entry.error, doing), group_id)
 
 
 def delete_group(cluster: Cluster, group_id: str) -> None:
-    """Forget the group and its committed offsets; it must have no members."""
+    """Delete the group and its committed offsets; it must have no members."""
     futures = cluster.admin.delete_consumer_groups([group_id], request_timeout=cluster.timeout_s)
     try:
         cluster.wait(futures[group_id], f"delete group {group_id!r}")
@@ -134,8 +134,8 @@ def delete_group(cluster: Cluster, group_id: str) -> None:
         raise
 
 
-def _occupied(error: ClientError, group_id: str) -> ClientError:
-    """A commit from outside is refused as if by an unknown member while a group has members."""
+def _as_group_not_empty(error: ClientError, group_id: str) -> ClientError:
+    """Translate the membership errors that an admin's commit gets while the group has members."""
     if error.code not in ("UNKNOWN_MEMBER_ID", "ILLEGAL_GENERATION", "REBALANCE_IN_PROGRESS"):
         return error
     return ClientError(

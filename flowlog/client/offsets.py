@@ -1,4 +1,4 @@
-"""Log offsets asked of the partition leaders: start, end, and the first at or after a time."""
+"""Log offsets from the partition leaders: start, end, and the first at or after a time."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def end_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Parti
 
 
 def last_stable_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:
-    """Where the next record will be that readers of committed records get."""
+    """The last stable offsets: the end of the log for read_committed consumers."""
     from confluent_kafka import IsolationLevel
     from confluent_kafka.admin import OffsetSpec
 
@@ -90,10 +90,10 @@ def _list_offsets(
 ) -> dict[Partition, int]:
     if not specs:
         return {}
-    return cluster.retry(_asker(cluster, specs, options))
+    return cluster.retry(_offsets_request(cluster, specs, options))
 
 
-def _asker(
+def _offsets_request(
     cluster: Cluster, specs: Mapping[Partition, Any], options: Mapping[str, Any]
 ) -> Callable[[], dict[Partition, int]]:
     from confluent_kafka import TopicPartition

@@ -1,4 +1,4 @@
-"""Which brokers should have which partitions: evenly, over all racks, and with few moves. Pure."""
+"""Replica placement: balanced, rack-aware, and with few moves. Pure."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ def plan_placement(
     leaving: Collection[int] = (),
     copies: int = 1,
 ) -> dict[TopicPartition, Replicas]:
-    """New replicas for the partitions that should move; the first one is to lead.
+    """New replica lists for the partitions that should move, with the preferred leader first.
 
-    `racks` has the brokers that may have replicas, with their racks. `leaving`: only what these brokers
-    have moves, and they are none of `racks`. `copies`: partitions with fewer get so many. Every topic is
-    spread by itself, for its partitions are used alike, and different topics are not.
+    `racks`: the eligible brokers and their racks. `leaving`: move only these brokers' replicas;
+    they must not be in `racks`. `copies`: the minimum replication factor. Each topic is balanced
+    separately, because its partitions have similar load while different topics do not.
 
     Raises:
-        FlowlogError: NOT_ENOUGH_BROKERS: a partition has more copies than there are brokers for it.
+        FlowlogError: NOT_ENOUGH_BROKERS: a partition has more replicas than eligible brokers.
     """
     wanted = {key for key, nodes in now.items() if not leaving or set(leaving) & set(nodes)}
     for topic, index in sorted(wanted):
@@ -49,7 +49,7 @@ def plan_placement(
 
 
 class _Plan:
-    """Replicas on their way to better places. Every step makes some unevenness less, so it ends."""
+    """A placement being improved. Every step reduces an imbalance, so the search terminates."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class _Plan:
             if key in wanted
         }
         self._copies: Counter[tuple[str, int]] = Counter()
-        """By topic and broker; of all topics under ""."""
+        """Replica counts by topic and broker; the topic "" holds the totals."""
         self._leads: Counter[tuple[str, int]] = Counter()
         for (topic, index), replicas in now.items():
             for node in self.placed.get((topic, index), replicas):
@@ -73,7 +73,7 @@ class _Plan:
                 _count(self._leads, topic, replicas[0], 1)
 
     def fill(self, counts: Mapping[TopicPartition, int]) -> None:
-        """Find places for replicas that have none, up to so many of each partition."""
+        """Add replicas until each partition has the number given in `counts`."""
         for key, nodes in self.placed.items():
             while len(nodes) < counts[key]:
                 free = [node for node in self._racks if node not in nodes]
@@ -91,7 +91,7 @@ class _Plan:
         return 0 if rack is None else sum(self._racks[other] == rack for other in nodes)
 
     def even_out(self) -> bool:
-        """Move replicas where racks or numbers get better by it; whether any was moved."""
+        """Move replicas to improve rack spread or balance; return whether any moved."""
         has_moved = False
         for (topic, _), nodes in self.placed.items():
             for place, target in product(range(len(nodes)), self._racks):
@@ -108,12 +108,12 @@ class _Plan:
         return has_moved
 
     def count_leaders(self) -> None:
-        """To be called between the two."""
+        """Call after `even_out` and before `choose_leaders`."""
         for (topic, _), nodes in self.placed.items():
             _count(self._leads, topic, nodes[0], 1)
 
     def choose_leaders(self) -> bool:
-        """Put another replica first where brokers lead unequal numbers; whether any was put there."""
+        """Reorder replicas to balance preferred leaders; return whether any changed."""
         has_changed = False
         for (topic, _), nodes in self.placed.items():
             for place in range(1, len(nodes)):
@@ -134,6 +134,6 @@ def _count(counter: Counter[tuple[str, int]], topic: str, node: int, change: int
 def _gain(
     counter: Counter[tuple[str, int]], topic: str, source: int, target: int
 ) -> tuple[int, int]:
-    """How much more even it gets if one goes from source to target: in the topic, and in all."""
+    """The gain in balance from moving one from source to target: for the topic, and overall."""
     in_topic = counter[topic, source] - counter[topic, target] - 1
     return in_topic, counter["", source] - counter["", target] - 1

@@ -1,6 +1,6 @@
-"""Places in a log as people write them: `start`, `end`, `-100`, `@2026-11-22T12:00`, `42`.
+"""Log positions as users write them: `start`, `end`, `-100`, `@2026-11-22T12:00`, `42`.
 
-Parsing is pure and takes the current time; `resolve` asks the brokers.
+Parsing is pure and takes the current time; `resolve` queries the brokers.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def format_time(timestamp_ms: int) -> str:
 
 
 def place(position: Position, bounds: OffsetRange, *, shift_from: int) -> int:
-    """The offset of a position that is not a time, held within the bounds."""
+    """The offset of a position that is not a time, clamped to the bounds."""
     match position.anchor:
         case Anchor.START:
             return bounds.start
@@ -136,9 +136,9 @@ def resolve(
     *,
     shift_from: Mapping[Partition, int] | None = None,
 ) -> dict[Partition, int]:
-    """Each partition's offset for the position, held within what is readable.
+    """Each partition's offset for the position, clamped to the readable range.
 
-    `shift_from` is what a SHIFT counts from where given, and the end where not.
+    A SHIFT is relative to `shift_from` if given, else to the end offset.
     """
     wanted = tuple(partitions)
     if position.anchor is Anchor.TIME:

@@ -17,7 +17,7 @@ _CONNECT_S: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What became of one record: its place in the log, or the error that kept it out."""
+    """One record's delivery report: its partition and offset, or an error."""
 
     topic: str
     partition: int
@@ -77,14 +77,14 @@ class RecordWriter:
         self._producer.poll(0)
 
     def flush(self) -> None:
-        """Wait for all deliveries; what is still open after the time limit counts as failed."""
+        """Wait for all deliveries; those still pending after the timeout count as failed."""
         left = self._producer.flush(self._timeout_s)
         if left:
             self._producer.purge()
             self._producer.flush(self._timeout_s)
 
     def wait(self, seconds: float) -> None:
-        """Serve deliveries for that long; for pacing."""
+        """Poll for delivery reports for that long; used for pacing."""
         self._producer.poll(seconds)
 
     def _delivered(self, error: Any, message: Any) -> None:

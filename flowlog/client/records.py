@@ -1,4 +1,4 @@
-"""A record as the command line shows and takes it."""
+"""The records that the command line consumes and produces."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ class Address:
 
 
 def parse_bootstrap(text: str) -> tuple[Address, ...]:
-    """Read `HOST:PORT,...`; without a port, 9092; an IPv6 host stands in brackets.
+    """Read `HOST:PORT,...`; without a port, 9092; an IPv6 host goes in brackets.
 
     Raises:
         ConfigError: an address that cannot be read, or none at all.
@@ -71,7 +71,7 @@ def parse_property(text: str) -> tuple[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class ClientSettings:
-    """Where the cluster is, librdkafka properties to pass on, and how long to wait for an answer."""
+    """The bootstrap addresses, librdkafka properties and request timeout."""
 
     bootstrap: str = DEFAULT_BOOTSTRAP
     properties: Mapping[str, str] = field(default_factory=dict)
@@ -79,7 +79,7 @@ class ClientSettings:
 
     @property
     def option(self) -> str:
-        """What a command needs to ask the same cluster, as in " -b kafka:9092"; "" for the default."""
+        """The command-line option for this cluster, as in " -b kafka:9092"; "" for the default."""
         return "" if self.bootstrap == DEFAULT_BOOTSTRAP else f" -b {self.bootstrap}"
 
     def addresses(self) -> tuple[Address, ...]:
@@ -87,7 +87,7 @@ class ClientSettings:
         return parse_bootstrap(self.bootstrap)
 
     def librdkafka(self, own: Mapping[str, Any]) -> dict[str, Any]:
-        """librdkafka's configuration: `own`, over which the user's properties go."""
+        """librdkafka's configuration: `own`, overridden by the user's properties."""
         return {
             "bootstrap.servers": ",".join(str(address) for address in self.addresses()),
             "client.id": "flowlog",

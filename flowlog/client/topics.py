@@ -1,4 +1,4 @@
-"""Topics: list, describe, create, widen, trim, delete."""
+"""Topics: list, describe, create, add partitions, trim, delete."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class TopicSummary:
 
 @dataclass(frozen=True, slots=True)
 class PartitionDetail:
-    """One partition; `leader` is None while it has none, `range` while nobody can say."""
+    """One partition; `leader` and `range` are None while it has no leader."""
 
     number: int
     leader: int | None
@@ -43,7 +43,7 @@ class TopicDetail:
 
 @dataclass(frozen=True, slots=True)
 class TopicIdentity:
-    """What tells a topic from an older one of its name; `topic_id` as in `TopicDetail`."""
+    """Distinguishes a recreated topic from its predecessor; `topic_id` as in `TopicDetail`."""
 
     topic_id: str
     partition_count: int
@@ -51,7 +51,7 @@ class TopicIdentity:
 
 @dataclass(frozen=True, slots=True)
 class NewTopic:
-    """A topic to be made; -1 leaves the number to the broker's default."""
+    """A topic to create; -1 means the broker's default."""
 
     name: str
     partition_count: int = -1
@@ -107,7 +107,7 @@ def topic_ids(cluster: Cluster, names: Iterable[str]) -> dict[str, str]:
 
 
 def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicIdentity]:
-    """Those of the topics that there are."""
+    """The identities of the named topics; missing topics are omitted."""
     from confluent_kafka import TopicCollection
 
     wanted = list(names)
@@ -130,7 +130,7 @@ def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicId
 
 
 def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = False) -> None:
-    """Make the topic, or only check that it could be created.
+    """Create the topic, or only check that it could be created.
 
     Raises:
         ClientError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_CONFIG and so on.
@@ -175,7 +175,7 @@ def delete_topic(cluster: Cluster, name: str) -> None:
 
 
 def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Partition, int]:
-    """Drop the records below each offset; return the log start offsets that follow.
+    """Drop the records below each offset; return the new log start offsets.
 
     An offset of -1 means all records up to the high watermark.
     """

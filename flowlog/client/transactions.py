@@ -1,4 +1,4 @@
-"""Transactions as brokers tell of them (KIP-664): their coordinators' view, and the partitions'."""
+"""Transaction admin requests (KIP-664): the coordinators' view, and the partitions'."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Description(NamedTuple):
 
 
 class ProducerState(NamedTuple):
-    """A producer that a partition remembers; `start_offset`: of its open transaction."""
+    """A producer's state in a partition; `start_offset` is where its open transaction begins."""
 
     partition: TopicPartition
     producer_id: int
@@ -71,7 +71,7 @@ NO_OFFSET: Final = -1
 
 
 class TransactionAdmin:
-    """Asks the brokers of a cluster; its calls raise `ClientError`."""
+    """Sends transaction admin requests to a cluster; its calls raise `ClientError`."""
 
     def __init__(self, cluster: Any) -> None:
         """`cluster` is a `flowlog.client.cluster.Cluster`."""
@@ -96,22 +96,22 @@ class TransactionAdmin:
             transactional_id_pattern=filters.pattern,
         )
         for broker, address in sorted(self._addresses.items()):
-            answer = self._wire.call(address, LIST_TRANSACTIONS, (lowest, 2), request)
-            check(answer.error_code, "list transactions")
-            if answer.unknown_state_filters:
+            response = self._wire.call(address, LIST_TRANSACTIONS, (lowest, 2), request)
+            check(response.error_code, "list transactions")
+            if response.unknown_state_filters:
                 raise ClientError(
-                    f"unknown transaction state: {', '.join(answer.unknown_state_filters)}",
+                    f"unknown transaction state: {', '.join(response.unknown_state_filters)}",
                     code="UNKNOWN_STATE",
                     hint="Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit, "
                     "CompleteAbort",
                 )
-            for row in answer.transaction_states:
+            for row in response.transaction_states:
                 yield Listing(row.transactional_id, row.transaction_state, row.producer_id, broker)
 
     def describe(self, transactional_id: str) -> Description:
         """One transactional id, as its coordinator has it."""
         broker, address = self._coordinator(transactional_id)
-        answer = self._wire.call(
+        response = self._wire.call(
             address,
             DESCRIBE_TRANSACTIONS,
             (0, 0),
@@ -119,7 +119,7 @@ class TransactionAdmin:
                 transactional_ids=(transactional_id,)
             ),
         )
-        row = answer.transaction_states[0]
+        row = response.transaction_states[0]
         if row.error_code == ErrorCode.transactional_id_not_found:
             raise ClientError(
                 f"no transactional id {transactional_id!r}",
@@ -149,20 +149,20 @@ class TransactionAdmin:
         return tuple(sorted(self._metadata.topics))
 
     def producers_of(self, partitions: Iterable[TopicPartition]) -> Iterator[ProducerState]:
-        """The producers that the leaders of the partitions remember."""
+        """The active producers, from the partitions' leaders."""
         m = messages.describe_producers
         for broker, led in self._by_leader(partitions).items():
             rows = tuple(
                 m.TopicRequest(name=topic, partition_indexes=tuple(indexes))
                 for topic, indexes in _by_topic(led).items()
             )
-            answer = self._wire.call(
+            response = self._wire.call(
                 self._address(broker),
                 DESCRIBE_PRODUCERS,
                 (0, 0),
                 m.DescribeProducersRequest(topics=rows),
             )
-            for topic in answer.topics:
+            for topic in response.topics:
                 for partition in topic.partitions:
                     key = (topic.name, partition.partition_index)
                     check(partition.error_code, f"describe the producers of {_name(key)}")
@@ -170,7 +170,7 @@ class TransactionAdmin:
                         yield _producer_state(key, row)
 
     def abort(self, open_transaction: ProducerState) -> None:
-        """Have the partition's leader write an abort marker, whatever the coordinator thinks."""
+        """Have the partition's leader write an abort marker, bypassing the coordinator."""
         m = messages.write_txn_markers
         topic, index = key = open_transaction.partition
         ((broker, _),) = self._by_leader([key]).items()
@@ -179,18 +179,18 @@ class TransactionAdmin:
             producer_epoch=open_transaction.producer_epoch,
             transaction_result=False,
             topics=(m.WritableTxnMarkerTopic(name=topic, partition_indexes=(index,)),),
-            # Who never had a marker has epoch -1 here; 0 is no newer than any coordinator's.
+            # The epoch is -1 before a producer's first marker; 0 fences no coordinator.
             coordinator_epoch=max(open_transaction.coordinator_epoch, 0),
         )
         request = m.WriteTxnMarkersRequest(markers=(marker,))
-        answer = self._wire.call(self._address(broker), WRITE_TXN_MARKERS, (0, 1), request)
-        check(answer.markers[0].topics[0].partitions[0].error_code, f"abort it in {_name(key)}")
+        response = self._wire.call(self._address(broker), WRITE_TXN_MARKERS, (0, 1), request)
+        check(response.markers[0].topics[0].partitions[0].error_code, f"abort it in {_name(key)}")
 
     def close(self) -> None:
         self._wire.close()
 
     def _coordinator(self, transactional_id: str) -> tuple[int, Address]:
-        """Who coordinates it; the first to be asked makes the topic, which takes a moment."""
+        """Find the coordinator, with retries: the first request creates the internal topic."""
         return self._cluster.retry(lambda: self._find_coordinator(transactional_id))  # type: ignore[no-any-return]
 
     def _find_coordinator(self, transactional_id: str) -> tuple[int, Address]:
@@ -253,7 +253,7 @@ class Hanging(NamedTuple):
 
 
 def still_open(found: Iterable[Hanging], producers: Iterable[ProducerState]) -> list[Hanging]:
-    """Those that are open yet, as asked afterwards: others ended while coordinators were asked."""
+    """Drop transactions that ended while coordinators were queried; `producers` is read after."""
     now = {(state.partition, state.producer_id, state.start_offset) for state in producers}
     return [
         one
@@ -265,7 +265,7 @@ def still_open(found: Iterable[Hanging], producers: Iterable[ProducerState]) -> 
 def old_enough(
     producers: Iterable[ProducerState], *, now_ms: int, max_timeout_ms: int
 ) -> list[ProducerState]:
-    """Those with a transaction that has been silent for longer than any may take."""
+    """The producers whose open transaction has been idle longer than the maximum timeout."""
     return [
         state
         for state in producers
@@ -276,7 +276,7 @@ def old_enough(
 def hanging(
     candidates: Iterable[ProducerState], find: Callable[[int], Description | None]
 ) -> Iterator[Hanging]:
-    """Those of the candidates that no coordinator knows of; `find` looks a producer id up."""
+    """The candidates that no coordinator knows of; `find` looks a producer id up."""
     known: dict[int, Description | None] = {}
     for state in candidates:
         if state.producer_id not in known:

@@ -1,7 +1,7 @@
-"""`WireClient`: asks brokers what librdkafka has no call for.
+"""`WireClient`: sends the requests that librdkafka has no API for.
 
-One request at a time over a plain or TLS connection, in Kafka's own protocol. Where brokers ask
-for SASL it cannot be used: librdkafka keeps what it knows of that to itself.
+One request at a time over a plaintext or TLS connection, in the Kafka protocol. SASL is not
+supported: librdkafka does not expose its implementation.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ Range = tuple[int, int]
 
 
 def check(code: int, doing: str, message: str | None = None) -> None:
-    """Raise `ClientError` if an answer holds an error; `doing` completes "cannot ..."."""
+    """Raise `ClientError` if a response holds an error; `doing` completes "cannot ..."."""
     error = ErrorCode(code)
     if error is not ErrorCode.none:
         raise ClientError(
@@ -54,13 +54,13 @@ class WireClient:
     """Connections to brokers by address, opened when they are first needed."""
 
     def __init__(self, settings: ClientSettings) -> None:
-        """Raises `ConfigError` where the brokers are spoken to by other means than TCP or TLS."""
+        """Raises `ConfigError` for a security protocol other than plaintext or ssl."""
         self._settings = settings
         self._tls = _tls_of(settings.properties)
         self._connections: dict[Address, _Connection] = {}
 
     def call(self, address: Address, api_key: int, versions: Range, request: Any) -> Any:
-        """A broker's answer, by the highest of the versions (inclusive) that it serves.
+        """Send a request in the highest supported of `versions` (inclusive); return the response.
 
         Raises:
             ClientError: CANNOT_CONNECT, TIMED_OUT, or UNSUPPORTED_VERSION.
@@ -69,7 +69,7 @@ class WireClient:
             connection = self._connection(address)
             return connection.call(api_key, connection.version(api_key, versions), request)
         except TimeoutError:
-            raise ClientError(f"{address} did not answer in time", code=TIMED_OUT) from None
+            raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
             raise ClientError(f"cannot talk to {address}: {error}", code=CANNOT_CONNECT) from None
 
@@ -93,9 +93,9 @@ class _Connection:
         if tls is not None:
             self._socket = tls.wrap_socket(self._socket, server_hostname=address.host)
         self._numbers = itertools.count(1)
-        answer = self.call(API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest())
+        response = self.call(API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest())
         self._served: Mapping[int, Range] = {
-            row.api_key: (row.min_version, row.max_version) for row in answer.api_keys
+            row.api_key: (row.min_version, row.max_version) for row in response.api_keys
         }
 
     def version(self, api_key: int, versions: Range) -> int:
@@ -117,7 +117,7 @@ class _Connection:
         self._socket.sendall(struct.pack(">i", len(header) + len(body)) + header + body)
         (size,) = struct.unpack(">i", self._take(4))
         if not 4 <= size <= RESPONSE_BYTES_MAX:
-            raise OSError(f"it answered with {size} bytes")
+            raise OSError(f"invalid response size: {size} bytes")
         frame = self._take(size)
         start = 5 if api_key != API_VERSIONS and is_flexible(api_key, version) else 4
         return codec.read_response(api_key, version, memoryview(frame)[start:])

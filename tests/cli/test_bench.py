@@ -141,7 +141,7 @@ def test_consume_that_gets_too_few_records_prints_them_and_times_out(
     )  # fmt: skip
     assert code == 5
     assert json.loads(out)["records"] == 20
-    assert err == "error[TIMED_OUT]: no more than 20 records came\n"
+    assert err == "error[TIMED_OUT]: only 20 records arrived\n"
 
 
 @pytest.mark.parametrize("acks", ["1", "all"])

@@ -17,7 +17,7 @@ from flowlog.cli.processes.children import (
     ChildExited,
     ChildLine,
     Events,
-    StopAsked,
+    StopRequested,
     stop_signals,
 )
 from flowlog.cli.processes.session import wait_event
@@ -39,8 +39,8 @@ def test_stop_signals_become_events_and_handlers_come_back() -> None:
     with stop_signals(events):
         os.kill(os.getpid(), signal.SIGTERM)
         os.kill(os.getpid(), signal.SIGINT)
-        assert wait_event(events, WAIT_S) == StopAsked()
-        assert wait_event(events, WAIT_S) == StopAsked()
+        assert wait_event(events, WAIT_S) == StopRequested()
+        assert wait_event(events, WAIT_S) == StopRequested()
     assert signal.getsignal(signal.SIGTERM) is before
 
 

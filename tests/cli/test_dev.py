@@ -36,7 +36,7 @@ def test_the_box_says_what_runs_where_and_what_to_try() -> None:
         "  try      flowlog topics list",
         "           echo hello | flowlog produce TOPIC",
         "           flowlog state stores",
-        "  stop     Ctrl-C; twice, at once",
+        "  stop     Ctrl-C; twice to stop immediately",
     ]
 
 
@@ -72,7 +72,7 @@ def test_a_port_in_use_suggests_another() -> None:
 
 
 def test_a_broker_that_dies_without_a_word_is_told_as_such() -> None:
-    assert str(broker_failed([], 1)) == "the broker ended before it was ready"
+    assert str(broker_failed([], 1)) == "the broker exited before it was ready"
 
 
 def test_a_port_that_is_taken_is_replaced() -> None:

@@ -201,7 +201,7 @@ def test_saving_the_app_restarts_it_and_an_error_in_it_waits_for_the_next_save(
     app.write_text("def broken(:\n")
     running.wait_line(r"^hello.py changed, restarting the app$")
     running.wait_line(r"^error\[APP_FAILED\]: hello.py:1: SyntaxError: ")
-    running.wait_line(r"it starts again when a file is saved$")
+    running.wait_line(r"it restarts when a file is saved$")
     app.write_text(APP.format(word="goodbye"))
     running.wait_line(r"^hello.py changed, restarting the app$")
     assert greeting("bob") == "goodbye bob\n"

@@ -16,7 +16,7 @@ from flowlog.cli.processes.several_brokers import (
     check_folders,
     plan_brokers,
     run_several,
-    warn_of_others,
+    warn_if_started_alone,
 )
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState
 from flowlog.client.settings import ClientSettings
@@ -67,13 +67,13 @@ def test_folders_of_other_brokers_are_noticed(
     check_folders(3, settings)
     write(["one"])
     check_folders(3, settings)
-    warn_of_others(settings)
+    warn_if_started_alone(settings)
     assert capsys.readouterr().err == ""
     write(["one", "one", "one"])
     check_folders(3, settings)
-    warn_of_others({**settings, "controller.quorum.voters": "1@a:1"})
+    warn_if_started_alone({**settings, "controller.quorum.voters": "1@a:1"})
     assert capsys.readouterr().err == ""
-    warn_of_others(settings)
+    warn_if_started_alone(settings)
     assert "--processes 3" in capsys.readouterr().err
     write(["one", "other"])
     check_folders(1, settings)
@@ -101,7 +101,7 @@ def test_dev_runs_three_brokers_and_starts_one_again_that_was_killed(tmp_path: P
         pattern = f"--data-dir {re.escape(str(data))}/broker-2"
         found = subprocess.check_output(["pgrep", "-f", "--", pattern], text=True)
         os.kill(int(found.split()[0]), signal.SIGKILL)
-        dev.wait_line("broker-2 ended with -9")
+        dev.wait_line("broker-2 exited with -9")
         dev.wait_line("broker-2: ready")
         wait_until(lambda: describe(bootstrap).problems(0) == [], what="whole again")
     finally:

@@ -6,7 +6,7 @@ from queue import SimpleQueue
 from typing import Any, cast
 
 from flowlog.cli.exits import ExitCode
-from flowlog.cli.processes.children import Child, ChildExited, Events, StopAsked
+from flowlog.cli.processes.children import Child, ChildExited, Events, StopRequested
 from flowlog.cli.processes.supervisor import RestartPolicy, Supervisor
 
 
@@ -62,7 +62,7 @@ class Workers:
 
 def test_being_asked_to_stop_stops_all_at_once_and_then_waits() -> None:
     workers = Workers(3)
-    workers.events.put(StopAsked())
+    workers.events.put(StopRequested())
     assert workers.supervisor.run() == 0
     assert [child.calls for child in workers.children] == [["ask", "stop"]] * 3
 
@@ -86,7 +86,7 @@ def test_a_hopeless_worker_stops_the_others_and_its_exit_code_is_kept() -> None:
     workers = OneHopeless(2)
     assert workers.supervisor.run() == 2
     assert workers.children[0].calls == ["ask", "stop"]
-    assert workers.said == ["worker-1 ended with 2; giving up"]
+    assert workers.said == ["worker-1 exited with 2; giving up"]
 
 
 def test_a_worker_that_was_killed_is_started_again() -> None:
@@ -95,9 +95,9 @@ def test_a_worker_that_was_killed_is_started_again() -> None:
             if len(self.children) == 1:
                 self.end(number, child, -9)
             else:
-                self.events.put(StopAsked())
+                self.events.put(StopRequested())
 
     workers = KilledOnce(1)
     assert workers.supervisor.run() == 0
-    assert workers.said == ["worker-0 ended with -9; starting it again in 1 s"]
+    assert workers.said == ["worker-0 exited with -9; restarting it in 1 s"]
     assert len(workers.children) == 2

@@ -77,7 +77,7 @@ def test_describe_shows_id_settings_and_partitions(ask: Ask, topic: str) -> None
     assert ends == {0: 0, 1: 2}
     assert document["records"] == 2
     text = ask("topics", "describe", topic)
-    assert text.startswith(f"topic {topic}  id {document['topic_id']}  2 partitions  1 copy  ")
+    assert text.startswith(f"topic {topic}  id {document['topic_id']}  2 partitions  1 replica  ")
     assert "\nsettings\nname " in text
     assert "\npartitions\npartition " in text
 

@@ -141,8 +141,8 @@ def test_an_app_that_cannot_be_loaded_is_not_tried_again(
     process = worker("--processes", "2")
     _out, err = process.communicate(timeout=WAIT_S)
     assert process.returncode == 2
-    assert "error[APP_NOT_FOUND]: counter makes no app\n" in err
-    assert "ended with 2; giving up\n" in err
+    assert "error[APP_NOT_FOUND]: counter defines no app\n" in err
+    assert "exited with 2; giving up\n" in err
 
 
 def test_no_broker_is_said_at_once(run: Run, app: Path) -> None:

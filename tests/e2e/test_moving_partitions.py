@@ -76,7 +76,7 @@ def test_records_written_while_partitions_move_are_all_there_once_and_in_order(
                 }
                 admin.reassign(wanted)
                 wait_until(lambda: not admin.moves(), what="moved")
-                admin.elect_first_replicas(wanted)
+                admin.elect_preferred_leaders(wanted)
             now = {(one.topic, one.partition): one for one in admin.describe().partitions}
     finally:
         writer.stop()

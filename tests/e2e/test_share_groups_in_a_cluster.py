@@ -78,7 +78,7 @@ def test_what_was_accepted_does_not_come_again_when_leaders_and_states_move(
             first = {key: turned(one.replicas) for key, one in led(admin).items()}
             admin.reassign(first)
             wait_until(lambda: not admin.moves(), what="moved")
-            admin.elect_first_replicas(first)
+            admin.elect_preferred_leaders(first)
             assert {key: one.leader for key, one in led(admin).items()} == {
                 key: replicas[0] for key, replicas in first.items()
             }

@@ -1,6 +1,6 @@
-"""`flowlog bench`: how fast a cluster takes and gives records, whatever Kafka it is.
+"""`flowlog bench`: produce and consume benchmarks for any Kafka cluster.
 
-Flags are those of Kafka's performance tools where they have one for it.
+Flags are named as in Kafka's performance tools, where those have an equivalent.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ LATENCY: Final = ("records", "record_size", *_RATES, *_LATENCY)
 
 
 def show_result(chosen: Options, names: tuple[str, ...], result: dict[str, Any]) -> None:
-    """One row; numbers as they are, not shortened: they are there to be compared."""
+    """Print one row. Numbers are not abbreviated, so that runs can be compared."""
     if chosen.output in ("json", "jsonl"):
         emit_document(chosen, result, ())
         return
@@ -120,7 +120,7 @@ def command() -> None:
     "--payload-file", metavar="FILE", help="Take the values from a file, in random order."
 )
 @click.option(
-    "--payload-delimiter", default="\\n", show_default=True, help="What stands between them."
+    "--payload-delimiter", default="\\n", show_default=True, help="Separates the file's values."
 )
 @click.option("--payload-monotonic", is_flag=True, help="The values are 0, 1, 2 and so on.")
 @warmup_option
@@ -164,7 +164,7 @@ def produce_command(
     )
     show_result(chosen, PRODUCE, load.run(payloads))
     if load.failed_count:
-        error = load.first_error or FlowlogError("no answer in time", code="TIMED_OUT")
+        error = load.first_error or FlowlogError("no response in time", code="TIMED_OUT")
         raise FlowlogError(
             f"{plural(load.failed_count, 'record')} not written to {topic!r}; first: {error}",
             code=error.code,
@@ -209,9 +209,7 @@ def consume_command(
     )
     show_result(chosen, CONSUME, result)
     if result["timed_out"]:
-        raise FlowlogError(
-            f"no more than {plural(result['records'], 'record')} came", code="TIMED_OUT"
-        )
+        raise FlowlogError(f"only {plural(result['records'], 'record')} arrived", code="TIMED_OUT")
     return ExitCode.OK
 
 
@@ -220,11 +218,11 @@ def consume_command(
 @click.option("--num-records", type=click.IntRange(min=1), required=True, metavar="N")
 @click.option(
     "--record-size",
-    type=click.IntRange(min=12),  # bench_latency.PAYLOAD_MIN_BYTES, not imported for --help
+    type=click.IntRange(min=12),  # loads.PAYLOAD_MIN_BYTES, not imported for --help
     default=_SIZE_DEFAULT,
     show_default=True,
     metavar="BYTES",
-    help="Of each value.",
+    help="Size of each value.",
 )
 @click.option("--producer-acks", type=click.Choice(["1", "all"]), default="all", show_default=True)
 @click.option(
@@ -283,7 +281,7 @@ def _payloads(
 
 
 def _cluster_with(chosen: options.Options, topic: str, partitions: int | None) -> Any:
-    """The cluster, which has the topic now if that was asked for."""
+    """The cluster; if `partitions` is given, a missing topic is created first."""
     from flowlog.client.topics import NewTopic, create_topic
 
     cluster = chosen.cluster()

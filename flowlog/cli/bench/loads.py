@@ -1,6 +1,6 @@
-"""The clients of `flowlog bench`, over confluent-kafka: settings as current clients have them.
+"""The clients of `flowlog bench`, on confluent-kafka, with the defaults of current Kafka clients.
 
-Python has its share in what they measure: one to four microseconds a record.
+The results include Python's overhead: one to four microseconds a record.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from flowlog.errors import ConfigError, FlowlogError
 from .statistics import BYTES_PER_MB, Latencies, Throttle, rates
 
 Report = Callable[[str], None]
-"""Takes a line about how it goes."""
+"""Receives a progress line."""
 
 
 def bench_producer(cluster: Cluster, on_delivery: Callable[[Any, Any], None], **own: Any) -> Any:
-    """A producer; `own` settings go over the usual ones, the user's over all. Raises ConfigError."""
+    """A producer. Precedence: the user's settings, `own`, defaults. Raises ConfigError."""
     from confluent_kafka import KafkaException, Producer
 
     settings = {
@@ -37,7 +37,7 @@ def bench_producer(cluster: Cluster, on_delivery: Callable[[Any, Any], None], **
         **own,
     }
     if "acks" not in {*cluster.settings.properties, *own}:
-        settings["enable.idempotence"] = True  # As every current client has it.
+        settings["enable.idempotence"] = True  # The default of current clients.
     try:
         return Producer(cluster.settings.librdkafka(settings))
     except KafkaException as error:
@@ -68,8 +68,8 @@ _LETTERS: Final = bytes(ord("A") + i * 26 // 256 for i in range(256))
 
 
 def random_payloads(size_bytes: int, *, seed: int = 0) -> Iterator[bytes]:
-    """Endless letters A to Z in pieces of one size; the same in each run. They come from a pool:
-    making each anew would be what is measured.
+    """Endless random payloads of letters A to Z, identical in each run. They come from a pool:
+    generating each one would dominate the measurement.
     """
     rng = random.Random(seed)
     pool_count = max(1, min(POOL_COUNT, POOL_BYTES // max(1, size_bytes)))
@@ -98,12 +98,12 @@ def numbered_payloads() -> Iterator[bytes]:
 
 
 _SERVE_EVERY: Final = 64
-"""Records between two looks at deliveries."""
+"""Records between polls for delivery reports."""
 _FULL_S: Final = 0.01
 
 
 class ProduceLoad:
-    """Writes records as fast as it can or at a rate; latency is from the call to its answer."""
+    """Produces at full speed or at a rate; latency is from the call to the acknowledgement."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class ProduceLoad:
         self._window_started_s = 0.0
 
     def run(self, payloads: Iterator[bytes]) -> dict[str, Any]:
-        """Write all, wait for all answers, and say what was measured behind the warm-up."""
+        """Send all records, wait for acknowledgements, and return results without the warm-up."""
         self._window_started_s = time.perf_counter()
         if self._warmup_records:
             self._send(payloads, self._warmup_records)
@@ -215,8 +215,8 @@ def consume_load(
     report: Report,
     reporting_interval_s: float,
 ) -> dict[str, Any]:
-    """Read `num_records`, as a group's member or each partition by itself; ends early when no
-    record comes for the cluster's time limit, and then `timed_out` is true.
+    """Read `num_records`, as a group member or with manual assignment. If no record arrives
+    within the cluster's timeout, it stops early and `timed_out` is true.
     """
     partitions = cluster.partitions_of(topic)
     assigned_s: list[float] = []
@@ -283,7 +283,7 @@ def _assign(consumer: Any, topic: str, partitions: tuple[int, ...], *, from_late
 
 
 PAYLOAD_MIN_BYTES: Final = 12
-"""Four letters of this run, eight of the record."""
+"""Four characters identify the run, eight the record."""
 _READY_POLL_S: Final = 0.05
 _NO_LEADER_YET: Final = frozenset({"NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAILABLE"})
 
@@ -297,7 +297,7 @@ def latency_load(
     record_size: int,
     acks: str,
 ) -> dict[str, Any]:
-    """Write one record, read it, write the next; the latency is from the call to the record.
+    """Write and read one record at a time; latency is from the produce call to its arrival.
 
     Raises:
         ClientError: a record could not be written, or did not come within the time limit.
@@ -341,7 +341,7 @@ def latency_load(
 
 
 def _ends(cluster: Cluster, partitions: list[Partition]) -> dict[Partition, int]:
-    """Where the partitions end; those of a topic just made may have no leader for a moment."""
+    """The end offsets, with retries: a new topic's partitions may briefly have no leader."""
     deadline_s = time.perf_counter() + cluster.timeout_s
     while True:
         try:
@@ -362,7 +362,7 @@ def _assign_at(consumer: Any, ends: Mapping[Partition, int]) -> None:
 def _wait_for(
     consumer: Any, producer: Any, payload: bytes, failures: list[ClientError], timeout_s: float
 ) -> None:
-    """Return when the record came; others' records are passed over."""
+    """Wait for the record, skipping records of other producers."""
     deadline_s = time.perf_counter() + timeout_s
     while time.perf_counter() < deadline_s:
         message = consumer.poll(min(0.1, timeout_s))

@@ -14,8 +14,8 @@ PERCENTILES: Final = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99, "p999_ms": 
 
 
 class Latencies:
-    """Latencies of many records in bounded memory: all in average and maximum, percentiles from
-    every n-th.
+    """Latencies in bounded memory. Average and maximum are exact; percentiles come from every
+    n-th record.
     """
 
     def __init__(self, expected_count: int, *, samples_max: int = SAMPLES_MAX) -> None:
@@ -67,9 +67,9 @@ def rates(record_count: int, size_bytes: int, seconds: float, prefix: str = "") 
 
 
 class Throttle:
-    """How long to wait before a record so that a rate is kept from the start on average.
+    """Computes the waits that hold the average rate since the start.
 
-    Waits shorter than `step_s` are put off until they have added up: sleeping costs more.
+    Waits shorter than `step_s` are accumulated: sleeping that briefly costs too much.
     """
 
     def __init__(self, per_second: float, start_s: float, *, step_s: float = 0.002) -> None:

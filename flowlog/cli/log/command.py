@@ -17,7 +17,7 @@ path_argument = click.argument("paths", nargs=-1, required=True, metavar="PATH..
 
 
 class LogGroup(Group):
-    """Its commands read files and ask no broker."""
+    """Its commands read files and need no broker."""
 
     command_class = LocalCommand
 
@@ -69,11 +69,11 @@ def dump_command(paths: tuple[str, ...], records: bool, offsets: bool, metadata:
 @command.command("verify")
 @path_argument
 @click.option("-r", "--records", is_flag=True, help="Also decode every record.")
-@click.option("--compacted", is_flag=True, help="Offsets may have gaps, whatever the topic says.")
+@click.option("--compacted", is_flag=True, help="Allow offset gaps under any cleanup policy.")
 def verify_command(paths: tuple[str, ...], records: bool, compacted: bool) -> int:
     """Check files, partitions' folders or data directories; exits with 1 if anything is wrong.
 
-    Prints a line for each finding: file, position in bytes, what. Reads every batch's checksum,
+    Prints a line for each finding: file, position in bytes, problem. Reads every batch's checksum,
     and checks offsets, leader epochs, indexes, snapshots and checkpoints against the batches.
     Changes nothing and takes no lock, so the broker can keep running.
     """

@@ -27,10 +27,10 @@ _BLOCK: Final = 1000
 def sections(
     files: ReadableFiles, path: str, *, with_records: bool, decoder: Decoder | None
 ) -> Iterator[Section]:
-    """What to show of an absolute path.
+    """The sections to show for an absolute path.
 
     Raises:
-        ConfigError: a file whose name does not say what is in it.
+        ConfigError: the file type cannot be told from the name.
     """
     if os.path.isdir(path):
         if is_data_directory(files, path):
@@ -54,7 +54,7 @@ class LinesPrinter:
     """JSON lines: each row with its file and kind."""
 
     def section(self, section: Section) -> None:
-        """Print what can be read; raises what the rows raise."""
+        """Print the rows as they are read; read errors propagate."""
         for row in section.rows:
             self._row({"file": section.path, "kind": section.kind, **row})
 
@@ -66,7 +66,7 @@ class LinesPrinter:
 
 
 class JsonPrinter(LinesPrinter):
-    """One list that grows while rows come."""
+    """One JSON list, written incrementally."""
 
     def __init__(self) -> None:
         self._before = "[\n  "
@@ -119,7 +119,7 @@ class TablePrinter(LinesPrinter):
 
 
 def section_printer(chosen: Options) -> LinesPrinter:
-    """Raises click.UsageError for CSV, which has one table and here are many."""
+    """Raises click.UsageError for CSV, which cannot hold several tables."""
     if chosen.output == "csv":
         raise click.UsageError("dump writes tables, json or jsonl")
     if chosen.output == "json":

@@ -1,4 +1,4 @@
-"""Records in log files, as rows: as they are, or as what the internal topics mean by them."""
+"""Records in log files as rows: raw, or decoded for internal topics."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def record_rows(batch: RecordBatchView, decoder: Decoder | None) -> Iterator[dic
     """The records of a whole batch.
 
     Raises:
-        CorruptBatchError, DecompressedTooLargeError: what is inside does not add up.
+        CorruptBatchError, DecompressedTooLargeError: the records cannot be decoded.
     """
     meaning = decode_control if batch.is_control else decoder
     for record in iter_records(batch, max_decompressed_bytes=MAX_DECOMPRESSED_BYTES):
@@ -70,7 +70,7 @@ def _sequence(batch: RecordBatchView, record: Record) -> int:
 
 
 def record_line(row: Mapping[str, Any]) -> str:
-    """A record for people: offset, time, then key, value and headers, or what they mean."""
+    """A readable record: offset, time, then key, value and headers, or the decoded fields."""
     start = f"  {row['offset']}  {format_time(row['timestamp_ms']) or '-'}"
     if "decoded" in row:
         return f"{start}  {_pairs(row['decoded'])}"
@@ -105,9 +105,7 @@ def _pairs(decoded: Mapping[str, Any]) -> str:
 
 
 def decode_control(record: Record) -> Mapping[str, Any]:
-    """A control record: which marker, and which epoch of the coordinator wrote it; or what the
-    quorum of the metadata log says.
-    """
+    """Decode a transaction marker with its coordinator epoch, or a quorum control record."""
     if record.key is None or len(record.key) < KEY.size:
         return {"type": "unreadable"}
     _version, number = KEY.unpack_from(record.key)
@@ -152,14 +150,14 @@ def decode_offsets(record: Record) -> Mapping[str, Any]:
 
 
 def _part_of_group(meant: Any) -> Mapping[str, Any]:
-    """A record of one of the newer kinds of groups: what it is about, and what it says."""
+    """The type and fields of a consumer group or share group record."""
     fields: dict[str, Any] = meant._asdict()
     group = fields.pop("group_id")
     return {"type": _kind(meant), "group": group, **{k: v and str(v) for k, v in fields.items()}}
 
 
 def _kind(record: object) -> str:
-    """What a record is about, after the name of its class."""
+    """The record's type, derived from its class name."""
     return re.sub(r"(?<!^)(?=[A-Z])", "-", type(record).__name__.removesuffix("Record")).lower()
 
 
@@ -207,12 +205,12 @@ def read_topics(files: ReadableFiles, data_directory: str) -> dict[UUID, TopicFa
                 finally:
                     file.close()
     except (OSError, FlowlogError, LookupError):
-        return None  # Damaged; what is wrong with it is found where it is looked at.
+        return None  # The damage is reported when the metadata log itself is verified.
     return {topic_id: _facts(image, t.name) for topic_id, t in image.topics_by_id.items()}
 
 
 def _snapshot_image(files: ReadableFiles, folder: str, names: Iterable[str]) -> MetadataImage:
-    """What the newest snapshot says, which the log goes on from; nothing where there is none."""
+    """The image in the newest snapshot, to replay the log onto; empty without a snapshot."""
     newest = max(find_snapshots(names), default=None)
     if newest is None:
         return MetadataImage()

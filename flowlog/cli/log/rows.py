@@ -1,4 +1,4 @@
-"""What `flowlog log dump` shows of each kind of file, as rows with frozen field names."""
+"""What `flowlog log dump` shows of each kind of file, as rows with stable field names."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ PROPERTIES: Final = (Column("key"), Column("value"))
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """What one file holds. The rows are read as they are asked for, and raise what is wrong."""
+    """One file's content. Rows are read lazily, so iterating them may raise."""
 
     path: str
     kind: str
@@ -103,7 +103,7 @@ class Section:
 def file_section(
     files: ReadableFiles, path: str, *, with_records: bool, decoder: Decoder | None
 ) -> Section | None:
-    """What to show of a file; None for a name that says nothing about its content."""
+    """The section for a file; None if the name does not identify its type."""
     name = path.rpartition("/")[2]
     if name.endswith((".log", METADATA_SNAPSHOT)):
         rows = _batches(files, path, with_records=with_records, decoder=decoder)

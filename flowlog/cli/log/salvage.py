@@ -1,4 +1,4 @@
-"""Opening logs without a broker to take damage out of them."""
+"""Opens logs without a broker to remove damaged batches."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ COLUMNS: Final = (
 
 
 def salvage(path: str, *, execute: bool) -> Iterator[dict[str, Any]]:
-    """A row for each damaged stretch of the logs at `path`; with `execute` it is gone then.
+    """A row for each damaged range of the logs at `path`; `execute` also removes the damage.
 
     Raises:
-        ConfigError: this is no data directory or partition, or its broker is running.
-        OSError: the disk refused.
+        ConfigError: this is not a data directory or partition, or its broker is running.
+        OSError: a disk operation failed.
     """
     files = OsFiles()
     home, _, name = path.rpartition("/")

@@ -61,7 +61,7 @@ def findings(
 
 
 def print_findings(chosen: Options, found: Iterator[Finding]) -> int:
-    """Print each as it comes (JSON and CSV: at the end); how many there were."""
+    """Print findings as they arrive (JSON and CSV: at the end); return their count."""
     if chosen.output in ("json", "csv"):
         rows = [_row(finding) for finding in found]
         sys.stdout.write(render(chosen.output, COLUMNS, rows))
@@ -132,7 +132,7 @@ def _partition_row(
 
 
 def _key(folder: str) -> df.LogKey | None:
-    """Whose log a folder holds, be it served or set aside."""
+    """The topic id and partition of a log folder, live or stray."""
     return parse_directory_name(folder) or parse_stray_name(folder)
 
 

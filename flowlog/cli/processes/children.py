@@ -1,7 +1,7 @@
 """Child processes of `dev`, `demo` and `worker --processes`, and the events they cause.
 
-Events arrive in one queue, which the main thread reads: what a child says, that it ended, that
-files changed, that somebody asked to stop. Decisions are made there and nowhere else.
+Events arrive in one queue: a child's output line, a child's exit, changed files, a stop request.
+The main thread reads the queue and makes all decisions.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ def end_with_parent(environ: Mapping[str, str] = os.environ) -> None:
     """
     if environ.get(HOLD) != "1":
         return
-    # Until the command installs its own handler, SIGTERM must still end it in order.
+    # Until the command installs its own handler, SIGTERM must still cause a clean exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    atexit.register(_let_go, environ)
+    atexit.register(_remove_if_orphaned, environ)
     threading.Thread(target=_watch, args=(environ,), name="lifeline", daemon=True).start()
 
 
-def _let_go(environ: Mapping[str, str]) -> None:
-    """At the child's end: an orphan deletes the folder that it was told to."""
+def _remove_if_orphaned(environ: Mapping[str, str]) -> None:
+    """At exit, an orphaned child deletes the folder that its parent named."""
     if _lost.is_set():
         _remove(environ)
 
@@ -85,7 +85,7 @@ STOP_SECONDS: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class ChildLine:
-    """A line that a child wrote to standard error, without its end."""
+    """A line that a child wrote to standard error, without the newline."""
 
     name: str
     text: str
@@ -93,7 +93,7 @@ class ChildLine:
 
 @dataclass(frozen=True, slots=True)
 class ChildExited:
-    """A child ended; `child` tells it from an earlier one of the same name."""
+    """A child exited; `child` distinguishes it from an earlier one of the same name."""
 
     name: str
     exit_code: int
@@ -108,11 +108,11 @@ class FilesChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class StopAsked:
+class StopRequested:
     """Ctrl-C or SIGTERM."""
 
 
-Event = ChildLine | ChildExited | FilesChanged | StopAsked
+Event = ChildLine | ChildExited | FilesChanged | StopRequested
 Events = SimpleQueue[Event]
 
 
@@ -120,7 +120,7 @@ class Child:
     """One `flowlog` command as a child process, in a process group of its own.
 
     Ctrl-C in a terminal goes to a whole process group; the children must not see it, so that the
-    parent can stop them in order. They end with the parent all the same: see `lifeline`.
+    parent can stop them in order. They still exit with the parent: see `end_with_parent`.
     """
 
     def __init__(
@@ -136,15 +136,15 @@ class Child:
         """Start it.
 
         Args:
-            name: what events call it.
+            name: identifies it in events.
             arguments: of the `flowlog` command.
-            events: where its end, and its error lines if `read_errors`, are announced.
+            events: receives its exit, and its standard error lines if `read_errors`.
             remove_when_orphaned: a folder that it deletes when the parent was killed.
             output: where its output and errors go; this process's own unless given.
         """
         self.name = name
         self._process = subprocess.Popen(
-            # -P: a user's queue.py in the current folder must not stand in for Python's own.
+            # -P: a user's queue.py in the current folder must not shadow Python's own.
             [sys.executable, "-P", "-m", "flowlog", *arguments],
             stdin=subprocess.PIPE,
             stdout=output,
@@ -167,7 +167,7 @@ class Child:
         return self._process.poll()
 
     def stop(self, timeout_s: float = STOP_SECONDS) -> None:
-        """Ask it to end, wait, and kill it if it does not."""
+        """Send SIGTERM, wait, and kill it after the timeout."""
         self.ask_to_stop()
         try:
             self._process.wait(timeout_s)
@@ -181,7 +181,7 @@ class Child:
             self._process.terminate()
 
     def kill(self) -> None:
-        """End it now."""
+        """Send SIGKILL and wait."""
         with suppress(ProcessLookupError):
             self._process.kill()
         self._process.wait()
@@ -201,7 +201,7 @@ class Child:
     def _wait(self, events: Events) -> None:
         exit_code = self._process.wait()
         if self._reader is not None:
-            self._reader.join(5)  # what it said last comes before its end
+            self._reader.join(5)  # queue its last lines before its exit
         events.put(ChildExited(self.name, exit_code, self))
 
     def _read_errors(self, events: Events) -> None:
@@ -214,10 +214,10 @@ class Child:
 
 @contextmanager
 def stop_signals(events: Events) -> Iterator[None]:
-    """While inside, Ctrl-C, SIGTERM and a closed terminal become `StopAsked` events."""
+    """While inside, Ctrl-C, SIGTERM and a closed terminal become `StopRequested` events."""
 
     def ask(_number: int, _frame: object) -> None:
-        events.put(StopAsked())
+        events.put(StopRequested())
 
     names = ("SIGINT", "SIGTERM", "SIGHUP")
     numbers = [getattr(signal, name) for name in names if hasattr(signal, name)]

@@ -15,13 +15,13 @@ from typing import IO, Final, Self
 
 from flowlog.errors import FlowlogError
 
-from .children import Child, ChildExited, ChildLine, Event, Events, StopAsked
+from .children import Child, ChildExited, ChildLine, Event, Events, StopRequested
 
 READY_SECONDS: Final = 30.0
 QUERY_PORT: Final = 6066
 _ADDRESS: Final = re.compile(r"(\[[0-9a-f:]+\]|[\w.-]+):(\d+)")
 
-# One machine, one copy, one impatient person: no waiting for a second member, topics on demand.
+# For local development: no initial rebalance delay, and topics are created on demand.
 DEV_SETTINGS: Final[Mapping[str, str]] = {
     "auto.create.topics.enable": "true",
     "group.initial.rebalance.delay.ms": "0",
@@ -30,7 +30,7 @@ DEV_SETTINGS: Final[Mapping[str, str]] = {
 
 
 class DevSession:
-    """A context manager: while inside, a broker runs, or several as one cluster; `start_worker` runs an app on it.
+    """A context manager that runs one broker or a cluster; `start_worker` runs an app on it.
 
     Leaving stops the worker, then the broker, then deletes the folder if it is temporary. If this
     process is killed, the children stop by themselves and the broker deletes the folder.
@@ -51,7 +51,7 @@ class DevSession:
             port: of the first broker on loopback; 0 takes a free one.
             data_dir: a folder to keep; a temporary one if None.
             broker_count: with three or more no record is lost when one of them is killed.
-            settings: broker settings over `DEV_SETTINGS`.
+            settings: broker settings that override `DEV_SETTINGS`.
             output: where the worker's output goes; this process's own unless given.
         """
         self.events: Events = SimpleQueue()
@@ -84,7 +84,7 @@ class DevSession:
         self.close()
 
     def start_worker(self, app: str) -> None:
-        """Run the app's worker; its state lies in the data folder, its queries on `http`."""
+        """Start the app's worker, with its state in the data folder, serving queries on `http`."""
         self.http = self.http or f"127.0.0.1:{free_port(QUERY_PORT)}"
         state_dir = str(self.data_dir / "state")
         addresses = ["-b", self.bootstrap, "--http", self.http]
@@ -138,7 +138,7 @@ class DevSession:
         self.bootstrap = ",".join(self._wait_ready() for _ in self._arguments)
 
     def _check_folders(self, patterns: Sequence[str], whose: str) -> None:
-        """One broker does not find the records of several, nor the other way round."""
+        """A single broker and a cluster use different folders and would miss each other's data."""
         if any(path for pattern in patterns for path in self.data_dir.glob(pattern)):
             raise FlowlogError(
                 f"{self.data_dir} has the data of {whose}",
@@ -155,7 +155,7 @@ class DevSession:
         return arguments
 
     def start_broker(self, name: str) -> None:
-        """Start one, for the first time or again."""
+        """Start or restart a broker."""
         self._brokers[name] = Child(
             name,
             self._arguments[name],
@@ -168,14 +168,14 @@ class DevSession:
         """The broker's address from its `ready` line.
 
         Raises:
-            FlowlogError: it ended first, or did not get ready in time; with what it said.
-            KeyboardInterrupt: somebody asked to stop.
+            FlowlogError: it exited first, or was not ready in time; includes its output.
+            KeyboardInterrupt: a stop was requested.
         """
         said: list[str] = []
         deadline = time.monotonic() + READY_SECONDS
         while (left_s := deadline - time.monotonic()) > 0:
             event = wait_event(self.events, left_s)
-            if isinstance(event, StopAsked):
+            if isinstance(event, StopRequested):
                 raise KeyboardInterrupt
             if isinstance(event, ChildExited):
                 raise broker_failed(said, self._port)
@@ -218,7 +218,7 @@ def broker_failed(said: list[str], port: int) -> FlowlogError:
             try_command=f"flowlog dev --port {port + 1}",
         )
     return FlowlogError(
-        found.get("error") or (said[-1] if said else "the broker ended before it was ready"),
+        found.get("error") or (said[-1] if said else "the broker exited before it was ready"),
         code=code,
         hint=found.get("hint", ""),
         try_command=found.get("try", ""),
@@ -226,7 +226,7 @@ def broker_failed(said: list[str], port: int) -> FlowlogError:
 
 
 def free_ports(first: int, count: int) -> list[int]:
-    """`first`, which somebody may have, and the next ports on loopback that nobody has."""
+    """`first`, which may be in use, followed by free loopback ports."""
     found = [first or free_port(0)]
     while len(found) < count:
         found.append(free_port(found[-1] + 1))
@@ -236,7 +236,7 @@ def free_ports(first: int, count: int) -> list[int]:
 
 
 def free_port(preferred: int) -> int:
-    """The preferred port on loopback if nobody has it, else any free one."""
+    """The preferred port on loopback if it is free, else any free one."""
     for port in (preferred, 0):
         with socket.socket() as probe, suppress(OSError):
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,7 +1,7 @@
 """`flowlog broker --processes`: one event loop uses one core, so several brokers use several.
 
-They are one cluster with one copy of each record. The first keeps the metadata, and the others join it;
-clients that know its address find all.
+They form one cluster with replication factor 1. The first is the only voter, and the others join
+it. Clients discover all brokers from its address.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ QUORUM: Final = ("controller.quorum.voters", "controller.quorum.bootstrap.server
 
 
 def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]) -> int:
-    """Run them until SIGTERM or Ctrl-C; return the exit code.
+    """Run the brokers until SIGTERM or Ctrl-C; return the exit code.
 
-    `settings`: of one broker, as it would be alone. `repeated`: arguments for each of them.
+    `settings`: as for a single broker. `repeated`: arguments passed to every broker.
 
     Raises:
         ConfigError: the settings are for a cluster of several machines.
@@ -45,7 +45,7 @@ def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]
         return Child(f"broker-{number + 1}", arguments, events, read_errors=True)
 
     def tell(line: ChildLine) -> None:
-        """One `ready` for all, when the last one is."""
+        """Print a single `ready` line once all brokers are ready."""
         if not line.text.startswith("ready"):
             say(f"{line.name}: {line.text}")
             return
@@ -64,7 +64,7 @@ def say(text: str) -> None:
 
 
 def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
-    """The arguments in which the brokers differ; those of the first end with the voter."""
+    """Each broker's own arguments; the first broker's last argument is the voter list."""
     first = int(settings.get("node.id", "1"))
     host, port = _split(settings.get("listeners") or "127.0.0.1:9092")
     ports = free_ports(0, count) if port == 0 else [port + number for number in range(count)]
@@ -85,7 +85,7 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
 
 
 def check_folders(count: int, settings: Mapping[str, str]) -> None:
-    """Raises ConfigError: a later broker has the folder of another cluster, and would wait for that."""
+    """Raise ConfigError if a broker has another cluster's data: it would wait for that cluster."""
     own = _cluster_id(settings, 0)
     for number in range(1, count):
         found = _cluster_id(settings, number)
@@ -97,8 +97,8 @@ def check_folders(count: int, settings: Mapping[str, str]) -> None:
             )
 
 
-def warn_of_others(settings: Mapping[str, str]) -> None:
-    """Say so where a broker is started alone that was one of several."""
+def warn_if_started_alone(settings: Mapping[str, str]) -> None:
+    """Warn if a broker of a --processes cluster is started alone."""
     own = None if any(settings.get(name) for name in QUORUM) else _cluster_id(settings, 0)
     count = 1
     while own is not None and _cluster_id(settings, count) == own:
@@ -112,7 +112,7 @@ def warn_of_others(settings: Mapping[str, str]) -> None:
 
 
 def _cluster_id(settings: Mapping[str, str], number: int) -> str | None:
-    """Which cluster's data the first folder of a broker has; None: there is none."""
+    """The cluster id in a broker's first data directory, or None."""
     from flowlog.broker.storage.directory_files import read_identity
     from flowlog.broker.storage.files.os_file_system import OsFiles
 
@@ -128,7 +128,7 @@ def _split(listener: str) -> tuple[str, int]:
 
 
 def _folders(text: str, number: int) -> str:
-    """The first broker has the folders that it would have alone; the others get theirs beside them."""
+    """The first broker uses the given directories; the others append -2, -3 and so on."""
     if number == 0:
         return text
     return ",".join(f"{folder.strip().rstrip('/')}-{number + 1}" for folder in text.split(","))

@@ -1,4 +1,4 @@
-"""Keeps several workers running: what to do when one ends is a small, pure policy."""
+"""Keeps several workers running, restarting them by a small, pure policy."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from flowlog.cli.exits import ExitCode
 
-from .children import Child, ChildExited, ChildLine, Events, StopAsked
+from .children import Child, ChildExited, ChildLine, Events, StopRequested
 from .session import wait_event
 
 FIRST_PAUSE_S: Final = 1.0
@@ -17,22 +17,22 @@ LONGEST_PAUSE_S: Final = 30.0
 SETTLED_S: Final = 60.0
 MOST_RESTARTS: Final = 5
 
-# Starting again cannot help: the arguments or the app's definition are wrong.
-_HOPELESS: Final = frozenset({int(ExitCode.USAGE), int(ExitCode.AUTH)})
+# Restarting cannot help: the arguments or the app's definition are wrong.
+_FATAL: Final = frozenset({int(ExitCode.USAGE), int(ExitCode.AUTH)})
 
 
 @dataclass
 class RestartPolicy:
     """How one worker is restarted: after 1, 2, 4 ... 30 s, at most 5 times in a row.
 
-    A worker that ran for a minute has settled: its count starts anew.
+    The count is reset once a worker has run for a minute.
     """
 
     failures: int = 0
 
     def pause_s(self, exit_code: int, *, ran_s: float) -> float | None:
         """Seconds to wait before starting it again, or None to give up."""
-        if exit_code in _HOPELESS:
+        if exit_code in _FATAL:
             return None
         self.failures = 1 if ran_s >= SETTLED_S else self.failures + 1
         if self.failures > MOST_RESTARTS:
@@ -52,7 +52,7 @@ class _Slot:
 
 
 class Supervisor:
-    """Starts the workers, starts again those that fail, ends when asked or when one is hopeless."""
+    """Starts the workers and restarts failed ones; stops on request or when the policy gives up."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Supervisor:
         say: Callable[[str], None],
         on_line: Callable[[ChildLine], None] | None = None,
     ) -> None:
-        """`on_line` is given what children write, where it is read."""
+        """`on_line` receives the lines of children whose standard error is read."""
         self._start = start
         self._slots = [_Slot(number) for number in range(count)]
         self._events = events
@@ -71,7 +71,7 @@ class Supervisor:
         self._on_line = on_line
 
     def run(self) -> int:
-        """Serve until SIGTERM, Ctrl-C, or all workers ended well; return the exit code."""
+        """Serve until SIGTERM, Ctrl-C, or all workers exit with 0; return the exit code."""
         try:
             for slot in self._slots:
                 self._launch(slot)
@@ -82,7 +82,7 @@ class Supervisor:
     def _serve(self) -> int:
         while any(slot.child is not None or slot.due_s for slot in self._slots):
             event = wait_event(self._events, 0.5)
-            if isinstance(event, StopAsked):
+            if isinstance(event, StopRequested):
                 return ExitCode.OK
             if isinstance(event, ChildLine) and self._on_line is not None:
                 self._on_line(event)
@@ -94,16 +94,16 @@ class Supervisor:
         return ExitCode.OK
 
     def _ended(self, event: ChildExited) -> int | None:
-        """Plan the restart; an exit code gives up."""
+        """Schedule the restart, or return an exit code to give up."""
         slot = next(slot for slot in self._slots if slot.child is event.child)
         slot.child = None
         if event.exit_code == 0:
             return None
         pause_s = slot.policy.pause_s(event.exit_code, ran_s=time.monotonic() - slot.started_s)
         if pause_s is None:
-            self._say(f"{event.name} ended with {event.exit_code}; giving up")
+            self._say(f"{event.name} exited with {event.exit_code}; giving up")
             return event.exit_code if event.exit_code > 0 else ExitCode.FAILED
-        self._say(f"{event.name} ended with {event.exit_code}; starting it again in {pause_s:g} s")
+        self._say(f"{event.name} exited with {event.exit_code}; restarting it in {pause_s:g} s")
         slot.due_s = time.monotonic() + pause_s
         return None
 

@@ -153,7 +153,7 @@ def leaders_moved(scene: Scene) -> Iterator[None]:
     wanted = {(p.topic, p.partition): (*p.replicas[1:], p.replicas[0]) for p in scene.partitions()}
     scene.admin(lambda admin: admin.reassign(wanted))
     with scene.timed(FIRST_WRITE):
-        scene.admin(lambda admin: admin.elect_first_replicas(wanted))
+        scene.admin(lambda admin: admin.elect_preferred_leaders(wanted))
         scene.wait_for_writes()
     yield
 

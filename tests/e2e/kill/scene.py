@@ -92,7 +92,7 @@ class Scene:
         """Wait until all replicas are in sync, and have the preferred ones lead."""
         self.wait_in_sync()
         keys = [(p.topic, p.partition) for p in self.partitions()]
-        self.admin(lambda admin: admin.elect_first_replicas(keys))
+        self.admin(lambda admin: admin.elect_preferred_leaders(keys))
         self.wait_for_writes()
 
     def choose_leader(self) -> int:
