@@ -1,7 +1,7 @@
-"""What the viewer knows so far, gathered from the app's topics and tables. Pure.
+"""The results so far, collected from the app's topics and tables. Pure.
 
-Closed windows, late reports and counts replace or repeat themselves harmlessly: a record that
-comes twice, as it may after a worker's crash, changes nothing.
+Updates of closed windows, late reports and counts are idempotent: a duplicate record, which is
+possible after a worker crash, changes nothing.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Hour = tuple[str, int]  # carrier, start of the hour in ms
 
 @dataclass(slots=True)
 class Board:
-    """The app's answers as received."""
+    """The app's results as received."""
 
     hours: dict[Hour, Delays] = field(default_factory=dict)  # closed ones
     newest_hours: dict[str, int] = field(default_factory=dict)  # by carrier: newest closed start
@@ -78,7 +78,7 @@ class BatchAnswers:
 
 
 def answer(flights: Iterable[Flight]) -> BatchAnswers:
-    """Count the flights; cancelled ones are no departures."""
+    """Count the flights; cancelled ones are not departures."""
     answers = BatchAnswers()
     airports: defaultdict[str, int] = defaultdict(int)
     carriers: defaultdict[str, Delays] = defaultdict(Delays)
@@ -121,7 +121,7 @@ class Check:
 
 
 def compare(board: Board, open_hours: Mapping[Hour, Delays], batch: BatchAnswers) -> list[Check]:
-    """Every answer that can be final by now against the batch over the same flights."""
+    """Compare every result that can be final by now with the batch result for the same flights."""
     return [
         _compare(
             f"{board.departures:,} departures from {len(board.airports)} airports",

@@ -38,7 +38,7 @@ def january() -> list[Flight]:
     """All flights of the month in the order in which they are reported (see `report_time_ms`)."""
     packed = (files(__package__) / "data" / "january.csv.gz").read_bytes()
     rows = csv.reader(io.StringIO(gzip.decompress(packed).decode()))
-    assert tuple(next(rows)) == COLUMNS, "january.csv.gz has other columns: make it again"
+    assert tuple(next(rows)) == COLUMNS, "january.csv.gz has other columns: regenerate it"
     return [_flight_of_month(row) for row in rows]
 
 
@@ -87,7 +87,7 @@ def flights_of_2013(*, month: int | None = None) -> list[Flight]:
 
 
 def order_of_reports(flight: Flight) -> tuple[int, datetime, str, int, str]:
-    """Sort key, unique for a flight: when it was reported, then what tells equals apart."""
+    """A unique sort key: the report time, then tie-breakers."""
     return (
         flight.report_time_ms,
         flight.scheduled,

@@ -7,7 +7,7 @@
 A flight is reported when it leaves the gate, or, cancelled, at the time at which it should have
 left. It belongs to the hour for which it was scheduled. So a delay is lateness in the sense of
 event time: the reports of an hour come in over many hours, and every table says how long it
-waits for them (its grace) before it calls its answer final.
+waits for them (its grace) before its result is final.
 
 All times are UTC. A New York day is therefore cut at 19:00 (20:00 in summer).
 """
@@ -21,8 +21,8 @@ import msgspec
 
 import flowlog as fl
 
-TASKS: Final = 4  # into how many parts each table is cut, for workers to share
-KEEP: Final = {"retention.ms": "-1"}  # records of 2013 are older than any broker keeps
+TASKS: Final = 4  # partitions of each table, for workers to share
+KEEP: Final = {"retention.ms": "-1"}  # records of 2013 are past any normal retention
 LONGEST_WAIT: Final = "24h"  # above the longest delay of the year: 1,301 minutes
 WORST_COUNT: Final = 5
 FEWEST_DEPARTURES: Final = 3  # one unlucky flight does not make a bad route
@@ -80,8 +80,8 @@ class WorstRoutes(msgspec.Struct):
 
 app = fl.App("flights", partitions=TASKS)
 
-# One partition keeps the reports in their order: of several partitions one may run ahead, and the
-# reports of the others would then be later than they were. The tables are spread all the same.
+# One partition keeps the reports in order. With several, one could run ahead and make the reports
+# in the others look late. The tables are still partitioned.
 flights = app.topic("flights", value=Flight, ts="scheduled", partitions=1)
 
 

@@ -82,7 +82,7 @@ def _head(progress: Progress) -> RenderableType:
 
 
 def _carriers(board: Board, airlines: Mapping[str, str]) -> Table:
-    """Each carrier's newest closed hour; hours close two hours later, when no more may come."""
+    """Each carrier's newest closed hour; an hour closes after a grace period of two hours."""
     table = _table()
     table.add_column("", width=2)
     table.add_column("", width=16, no_wrap=True, overflow="ellipsis", style="dim")
@@ -179,7 +179,7 @@ class Display:
             self._live.stop()
 
     def show(self, progress: Progress, board: Board) -> None:
-        """Draw the picture; elsewhere print a line when the last one is old enough."""
+        """Redraw the screen; without a terminal, print a line at most every `LINE_EVERY_S`."""
         if self._live is not None:
             self._live.update(screen(progress, board, self._airlines), refresh=True)
         elif time.monotonic() >= self._next_line_s:
@@ -187,5 +187,5 @@ class Display:
             self.say(line(progress, board))
 
     def say(self, text: str) -> None:
-        """Print a line that stays."""
+        """Print a line that redraws do not overwrite."""
         self._console.print(text, soft_wrap=True, highlight=False, markup=False)

@@ -1,6 +1,6 @@
-"""Replays the month into a running broker and worker, and shows the app's answers meanwhile.
+"""Replays the month into a running broker and worker, and shows the app's results meanwhile.
 
-One thread takes turns: publish what is due, read what was closed, ask the worker, draw.
+One thread loops: publish due flights, read closed windows, query the worker, draw.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ClosedRecords:
         self._reader.__exit__(*error)
 
     def read_into(self, board: Board, timeout_s: float) -> None:
-        """Put onto the board what has come; waits for that long at the most."""
+        """Add newly arrived records to the board, waiting at most `timeout_s`."""
         for record in self._reader.poll(timeout_s):
             if isinstance(record, ReceivedRecord) and record.value is not None:
                 self._add(board, record, record.value)
@@ -88,12 +88,12 @@ TIMEOUT_S: Final = 5.0
 
 
 class Queries:
-    """A worker's tables. Where it cannot answer just now (503, restart), answers are None."""
+    """Queries a worker's tables. Methods return None while it is unavailable (503, restart)."""
 
     def __init__(self, http: str) -> None:
         """`http` is HOST:PORT, with or without `http://`."""
         self._base = f"http://{http.removeprefix('http://').rstrip('/')}/v1/tables"
-        self._opener = build_opener(ProxyHandler({}))  # the worker is asked directly
+        self._opener = build_opener(ProxyHandler({}))  # bypass any proxy
 
     def airport_departures(self, airports: Iterable[str]) -> dict[str, int] | None:
         """Departures by airport; airports without any are left out."""
@@ -165,7 +165,7 @@ class Replay:
 
     @property
     def published(self) -> Sequence[Flight]:
-        """What was handed out so far."""
+        """The flights published so far."""
         return self._reports[: self._next]
 
     @property
@@ -177,7 +177,7 @@ class Replay:
         return self._next == len(self._reports)
 
     def due(self, elapsed_ms: int) -> Sequence[Flight]:
-        """The flights not yet handed out that are due `elapsed_ms` after the start."""
+        """The unpublished flights that are due `elapsed_ms` after the start."""
         self.time_ms = self._simulated_ms(elapsed_ms)
         first = self._next
         while not self.is_done and self._times_ms[self._next] <= self.time_ms:
@@ -191,29 +191,29 @@ class Replay:
 
 
 DEFAULT_SPEED: Final = 86_400.0  # a day in a second: the month in half a minute
-WAIT_S: Final = 30.0  # for the worker's start, and for its last answers
-SAY_S: Final = 2.0  # a longer wait says what it waits for
+WAIT_S: Final = 30.0  # for the worker's start, and for its last results
+SAY_S: Final = 2.0  # after this long, print what is being waited for
 TURN_S: Final = 0.05
 ASK_EVERY_S: Final = 0.25
 
 
 def run(bootstrap: str, http: str, *, seconds: float | None, speed: float | None) -> int:
-    """Show the month; then compare the answers with the batch answers and say so.
+    """Replay the month, then compare the results with the batch results and print the outcome.
 
     Args:
         bootstrap: the broker, HOST:PORT.
         http: the worker's HTTP server, HOST:PORT.
         seconds: stop publishing after that long; None: at the end of the month.
-        speed: how many times faster than the flights left; None: a day in a second.
+        speed: how many times faster than real time; None: a day in a second.
 
-    Returns: 0 if all answers equal the batch answers over the published flights, else 1.
+    Returns: 0 if all results equal the batch results over the published flights, else 1.
 
     Raises:
-        FlowlogError: the broker or the worker does not answer.
+        FlowlogError: the broker or the worker does not respond.
     """
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     display = Display(Console())
-    wait_for(lambda: not missing_topics(cluster), "the worker to make its topics", display.say)
+    wait_for(lambda: not missing_topics(cluster), "the worker to create its topics", display.say)
     replay = Replay(january(), speed=speed or DEFAULT_SPEED)
     with RecordWriter(cluster, flights.name) as writer, ClosedRecords(cluster) as closed:
         viewer = Viewer(replay, writer, closed, Queries(http))
@@ -241,7 +241,7 @@ class Viewer:
         self._next_ask_s = 0.0
 
     def replay(self, display: Display, seconds: float | None) -> None:
-        """Publish at the replay's speed until its end, or for so long, drawing meanwhile."""
+        """Publish at the replay's speed until its end, or for `seconds`, drawing meanwhile."""
         started_s = time.monotonic()
         while not self._replay.is_done:
             elapsed_s = time.monotonic() - started_s
@@ -253,7 +253,7 @@ class Viewer:
             display.show(self._progress(elapsed_s), self._board)
 
     def check(self, say: Callable[[str], None]) -> list[Check]:
-        """Compare once the app has caught up, or what there is when it takes too long."""
+        """Compare once the app has caught up; on timeout, compare the results so far."""
         self._writer.flush()
         batch = answer(self._replay.published)
         checks: list[Check] = []
@@ -266,7 +266,7 @@ class Viewer:
             return all(check.is_equal for check in checks)
 
         try:
-            wait_for(is_equal, "the last answers", say)
+            wait_for(is_equal, "the last results", say)
         except FlowlogError:
             assert checks, "compared at least once"
         return checks
@@ -294,15 +294,15 @@ class Viewer:
 
     def _progress(self, elapsed_s: float) -> Progress:
         published_count = len(self._replay.published)
-        rate = published_count / max(elapsed_s, 1.0)  # the first second says nothing yet
+        rate = published_count / max(elapsed_s, 1.0)  # too noisy in the first second
         return Progress(self._replay.time_ms, published_count, self._replay.total_count, rate)
 
 
 def wait_for(is_there: Callable[[], bool], what: str, say: Callable[[str], None]) -> None:
-    """Ask again and again until it is there.
+    """Poll until the condition is true.
 
     Raises:
-        FlowlogError: TIMED_OUT; it is not there after `WAIT_S`.
+        FlowlogError: TIMED_OUT; it is still false after `WAIT_S`.
     """
     started_s = time.monotonic()
     has_said = False
