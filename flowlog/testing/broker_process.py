@@ -24,7 +24,7 @@ _READY = re.compile(r"^ready\b.*?\bon (\S+?:\d+)")
 
 
 class BrokerProcess:
-    """Runs `flowlog broker` on loopback: start, stop, kill, start again on the same data.
+    """Runs `flowlog broker` on loopback: start, stop, kill, restart on the same data.
 
     The port is chosen free at the first start and kept, so that clients find the broker again.
     """
@@ -41,7 +41,8 @@ class BrokerProcess:
     ) -> None:
         """`module`: what to run in place of `python -m flowlog`, with the same arguments.
 
-        `arguments`: more of them, such as `--processes 2`. `prefix`: a command that replaces itself with the broker, such as `setpriv --reuid 65534`.
+        `arguments`: extra arguments, such as `--processes 2`.
+        `prefix`: a command that execs the broker, such as `setpriv --reuid 65534`.
         """
         self.data_dir = data_dir
         self.properties = dict(properties or {})
@@ -51,7 +52,7 @@ class BrokerProcess:
         self._more = list(arguments)
         self.port = 0
         self.exit_code: int | None = None
-        """Of the last run that ended; negative: the number of the signal that ended it."""
+        """The last run's exit code; if negative, the signal that killed it."""
         self.lines: deque[str] = deque(maxlen=KEPT_LINES)
         self._process: subprocess.Popen[str] | None = None
         self._serves = False
@@ -88,9 +89,9 @@ class BrokerProcess:
         """Start the broker and return when it serves.
 
         Raises:
-            FlowlogError: it ended, or did not say `ready` in time; with its last lines.
+            FlowlogError: it exited, or did not print `ready` in time; includes its last lines.
         """
-        assert self._process is None, "it runs already"
+        assert self._process is None, "it is already running"
         command = [*self._prefix, sys.executable, "-m", self._module, "broker"]
         command += ["--listen", f"{self._host}:{self.port}", "--data-dir", str(self.data_dir)]
         if self._host != LOOPBACK:
@@ -112,7 +113,7 @@ class BrokerProcess:
         if not self._serves:
             if ready.is_set():  # It closed its standard error and is about to end by itself.
                 with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(STOP_SECONDS)  # `kill` may forget it meanwhile.
+                    process.wait(STOP_SECONDS)  # `kill` may clear `_process` meanwhile.
             self.kill()
             raise FlowlogError("the broker did not start:\n" + "\n".join(self.lines))
 

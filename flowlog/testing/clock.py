@@ -33,5 +33,5 @@ class EventLoopClock:
         return EPOCH_MS + self.monotonic_ms()
 
     def monotonic_ms(self) -> int:
-        # Rounded, not cut: a sleep until 3000 ms must not wake at 2999.
+        # Rounded, not truncated: a sleep until 3000 ms must not wake at 2999.
         return round(anyio.current_time() * 1000)

@@ -28,19 +28,19 @@ REPLICATED: Final[Mapping[str, str]] = {
 
 
 class BrokerNetwork(Protocol):
-    """A place for brokers where links can fail."""
+    """A network for brokers whose links can fail."""
 
     def address(self, node: int) -> str:
         """The address that the broker listens on."""
         ...
 
     def prefix(self, node: int) -> Sequence[str]:
-        """A command that replaces itself with the broker, there."""
+        """A command prefix that execs the broker inside this network."""
         ...
 
 
 class ClusterProcess:
-    """Brokers by node id, from 1 on; each can be killed and started again by itself."""
+    """Brokers by node id, starting at 1; each can be killed and restarted individually."""
 
     def __init__(
         self,

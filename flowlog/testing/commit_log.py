@@ -44,7 +44,7 @@ class MemoryCommitLog:
     def read_all(self) -> Iterator[LogEntry]:
         yield from tuple(self.records)
 
-    # What a test does to it.
+    # Controls for tests.
 
     def hold(self) -> None:
         """Commit nothing more until `release`."""
@@ -57,7 +57,7 @@ class MemoryCommitLog:
         self._move()
 
     def fail_commits(self, error: Exception) -> None:
-        """Let whoever waits for a commit hear of `error`."""
+        """Make waits for a commit raise `error`."""
         self._commit_error = error
         self._move()
 

@@ -54,21 +54,21 @@ class FaultyFile:
 
 
 class FaultyFiles:
-    """The file port on another one, the operating system's unless given. Any thread may use it."""
+    """Wraps a `FileSystem`, by default the operating system's, to inject faults. Thread-safe."""
 
     def __init__(self, files: FileSystem | None = None) -> None:
         self._files = files or OsFiles()
         self._decisions: tuple[Decide, ...] = ()
 
     def fail_when(self, decide: Decide) -> None:
-        """Ask `decide(operation, path)` before each operation; it may give an error to raise.
+        """Call `decide(operation, path)` before each operation; it may return an error to raise.
 
         Operations: open, read, write, truncate, size, sync, list, rename, remove, make, sync_dir.
         """
         self._decisions += (decide,)
 
     def heal(self) -> None:
-        """The disk works again; what the broker was told remains said."""
+        """Stop injecting faults; this does not undo errors that the broker has already seen."""
         self._decisions = ()
 
     def maybe_fail(self, operation: str, path: str) -> None:
@@ -77,7 +77,7 @@ class FaultyFiles:
             if error is not None:
                 raise error
 
-    # The port
+    # The `FileSystem` interface
 
     @property
     def is_short_of_descriptors(self) -> bool:

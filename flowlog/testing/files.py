@@ -1,8 +1,8 @@
-"""The file port in memory, which loses power on demand.
+"""An in-memory `FileSystem` that simulates power loss.
 
-What a crash leaves follows the port's rules at their worst: of the writes to a file since its last
-sync each may be there, gone, or torn at any byte; of the names changed in a directory since its
-last sync only the first so many are there (file systems journal a directory's changes in order).
+A crash does the worst that the interface allows. Each unsynced write to a file may be kept, lost,
+or torn at any byte. Only a prefix of a directory's unsynced changes survives (file systems journal
+a directory's changes in order).
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class MemoryInode:
 
 @dataclass
 class MemoryDirectory:
-    """Names now, names on the disk, and the changes between the two in order."""
+    """The current entries, the durable entries, and the unsynced changes in order."""
 
     names: dict[str, MemoryInode | MemoryDirectory] = field(default_factory=dict)
     durable: dict[str, MemoryInode | MemoryDirectory] = field(default_factory=dict)
@@ -167,15 +167,15 @@ class MemoryFiles:
         self._locks: set[str] = set()
         self._failures: list[Callable[[str, str], OSError | None]] = []
         self.now_ms = 0
-        self._boots = 1
         """Modification time of files written from now on."""
+        self._boots = 1
         self.open_count = 0
         self.sync_count = 0
         self.free = self.total = 1 << 40
         self.is_short_of_descriptors = False
 
     def crash_clone(self, rng: random.Random) -> MemoryFiles:
-        """What a machine finds that lost power now and starts again. Draws only from `rng`."""
+        """The file system after a power loss and reboot. All randomness comes from `rng`."""
         clone = MemoryFiles()
         clone._root = self._root.after_crash(rng)
         clone.now_ms = self.now_ms
@@ -183,7 +183,7 @@ class MemoryFiles:
         return clone
 
     def fail_when(self, decide: Callable[[str, str], OSError | None]) -> None:
-        """Ask `decide(operation, path)` before each operation; it may give an error to raise.
+        """Call `decide(operation, path)` before each operation; it may return an error to raise.
 
         Operations: open, read, write, truncate, size, sync, list, rename, remove, make, sync_dir.
         """
@@ -200,7 +200,7 @@ class MemoryFiles:
             if error is not None:
                 raise error
 
-    # The port
+    # The `FileSystem` interface
 
     def open(self, path: str, *, create: bool = False) -> File:
         self.maybe_fail("open", path)

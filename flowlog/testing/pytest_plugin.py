@@ -2,7 +2,7 @@
 
 `flowlog_broker` is one real broker for the whole test session, in a process of its own on
 loopback, with its data in a temporary folder; give `flowlog_broker.bootstrap` to any Kafka
-client. `flowlog_topic` is a function that makes a topic with a fresh name and returns the name.
+client. `flowlog_topic` is a function that creates a topic with a fresh name and returns the name.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from flowlog.testing.cluster_process import ClusterProcess
 def flowlog_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
     """One broker for the session; `.bootstrap` is its address."""
     properties = {
-        "log.retention.ms": "-1",  # tests may write records of long ago
+        "log.retention.ms": "-1",  # tests may write records with old timestamps
         "group.initial.rebalance.delay.ms": "0",
         "offsets.topic.num.partitions": "8",
         "group.consumer.min.heartbeat.interval.ms": "100",
@@ -34,14 +34,14 @@ def flowlog_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerP
 
 @pytest.fixture
 def flowlog_cluster(tmp_path: Path) -> Iterator[ClusterProcess]:
-    """Three brokers for this test alone, with three copies of each record."""
+    """Three brokers for this test alone, with replication factor 3."""
     with ClusterProcess(tmp_path / "cluster") as cluster:
         yield cluster
 
 
 @pytest.fixture
 def flowlog_topic(flowlog_broker: Any) -> Callable[..., str]:
-    """Make a topic: `flowlog_topic(partitions=3, **{"cleanup.policy": "compact"})`."""
+    """Create a topic: `flowlog_topic(partitions=3, **{"cleanup.policy": "compact"})`."""
     from flowlog.client.cluster import Cluster
     from flowlog.client.settings import ClientSettings
     from flowlog.client.topics import NewTopic, create_topic
