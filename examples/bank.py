@@ -1,6 +1,6 @@
-"""A bank by event sourcing: commands come in, events go out, balances are made of events.
+"""An event-sourced bank: commands come in, events go out, balances are computed from the events.
 
-The key of a command is the account. Every command leads to one event, also when the worker is
+The key of a command is the account. Every command produces one event, even if the worker is
 killed in between; a withdrawal that the account cannot pay is declined.
 
 flowlog dev examples/bank.py
@@ -37,7 +37,7 @@ events = app.topic("events", value=Event)
 
 @app.table(events)
 def balances(balance: int, event: Event) -> int:
-    """What an event does to a balance. Whoever has the events has the balances."""
+    """Apply an event to a balance. The events are enough to rebuild all balances."""
     match event.kind:
         case "deposited":
             return balance + event.amount
@@ -49,7 +49,7 @@ def balances(balance: int, event: Event) -> int:
 
 @app.stream(commands, to=events)
 def decide(command: Command, balance: fl.State[int]) -> Event:
-    """What a command leads to, by the balance after all commands before it."""
+    """Decide a command's outcome from the balance after all earlier commands."""
     before = balance.value or 0
     if command.kind == "deposit":
         event = Event("deposited", command.amount)

@@ -1,6 +1,6 @@
 """Orders joined with the customers who made them.
 
-Every order becomes an invoice with what the customer's record says at that time.
+Every order becomes an invoice, using the customer's record at that time.
 
 flowlog dev examples/invoices.py
 echo 'ada {"name": "Ada Lovelace", "discount": 0.1}' | flowlog produce customers -K ' '

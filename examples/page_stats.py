@@ -1,4 +1,4 @@
-"""Clicks and slow answers per page and minute, in event time.
+"""Clicks and slow responses per page and minute, in event time.
 
 A minute is final ten seconds after its end; clicks that come later than that go to `clicks-late`.
 

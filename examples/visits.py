@@ -2,7 +2,7 @@
 
 flowlog dev examples/visits.py
 echo '{"user": "ada", "page": "/", "at": "2026-01-05T12:00:00Z"}' | flowlog produce clicks
-flowlog consume visits --from start        # a minute later: nothing else came
+flowlog consume visits --from start        # a minute later, if no more clicks arrive
 """
 
 from __future__ import annotations
