@@ -1,4 +1,4 @@
-"""Where time comes from: an argument, so that tests and the simulator can set it."""
+"""Clocks are passed as arguments, so that tests and the simulator can control time."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import time
 from typing import Final, Protocol
 
 JUMP_MS: Final = 3600 * 1000
-"""A calendar that goes ahead by so much at once was set, or the machine slept."""
+"""A forward jump this large means that the wall clock was set, or the machine slept."""
 PATIENCE_MS: Final = 3600 * 1000
 
 
 class Clock(Protocol):
-    """Two times: the calendar's for what is stored, a steady one for deadlines."""
+    """Wall-clock time for stored timestamps, monotonic time for deadlines."""
 
     def now_ms(self) -> int:
         """Milliseconds since 1970 in UTC; may jump when somebody sets the machine's clock."""
@@ -33,22 +33,22 @@ class SystemClock:
 
 
 class ExpiryTime:
-    """The time by which old things are deleted: the calendar, without its latest big jump ahead.
+    """The time used for expiry: the wall clock, ignoring a recent large forward jump.
 
-    Whoever sets the clock to next year by mistake, or to another time zone, would lose records and
-    offsets within minutes. So a jump of an hour or more counts only once it has lasted an hour; until then time goes
-    on from where it was.
+    Setting the clock to next year or another time zone by mistake would delete records and offsets
+    within minutes. So a jump of an hour or more counts only once it has lasted an hour; until then
+    time continues from its earlier value.
     """
 
     __slots__ = ("_difference_ms", "_jumped_at_ms")
 
     def __init__(self) -> None:
         self._difference_ms: int | None = None
-        """How far the calendar is ahead of the steady clock, as far as it is trusted."""
+        """The last trusted difference: wall clock minus monotonic clock."""
         self._jumped_at_ms: int | None = None
 
     def at(self, *, now_ms: int, monotonic_ms: int) -> int:
-        """The time to compare ages with; to be asked every few minutes."""
+        """The time to compare ages with; call it every few minutes."""
         trusted_ms, difference_ms = self._difference_ms, now_ms - monotonic_ms
         if trusted_ms is not None and difference_ms >= trusted_ms + JUMP_MS:
             if self._jumped_at_ms is None:

@@ -33,7 +33,7 @@ class ConfigError(FlowlogError):
 
 
 class KafkaError(Exception):
-    """What a Kafka client must hear: an error code of the protocol and a message for people."""
+    """An error to return to a Kafka client: a protocol error code and a readable message."""
 
     def __init__(self, error_code: ErrorCode, message: str | None = None) -> None:
         super().__init__(message or error_code.name)
@@ -42,7 +42,7 @@ class KafkaError(Exception):
 
 
 def first_cause(error: BaseException) -> BaseException:
-    """The one error that a person should read out of a task group's."""
+    """Unwrap nested exception groups to their first error."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error

@@ -1,8 +1,8 @@
-"""Text that others chose, made fit for a log or a terminal; and the log on standard error.
+"""Escaping of untrusted text for logs and terminals, and logging to standard error.
 
-Clients name topics, groups, transactions and themselves. Such a name must not end a log line and
-begin another, steer a terminal, or fill the disk. `LogHandler` sees to that for every log line, so
-that nobody who logs has to think of it; the command line uses `escaped` and `shortened` for tables.
+Clients choose the names of topics, groups, transactions and clients. Such a name must not forge a
+log line, control a terminal, or fill the disk. `LogHandler` ensures this for every log line, so
+callers need not. The command line uses `escaped` and `shortened` for tables.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ ARGUMENT_MAX: Final = 500  # characters of one value in a log line
 ALIKE_MAX: Final = 30  # lines of one kind in a period
 PERIOD_S: Final = 60.0
 RARELY: Final = {"alike_max": 1}
-"""`extra=RARELY`: of such lines one in a period is enough."""
+"""`extra=RARELY` limits a kind of line to one per period."""
 _CONTINUED: Final = "\n    "
 
 
 def escaped(text: str, *, keep: str = "") -> str:
-    """The text without what a terminal would obey; newlines too are escaped, unless in `keep`."""
+    """Escape unprintable characters, including newlines, except those in `keep`."""
     if text.isprintable():
         return text
     return "".join(
@@ -42,7 +42,7 @@ def shortened(text: str, most: int) -> str:
 
 
 def configure_logging(level: int, *, form: str = FORMAT) -> None:
-    """Log to standard error, in place of how it was logged before."""
+    """Log to standard error, replacing any existing handlers."""
     handler = LogHandler()
     handler.setFormatter(LineFormatter(form))
     logging.basicConfig(level=level, handlers=[handler], force=True)
@@ -53,7 +53,7 @@ def _is_ours(record: logging.LogRecord) -> bool:
 
 
 class LineFormatter(logging.Formatter):
-    """A message of flowlog is one line. Other lines, as of tracebacks, begin with spaces."""
+    """Keeps flowlog's messages on one line; indents continuation lines, such as tracebacks."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         if _is_ours(record):
@@ -101,7 +101,7 @@ class _Shortened:
 
 @dataclass(slots=True)
 class _Alike:
-    """Lines of one kind since `start`; `last` is the message of the last that was left out."""
+    """Lines of one kind since `start`; `last` is the last suppressed message."""
 
     start: float
     level: int
@@ -111,12 +111,11 @@ class _Alike:
 
 
 class LogHandler(logging.StreamHandler[Any]):
-    """Standard error, where one kind of line cannot drown the others.
+    """Logs to standard error, rate-limiting each kind of line.
 
-    Of flowlog's lines that differ in their values only, `ALIKE_MAX` are written in `PERIOD_S`, or
-    one (`RARELY`).
-    The others are counted, and the count is written with the next line after that, or at the end.
-    Debug lines are all written: somebody asked for them.
+    flowlog's lines with the same format string are limited to `ALIKE_MAX` per `PERIOD_S`, or to one
+    with `RARELY`. The number suppressed is logged with the first line after the period, or on
+    close. Debug lines are never suppressed.
     """
 
     def __init__(self, stream: Any = None) -> None:
@@ -141,13 +140,13 @@ class LogHandler(logging.StreamHandler[Any]):
         alike.last = shortened(record.getMessage(), ARGUMENT_MAX)
 
     def close(self) -> None:
-        """Write what was counted."""
+        """Log the pending counts of suppressed lines."""
         if not getattr(self.stream, "closed", False):
             self._report(until=float("inf"))
         super().close()
 
     def _report(self, *, until: float) -> None:
-        """End the periods that began by then."""
+        """End the periods that began at or before `until`, logging their suppressed counts."""
         for kind in [kind for kind, alike in self._alike.items() if alike.start <= until]:
             alike = self._alike.pop(kind)
             if alike.count > alike.most:
