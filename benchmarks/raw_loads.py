@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import select
-import socket
 import struct
 import time
 from collections import deque
@@ -123,10 +122,3 @@ def _check(response: memoryview, error_position: int) -> None:
     (error,) = struct.unpack_from(">h", response, error_position)
     if error:
         raise RuntimeError(f"produce was refused with code {error}")
-
-
-def free_port() -> int:
-    """A port that is free now; good enough for a program that starts one server."""
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        return int(sock.getsockname()[1])

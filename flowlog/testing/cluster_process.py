@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Protocol, Self
 
+from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
 REPLICATED: Final[Mapping[str, str]] = {
@@ -102,14 +101,3 @@ class ClusterProcess:
         """End all with SIGKILL."""
         for broker in self.brokers.values():
             broker.kill()
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on now."""
-    with ExitStack() as stack:
-        found = []
-        for _ in range(count):
-            taken = stack.enter_context(closing(socket.socket()))
-            taken.bind(("127.0.0.1", 0))
-            found.append(taken.getsockname()[1])
-        return found

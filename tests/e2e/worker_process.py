@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -43,7 +42,7 @@ class WorkerProcess:
 
     def start(self) -> None:
         assert self._process is None, "it runs already"
-        self.http = f"127.0.0.1:{_free_port()}"
+        self.http = f"127.0.0.1:{free_port()}"
         options = ["--http", self.http, "--state-dir", str(self._folder / self.name)]
         with self._log_path.open("ab") as log:
             self._process = subprocess.Popen(
@@ -129,9 +128,3 @@ class WorkerProcess:
     @property
     def _log_path(self) -> Path:
         return self._folder / f"{self.name}.log"
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import socket
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -14,6 +13,7 @@ from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
 
 from flowlog.errors import FlowlogError
+from flowlog.ports import free_port, free_ports
 
 from .children import Child, ChildExited, ChildLine, Event, Events, StopRequested
 
@@ -126,7 +126,7 @@ class DevSession:
             self._arguments["broker"] = self._broker_arguments("broker", self._port)
         else:
             self._check_folders(("broker",), "one broker")
-            ports = free_ports(self._port, self._count)
+            ports = _ports_from(self._port, self._count)
             voters = ports[: 3 if self._count >= 3 else 1]
             addresses = ",".join(f"{node}@127.0.0.1:{port}" for node, port in enumerate(voters, 1))
             for node, port in enumerate(ports, 1):
@@ -225,21 +225,8 @@ def broker_failed(said: list[str], port: int) -> FlowlogError:
     )
 
 
-def free_ports(first: int, count: int) -> list[int]:
-    """`first`, which may be in use, followed by free loopback ports."""
-    found = [first or free_port(0)]
-    while len(found) < count:
-        found.append(free_port(found[-1] + 1))
-        if found[-1] in found[:-1]:
-            found.pop()
-    return found
-
-
-def free_port(preferred: int) -> int:
-    """The preferred port on loopback if it is free, else any free one."""
-    for port in (preferred, 0):
-        with socket.socket() as probe, suppress(OSError):
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.bind(("127.0.0.1", port))
-            return int(probe.getsockname()[1])
-    raise FlowlogError("no free port on 127.0.0.1", code="ADDRESS_IN_USE")
+def _ports_from(first: int, count: int) -> list[int]:
+    """`first`, even if it is in use, and the following ports where they are free. 0: any ports."""
+    if not first:
+        return free_ports(count)
+    return [first, *(free_port(first + number) for number in range(1, count))]

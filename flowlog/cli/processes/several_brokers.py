@@ -12,9 +12,9 @@ from queue import SimpleQueue
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.ports import free_ports
 
 from .children import Child, ChildLine, Events, stop_signals
-from .session import free_ports
 from .supervisor import Supervisor
 
 DEFAULT_DIR: Final = "flowlog-data"
@@ -67,7 +67,7 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
     """Each broker's own arguments; the first broker's last argument is the voter list."""
     first = int(settings.get("node.id", "1"))
     host, port = _split(settings.get("listeners") or "127.0.0.1:9092")
-    ports = free_ports(0, count) if port == 0 else [port + number for number in range(count)]
+    ports = free_ports(count) if port == 0 else [port + number for number in range(count)]
     own_host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
     plans = []
     for number in range(count):
@@ -75,7 +75,10 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
         plan += ["--data-dir", _folders(settings.get("log.dirs") or DEFAULT_DIR, number)]
         if settings.get("advertised.listeners"):
             told_host, told_port = _split(settings["advertised.listeners"])
-            plan += ["--advertise", f"{told_host}:{(told_port or ports[0]) + number}"]
+            plan += [
+                "--advertise",
+                f"{told_host}:{told_port + number if told_port else ports[number]}",
+            ]
         if number == 0:
             plan += ["--voters", f"{first}@{own_host}:{ports[0]}"]
         else:

@@ -1,0 +1,37 @@
+"""Free loopback ports, for servers whose address must be known before they start."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import Final
+
+LOOPBACK: Final = "127.0.0.1"
+
+
+def free_port(preferred: int = 0) -> int:
+    """Reserve the preferred port if it is free, else any free one."""
+    with suppress(OSError, OverflowError):
+        return _reserve(preferred)
+    return _reserve(0)
+
+
+def free_ports(count: int) -> list[int]:
+    """Reserve `count` different ports."""
+    ports: set[int] = set()
+    while len(ports) < count:
+        ports.add(free_port())
+    return sorted(ports)
+
+
+def _reserve(port: int) -> int:
+    """Leave a closed connection in TIME_WAIT on the port.
+
+    For about a minute the kernel then picks it neither for an outgoing connection nor for port 0.
+    A server that sets SO_REUSEADDR can still listen on it.
+    """
+    with socket.create_server((LOOPBACK, port)) as listener:
+        port = listener.getsockname()[1]
+        with socket.create_connection((LOOPBACK, port)):
+            listener.accept()[0].close()  # The side that closes first goes into TIME_WAIT.
+    return port
