@@ -83,13 +83,8 @@ def worker(flowlog_broker: Broker, app: Path) -> Iterator[Callable[..., subproce
 def free_ports() -> int:
     """A port that is free, and so is the next."""
     while True:
-        with socket.socket() as first, socket.socket() as second:
-            first.bind(("127.0.0.1", 0))
-            port = int(first.getsockname()[1])
-            try:
-                second.bind(("127.0.0.1", port + 1))
-            except OSError:
-                continue
+        port = free_port()
+        if free_port(port + 1) == port + 1:
             return port
 
 
