@@ -1,4 +1,4 @@
-"""Who gets which partition: pure functions from members and topics to an assignment.
+"""Partition assignors: pure functions from members and topics to an assignment.
 
-`spec` says what an assignor is given; `registry` knows them by the names that clients use.
+`spec` defines their input; `registry` maps the names that clients use to assignors.
 """

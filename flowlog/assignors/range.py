@@ -1,8 +1,9 @@
-"""`range`: each topic in contiguous pieces, by the order of members: partition n of topics that
-have the same partition count and the same consumers goes to the same member.
+"""`range`: split each topic into contiguous ranges, in member order.
 
-The order is by instance id, members without one behind those with one, by member id. So static
-members keep their places; there is no other stickiness.
+Partition n of topics with the same partition count and subscribers goes to the same member.
+
+Static members come first, by instance id, then the others by member id. So static members keep
+their positions; there is no other stickiness.
 Source: `RangeAssignor` in apache/kafka, group-coordinator, for what it promises; KIP-848.
 """
 

@@ -1,20 +1,19 @@
-"""`flowlog`: partition p of all topics of a sub-topology stays together, and nothing moves but
-what has to.
+"""`flowlog`: keep partition p of a sub-topology's topics together, and move as little as possible.
 
-A *sub-topology* is topics that are consumed by the same members and that the group's setting
-`consumer.topics.together` names as one set; of topics that it does not name, those with the same
-number of partitions. Partition p of all of them is one *unit*, given to one member: what a task
-joins is in one place. A *pool* is the units of all sub-topologies with the same consumers.
+A *sub-topology* is a set of topics that have the same subscribers and are listed together in the
+group setting `consumer.topics.together`. Unlisted topics are grouped by partition count. Partition
+p of all its topics is one *unit* and goes to one member, so the inputs of a join are co-located. A
+*pool* holds the units of all sub-topologies with the same subscribers.
 
 Promises, for each pool of u units and m members:
 - balance: each member has floor(u/m) or ceil(u/m) units;
-- minimal movement: a member keeps what it has, up to its share. When one goes, only its units
-  move; when one comes, only as many as it is to have;
-- foresight: who gets a unit is decided by the hash of the member's name (its instance id, else
-  its member id) and the unit's, so everybody who knows the assignment can tell beforehand who
-  inherits what (`standby_assignment`).
-Where a member that goes was all the difference between two pools, they become one: that may cost
-moves beyond its own units. Members of one app consume the same topics and never see it.
+- minimal movement: a member keeps its units, up to its share. When a member leaves, only its units
+  move; when one joins, only its share moves;
+- predictability: the owner is chosen by hashing the member's name (instance id, else member id)
+  with the unit's, so the owners after a failure can be computed from the current assignment
+  (`standby_assignment`).
+Two pools merge if they differed only in the member that leaves, which may move other units too.
+This never affects members of one app, because they subscribe to the same topics.
 
 Rendezvous hashing with bounded loads: a unit goes to the member with the highest hash that has
 room; sub-topologies are spread as evenly as that allows.
@@ -34,7 +33,7 @@ from .spec import Assignment, GroupSpec, Partition, kept, subscribers
 class Unit(NamedTuple):
     """Partition `partition` of every topic in `topics`, which are sorted by name and have it."""
 
-    name: str  # of the sub-topology: its first topic's
+    name: str  # the sub-topology's first topic
     partition: int
     topics: tuple[UUID, ...]
 
@@ -103,18 +102,18 @@ def _assign_pool(
 
 
 def _holder(unit: Unit, current: dict[Partition, str]) -> str | None:
-    """Who has the unit: whoever has most of it, the first of them by id."""
+    """The member that owns most of the unit's partitions; ties go to the lowest id."""
     counts = Counter(current[p] for p in unit.partitions() if p in current)
     return max(sorted(counts), key=lambda m: counts[m], default=None)
 
 
 class _Room:
-    """How many units each member may still take. All together that is as many as are left."""
+    """How many more units each member may take. The total equals the unassigned units."""
 
     def __init__(self, members: tuple[str, ...], unit_count: int, loads: Counter[str]) -> None:
         self.share, self.extras = divmod(unit_count, len(members))
         self.loads = {member_id: loads[member_id] for member_id in members}
-        # Who has more than a share keeps one extra, as long as there are any.
+        # Members above their share keep one extra unit, while extras remain.
         self.allowed = dict.fromkeys(members, self.share)
         for member_id in sorted(members, key=lambda m: (-self.loads[m], m)):
             if self.extras and self.loads[member_id] > self.share:
@@ -139,10 +138,10 @@ class _Room:
 
 
 def _shed(holders: Holders, room: _Room, sizes: Counter[str], score: Score) -> None:
-    """Take from members what is above their share.
+    """Revoke the units that exceed a member's share.
 
-    That is from the sub-topologies of which they have most, so that those spread evenly too, and
-    there what those who are short hash highest for.
+    Take from the member's most over-represented sub-topologies, so those spread evenly too. Within
+    one, take the units for which underloaded members hash highest.
     """
     short = [m for m in room.members_with_room() if room.loads[m] < room.share] or list(
         room.members_with_room()
@@ -154,7 +153,7 @@ def _shed(holders: Holders, room: _Room, sizes: Counter[str], score: Score) -> N
         mine = [unit for unit, holder in holders.items() if holder == member_id]
         mine.sort(key=lambda u: max(score(m, u) for m in short), reverse=True)
         left = Counter(unit.name for unit in mine)
-        above_share = {}  # how many too many of its sub-topology there are when a unit's turn comes
+        above_share = {}  # the sub-topology's surplus when each unit is considered
         for unit in mine:
             above_share[unit] = left[unit.name] - sizes[unit.name] / len(room.loads)
             left[unit.name] -= 1

@@ -1,4 +1,4 @@
-"""What an assignor is given, and the little that all of them need."""
+"""The input of an assignor, and helpers that all assignors share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Assignment: TypeAlias = dict[str, set[Partition]]
 
 
 class MemberSpec(NamedTuple):
-    """A member: its subscription, and what it was to have until now."""
+    """A member's subscription and its previous target assignment."""
 
     member_id: str
     topics: frozenset[UUID]
@@ -21,15 +21,15 @@ class MemberSpec(NamedTuple):
 
     @property
     def name(self) -> str:
-        """By what it is known across restarts, as far as it is known at all."""
+        """The instance id, which survives restarts, or else the member id."""
         return self.instance_id or self.member_id
 
 
 class GroupSpec(NamedTuple):
     """A group: members by id, and the partition count of every topic that any of them consumes.
 
-    Topics that do not exist are in neither. `together` are sets of topics, by name, whose
-    partitions of one number are worked on together; only the `flowlog` assignor heeds them.
+    Topics that do not exist are omitted. `together` holds sets of topic names whose same-numbered
+    partitions are processed together; only the `flowlog` assignor uses it.
     """
 
     members: Mapping[str, MemberSpec]
@@ -58,7 +58,7 @@ def subscribers(group: GroupSpec) -> dict[UUID, list[str]]:
 
 
 def kept(group: GroupSpec) -> Assignment:
-    """What each member has now and may keep: it consumes the topic, and the partition exists.
+    """The partitions each member may keep: they exist, and it still subscribes to their topic.
 
     Where two members claim a partition the first by id keeps it.
     """

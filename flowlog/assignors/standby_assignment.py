@@ -1,4 +1,4 @@
-"""Who gets what a member has, should it be lost: for copies that are to be there beforehand."""
+"""Predict the new owners of a lost member's partitions, so they can keep standbys."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from .spec import Assignor, GroupSpec, Partition
 
 
 def owners_without(assign: Assignor, group: GroupSpec, lost_member_id: str) -> dict[Partition, str]:
-    """Who has each partition once a member is lost and nothing else has changed."""
+    """The owner of each partition if this member is lost and nothing else changes."""
     left = {m: spec for m, spec in group.members.items() if m != lost_member_id}
     after = assign(group._replace(members=left))
     return {partition: member_id for member_id, mine in after.items() for partition in mine}
 
 
 def inheritance(assign: Assignor, group: GroupSpec, member_id: str) -> set[Partition]:
-    """What a member would get in addition if any one of the others were lost."""
+    """The partitions a member would gain if any one other member were lost."""
     return {
         partition
         for other in group.members.keys() - {member_id}

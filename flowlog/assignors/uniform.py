@@ -1,4 +1,4 @@
-"""`uniform`: as many partitions for each member as for any other, and as few moves as possible.
+"""`uniform`: balance partition counts across members, with as few moves as possible.
 
 Where all members consume the same topics, their loads differ by one at most and a member loses
 only what is above its share. Where they do not, partitions are moved from members with more to
@@ -22,7 +22,7 @@ def assign(group: GroupSpec) -> Assignment:
 
 
 def _same_topics(group: GroupSpec) -> Assignment:
-    """Fair shares first: then each partition moves at most once, to whoever is short."""
+    """Compute fair shares first, so each partition moves at most once."""
     assignment = kept(group)
     total = sum(topic.partition_count for topic in group.topics.values())
     share, extras = divmod(total, len(assignment))
@@ -54,14 +54,14 @@ def _mixed_topics(group: GroupSpec) -> Assignment:
     assignment = kept(group)
     consumers = subscribers(group)
     free = [p for p in _free(group, assignment) if consumers[p[0]]]
-    # Topics with few consumers first: those with many can still be given to whoever is short.
+    # Topics with few consumers first: the others can still go to underloaded members.
     free.sort(key=lambda p: (len(consumers[p[0]]), p))
-    _give_out(free, consumers, assignment)
+    _assign_free(free, consumers, assignment)
     _even_out(consumers, assignment)
     return assignment
 
 
-def _give_out(
+def _assign_free(
     free: list[Partition], consumers: dict[UUID, list[str]], assignment: Assignment
 ) -> None:
     heaps: dict[UUID, list[tuple[int, str]]] = {}
@@ -77,7 +77,7 @@ def _give_out(
 
 
 def _least_loaded(heap: list[tuple[int, str]], assignment: Assignment) -> str:
-    """Take the least loaded member out; entries that other topics made stale are put right."""
+    """Pop the least loaded member, refreshing entries that other topics made stale."""
     while True:
         load, member = heapq.heappop(heap)
         if load == len(assignment[member]):
