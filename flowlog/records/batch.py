@@ -1,4 +1,4 @@
-"""Record batch format 2 as bytes: where the fields of its header lie, read without copying.
+"""Record batch format 2: the header layout, read without copying.
 
     offset  0  base_offset        i64     27  base_timestamp   i64
             8  batch_length       i32     35  max_timestamp    i64
@@ -8,9 +8,9 @@
            21  attributes         i16     57  record_count     i32
            23  last_offset_delta  i32     61  records, compressed as one blob
 
-All big-endian. `batch_length` counts the bytes behind itself. The checksum (CRC-32C) covers
+All big-endian. `batch_length` counts the bytes after itself. The checksum (CRC-32C) covers
 byte 21 to the end, so a broker patches the first sixteen bytes without touching it. Records are
-not decoded here; `record.py` does that for the few who need it.
+not decoded here; see `record.py`.
 
 Source: DefaultRecordBatch in apache/kafka, clients.
 """
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 RecordError = tuple[int, str]
-"""A record's place in its batch, from 0, and what is wrong with it."""
+"""A record's zero-based index in its batch, and its error message."""
 
 
 class CorruptBatchError(FlowlogError):
@@ -52,7 +52,7 @@ class DecompressedTooLargeError(FlowlogError):
 
 
 class RejectedRecordsError(KafkaError):
-    """Some records of a batch break a rule of their topic; the client hears which (KIP-467)."""
+    """Some records of a batch violate a topic rule; the response lists them (KIP-467)."""
 
     def __init__(self, error_code: ErrorCode, record_errors: Sequence[RecordError]) -> None:
         place, message = record_errors[0]
@@ -102,15 +102,15 @@ class Codec(enum.IntEnum):
 
 
 def add_to_sequence(sequence: int, increment: int) -> int:
-    """The sequence number `increment` steps on; after 2^31 - 1 comes 0."""
+    """Add `increment` to a sequence number, wrapping to 0 after 2^31 - 1."""
     return (sequence + increment) & SEQUENCE_MAX
 
 
 class RecordBatchView:
-    """The header of the batch that starts at `position` of `buffer`; the bytes stay where they are.
+    """A zero-copy view of the header of the batch at `position` in `buffer`.
 
-    Reading the header checks nothing but that 61 bytes are there: the fields are the sender's
-    claims until `check_whole` and `check_crc` passed.
+    The constructor only checks that there are 61 bytes. The fields are untrusted until
+    `check_whole` and `check_crc` have passed.
     """
 
     __slots__ = (
@@ -151,7 +151,9 @@ class RecordBatchView:
         self.buffer = buffer
         self.position = position
         if len(buffer) - position < HEADER_BYTES:
-            raise CorruptBatchError(f"{len(buffer) - position} bytes are no record batch header")
+            raise CorruptBatchError(
+                f"{len(buffer) - position} bytes are too few for a batch header"
+            )
         (
             self.base_offset,
             self.batch_length,
@@ -181,14 +183,14 @@ class RecordBatchView:
 
     @property
     def last_sequence(self) -> int:
-        """Of the last record; -1 when the producer sends no sequence numbers."""
+        """The last record's sequence number; -1 if the producer sends none."""
         if self.base_sequence == NO_SEQUENCE:
             return NO_SEQUENCE
         return add_to_sequence(self.base_sequence, self.last_offset_delta)
 
     @property
     def codec(self) -> Codec:
-        """Raises CorruptBatchError for a number that no codec has."""
+        """Raises CorruptBatchError for an unknown codec."""
         try:
             return Codec(self.attributes & CODEC_MASK)
         except ValueError:
@@ -222,7 +224,7 @@ class RecordBatchView:
 
     @property
     def records_blob(self) -> memoryview:
-        """The bytes behind the header, compressed as `codec` says."""
+        """The bytes after the header, compressed as `codec` says."""
         return memoryview(self.buffer)[
             self.position + HEADER_BYTES : self.position + self.size_bytes
         ]
@@ -239,12 +241,12 @@ class RecordBatchView:
             raise CorruptBatchError("negative record count or last offset delta")
 
     def check_crc(self) -> None:
-        """Raise CorruptBatchError when the bytes are not those that the checksum was made of."""
+        """Raise CorruptBatchError if the checksum does not match."""
         body = memoryview(self.buffer)[
             self.position + ATTRIBUTES_POSITION : self.position + self.size_bytes
         ]
         if crc32c(body) != self.crc:
-            raise CorruptBatchError(f"checksum differs in the batch at offset {self.base_offset}")
+            raise CorruptBatchError(f"checksum mismatch in the batch at offset {self.base_offset}")
 
 
 def iter_batches(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatchView]:
@@ -265,14 +267,14 @@ def iter_batches(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatch
 
 
 def has_records(batches: bytes) -> bool:
-    """Whether any of these whole batches has a record; compaction may leave the header alone."""
+    """Whether any of these complete batches has a record; compaction can leave empty batches."""
     if batches[RECORD_COUNT_POSITION:HEADER_BYTES] != b"\0\0\0\0":
         return bool(batches)
     return any(batch.record_count for batch in iter_batches(batches))
 
 
 def end_offset_of(batches: bytes | bytearray | memoryview) -> int:
-    """The offset behind the last of one or more whole batches, read from their headers alone."""
+    """The offset after the last of one or more whole batches, read from their headers alone."""
     position, last = 0, 0
     while position < len(batches):
         last = position

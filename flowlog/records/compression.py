@@ -1,7 +1,7 @@
-"""Compress and expand a batch's records; what comes out is bounded before it is made.
+"""Compress and decompress a batch's records, with a limit on the output size.
 
-Output goes into buffers of our own size, so neither a length field nor a bomb (5 KB of zstd can
-hold 150 MB of zeros) makes more memory than `max_bytes`. The codec and its framing are what
+We size the output buffers, so neither a length field nor a bomb (5 KB of zstd can hold 150 MB of
+zeros) can allocate more than `max_bytes`. The codec and its framing are what
 Kafka's clients exchange: gzip members, snappy in the framing of the xerial library (or bare, as
 some clients send it), LZ4 frames of independent blocks, zstd frames.
 """
@@ -42,7 +42,7 @@ SNAPPY_HEADER: Final = SNAPPY_MAGIC + bytes((0, 0, 0, 1, 0, 0, 0, 1))
 SNAPPY_BLOCK_BYTES: Final = 32 * 1024
 LENGTH: Final = Struct(">i")
 EXPANSION_MAX: Final = 22
-"""Times: the densest element has 3 bytes for 64."""
+"""Snappy's maximum expansion ratio: its densest element encodes 64 bytes in 3."""
 
 
 def compress_snappy(data: bytes | bytearray | memoryview) -> bytes:
@@ -75,10 +75,10 @@ def decompress_snappy_blocks(data: memoryview, *, max_bytes: int) -> Iterator[by
 
 
 def check_snappy_start(data: memoryview, *, size_min: int) -> None:
-    """Look at the start alone: a size that these bytes can expand to, then a literal.
+    """Check only the start of snappy data: a plausible uncompressed size, then a literal.
 
-    `size_min`: what is expected of all of it. Raises CorruptBatchError for most of what is no
-    snappy; only `decompress` finds the rest.
+    `size_min` is the minimum total uncompressed size. Raises CorruptBatchError for most invalid
+    input; only `decompress` detects the rest.
     """
     if bytes(data[: len(SNAPPY_MAGIC)]) == SNAPPY_MAGIC:
         block = next(_framed_blocks(data), None)
@@ -90,7 +90,7 @@ def check_snappy_start(data: memoryview, *, size_min: int) -> None:
     size = _size_of(block)
     literal = max(1, (size.bit_length() + 6) // 7)
     if size < size_min or literal >= len(block) or block[literal] & 3:
-        raise CorruptBatchError("snappy: no records start there")
+        raise CorruptBatchError("snappy: invalid first block")
 
 
 def _framed_blocks(data: memoryview) -> Iterator[memoryview]:
@@ -107,7 +107,7 @@ def _framed_blocks(data: memoryview) -> Iterator[memoryview]:
 
 
 def _size_of(block: memoryview) -> int:
-    """What one raw block says that it expands to, if it can."""
+    """A raw block's declared uncompressed size, checked for plausibility."""
     try:
         size = cramjam.snappy.decompress_raw_len(block)
     except cramjam.DecompressionError as error:
@@ -118,7 +118,7 @@ def _size_of(block: memoryview) -> int:
 
 
 def _expand_block(block: memoryview, room: int, max_bytes: int) -> bytearray:
-    """Expand one raw block. It names its own size, which is held against `room` first."""
+    """Decompress one raw block, after checking its declared size against `room`."""
     size = _size_of(block)
     if size > room:
         raise DecompressedTooLargeError("snappy", max_bytes=max_bytes)
@@ -135,7 +135,7 @@ def _expand_block(block: memoryview, room: int, max_bytes: int) -> bytearray:
 FIRST_GUESS_MIN_BYTES: Final = 64 * 1024
 GROWTH_FACTOR: Final = 4
 FLUSHED_BYTES: Final = 1024 * 1024
-"""After so much data a compressor gives out what it has, so that its size is known."""
+"""The compressor is flushed after this much input, so that the output size is known."""
 
 Buffer = bytes | bytearray | memoryview
 
@@ -156,10 +156,10 @@ def compress(codec: Codec, data: Buffer) -> bytes:
 
 
 def compress_chunks(codec: Codec, chunks: Iterable[Buffer], *, max_bytes: int) -> bytes:
-    """As `compress`, of data that comes in chunks; only what is compressed is kept in memory.
+    """Like `compress`, for chunked input; only the compressed output is kept in memory.
 
     Raises:
-        DecompressedTooLargeError: that would have more than `max_bytes`.
+        DecompressedTooLargeError: the output would exceed `max_bytes`.
     """
     parts, size_bytes = [], 0
     for part in _compressed(codec, chunks):
@@ -204,7 +204,7 @@ def _blocks(chunks: Iterable[Buffer], size_bytes: int) -> Iterator[bytes]:
 
 
 def decompress(codec: Codec, data: memoryview, *, max_bytes: int) -> bytes | memoryview:
-    """Expand `data`; never makes an output of more than `max_bytes`.
+    """Decompress `data`; the output never exceeds `max_bytes`.
 
     Raises:
         DecompressedTooLargeError: the content is larger than `max_bytes`.

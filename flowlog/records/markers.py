@@ -24,7 +24,7 @@ CONTROL_RECORD_MAX_BYTES: Final = 1024 * 1024
 
 
 class ControlType(enum.IntEnum):
-    """What a control record says; numbers that flowlog does not act on are left out."""
+    """The control record types that flowlog acts on."""
 
     ABORT = 0
     COMMIT = 1

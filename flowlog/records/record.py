@@ -36,11 +36,11 @@ def iter_records(batch: RecordBatchView, *, max_decompressed_bytes: int) -> Iter
     """Decode the records of a batch, lowest offset first.
 
     Args:
-        batch: whole, its checksum already verified by whoever took it in.
+        batch: a complete batch whose checksum is already verified.
         max_decompressed_bytes: bound on the memory that the expanded records take.
 
     Raises:
-        CorruptBatchError: what is inside does not add up.
+        CorruptBatchError: the records are malformed.
         DecompressedTooLargeError: the records expand to more than allowed.
     """
     if (
@@ -58,7 +58,7 @@ def iter_records(batch: RecordBatchView, *, max_decompressed_bytes: int) -> Iter
             raise CorruptBatchError(f"record length {length} does not fit")
         yield _read_record(batch, blob[start:position])
     if position != len(blob):
-        raise CorruptBatchError(f"{len(blob) - position} bytes behind the last record")
+        raise CorruptBatchError(f"{len(blob) - position} bytes after the last record")
 
 
 def _read_record(batch: RecordBatchView, body: bytes | memoryview) -> Record:
@@ -77,7 +77,7 @@ def _read_record(batch: RecordBatchView, body: bytes | memoryview) -> Record:
         header_value, position = _read_bytes(body, position)
         headers.append((_decode_name(name), header_value))
     if position != len(body):
-        raise CorruptBatchError("a record's parts do not fill it")
+        raise CorruptBatchError("a record's fields do not match its length")
     if not 0 <= offset_delta <= batch.last_offset_delta:
         raise CorruptBatchError(f"offset delta {offset_delta} lies outside its batch")
     return Record(

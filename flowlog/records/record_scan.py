@@ -1,7 +1,7 @@
-"""Check the records of a batch that comes in chunks, and keep none of them.
+"""Validate a batch's records from a stream of chunks, without keeping them.
 
-However large a batch or a record is once it is expanded, no more than a few chunks are in memory:
-of a record that is longer than a chunk, key, value and headers are passed over.
+Only a few chunks are in memory, however large the decompressed batch or record is. If a record is
+longer than a chunk, its key, value and headers are skipped.
 
 The checks are those of DefaultRecord in apache/kafka: each part lies within its record, the parts
 fill the record, and the records fill the batch.
@@ -53,18 +53,18 @@ def scan_records(chunks: Iterable[Buffer], record_count: int) -> Iterator[Scanne
                 raise CorruptBatchError("the last record is cut short")
         yield _scan(data, start, position)
     if position < len(data) or any(map(len, source)):
-        raise CorruptBatchError("bytes behind the last record")
+        raise CorruptBatchError("bytes after the last record")
 
 
 def check_first_records(data: Buffer, position: int, count: int) -> int:
-    """Check a batch's first `count` records, which start at `position`; where they end.
+    """Check a batch's first `count` records, starting at `position`; return their end position.
 
     Raises:
-        CorruptBatchError: no such records stand there, or their offsets do not count from 0 on.
+        CorruptBatchError: records are missing or malformed, or offset deltas do not count from 0.
     """
     for offset_delta in range(count):
         if position >= len(data):
-            raise CorruptBatchError("there are fewer")
+            raise CorruptBatchError("fewer records than the header declares")
         size = data[position]
         if size < 0x80:
             size = (size >> 1) ^ -(size & 1)
@@ -75,20 +75,20 @@ def check_first_records(data: Buffer, position: int, count: int) -> int:
             raise CorruptBatchError("a record length below 1")
         end = position + size
         if _scan(data, position, end)[1] != offset_delta:
-            raise CorruptBatchError(f"record {offset_delta} has another offset delta")
+            raise CorruptBatchError(f"record {offset_delta} has the wrong offset delta")
         position = end
     return position
 
 
 def timestamp_of(batch: RecordBatchView, timestamp_delta: int) -> int:
-    """In milliseconds; that of the append where the batch says so."""
+    """A record's timestamp in milliseconds; the log append time if the batch uses it."""
     if batch.is_log_append_time:
         return batch.max_timestamp_ms
     return batch.base_timestamp_ms + timestamp_delta
 
 
 def _filled(source: Iterator[Buffer], data: Buffer, wanted: int) -> bytes:
-    """`data` with as many chunks behind it as it takes to have `wanted` bytes, if there are."""
+    """Extend `data` with chunks until it has `wanted` bytes or the source is exhausted."""
     parts, size = [data], len(data)
     while size < wanted and (chunk := next(source, None)) is not None:
         parts.append(chunk)
@@ -143,14 +143,14 @@ def _scan(data: Buffer, position: int, end: int) -> Scanned:
         else:
             position += 1
     except IndexError:
-        raise CorruptBatchError("a record's parts do not fit in it") from None
+        raise CorruptBatchError("a record's fields exceed its length") from None
     if position != end or key_bytes < -1 or value_bytes < -1 or header_count < 0:
-        raise CorruptBatchError("a record's parts do not fill it")
+        raise CorruptBatchError("a record's fields do not match its length")
     return timestamp_delta, offset_delta, key_bytes >= 0
 
 
 class _LongRecord:
-    """A record whose bytes are passed over as they come."""
+    """A record that is scanned chunk by chunk, without buffering it."""
 
     def __init__(self, source: Iterator[Buffer], data: Buffer, size: int) -> None:
         self.rest = data
@@ -172,7 +172,7 @@ class _LongRecord:
                 raise CorruptBatchError("a header's key is null")
             self._skip_sized()
         if self._left:
-            raise CorruptBatchError("a record's parts do not fill it")
+            raise CorruptBatchError("a record's fields do not match its length")
         return timestamp_delta, offset_delta, key_bytes >= 0
 
     def _number(self, max_bytes: int = VARINT_MAX_BYTES) -> int:
@@ -192,7 +192,7 @@ class _LongRecord:
     def _skip(self, size: int) -> None:
         self._left -= size
         if self._left < 0:
-            raise CorruptBatchError("a record's parts do not fit in it")
+            raise CorruptBatchError("a record's fields exceed its length")
         while size > len(self.rest):
             size -= len(self.rest)
             chunk = next(self._source, None)

@@ -1,4 +1,4 @@
-"""What a topic may ask of a batch beyond its header: sound records with keys, another codec.
+"""Per-record validation (well-formed records, keys) and recompression, as a topic requires.
 
 Both look inside the batch, which the broker otherwise never does; only topics with
 `compression.type` other than `producer`, or compacted ones, pay for it.
@@ -40,17 +40,17 @@ from .compression import Buffer, compress_chunks
 
 LENGTH_POSITION: Final = 8
 RECORD_ERRORS_MAX: Final = 1000
-"""Records that are named in an answer; clients take the others for neighbours of a bad one."""
+"""Limit on record errors in a response; clients treat unlisted records as failed with the batch."""
 _INT16: Final = Struct(">h")
 _INT32: Final = Struct(">i")
 
 Expand = Callable[[], Iterable[Buffer]]
-"""Gives the batch's records uncompressed, in chunks, as often as it is called."""
+"""Yields the batch's uncompressed records in chunks; can be called repeatedly."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordRules:
-    """What a topic asks of the records in a client's batch."""
+    """A topic's requirements for the records in a client's batch."""
 
     limits: BatchLimits
     needs_keys: bool = False
@@ -61,12 +61,12 @@ class RecordRules:
 def conform(
     batch: RecordBatchView, rules: RecordRules, expand: Expand, *, now_ms: int
 ) -> RecordBatchView:
-    """The batch as the topic stores it, after a look at each record.
+    """Validate each record, and return the batch as the topic stores it.
 
     Raises:
         RejectedRecordsError: INVALID_RECORD or INVALID_TIMESTAMP, with the records in question.
-        KafkaError: INVALID_RECORD for what cannot be read, MESSAGE_TOO_LARGE for what expands, or
-            is after conversion, beyond the bounds.
+        KafkaError: INVALID_RECORD for unreadable records; MESSAGE_TOO_LARGE if the batch exceeds
+            the limits when decompressed or recompressed.
     """
     try:
         check_records(batch, rules, expand(), now_ms=now_ms)
@@ -89,7 +89,7 @@ def conform(
 def check_records(
     batch: RecordBatchView, rules: RecordRules, chunks: Iterable[Buffer], *, now_ms: int
 ) -> None:
-    """Check every record. Raises as `conform`, and CorruptBatchError where there are no records."""
+    """Check every record. Raises like `conform`, and CorruptBatchError for malformed records."""
     limits = rules.limits
     earliest_ms = now_ms - limits.timestamp_before_max_ms
     latest_ms = now_ms + limits.timestamp_after_max_ms

@@ -1,10 +1,10 @@
-"""What a broker checks of every batch that a client sends: its header, and where records start.
+"""Validation of every produced batch: its header and its first records.
 
-The records of a large batch are stored as opaque bytes: to walk over them takes longer than all the
-rest (docs/benchmarks.md has the figures). So their number is held against their bytes, and the first
-record of uncompressed ones is checked: a client that writes records wrongly gets the first one wrong.
-Where there are few all are checked. `conversion.py` reads those of small compressed batches, and all
-others where a topic needs it; the fetch path has a batch read that a consumer cannot get past.
+The records of a large batch are stored as opaque bytes, because scanning them costs more than all
+other work (see docs/benchmarks.md). Instead, the record count is checked against the size, and the
+first record of an uncompressed batch is parsed: a broken encoder gets the first record wrong too.
+Batches with few records are checked in full. `rewriting.py` scans small compressed batches, and all
+batches of topics that need it. The fetch path checks a batch that a consumer is stuck on.
 
 Source: ProduceRequest.validateRecords and LogValidator in apache/kafka.
 """
@@ -35,9 +35,9 @@ from .compression import check_snappy_start
 
 UNLIMITED_MS: Final = 2**63 - 1
 EXPANSION_MAX: Final = (1, 1032, 22, 255, 1 << 15)
-"""By codec: how many times its bytes compressed records may have; zstd has 4 bytes for 128 KB."""
+"""The maximum expansion ratio by codec; zstd can encode 128 KB in 4 bytes."""
 MAGICS: Final = (b"", b"\x1f\x8b", b"", b"\x04\x22\x4d\x18", b"\x28\xb5\x2f\xfd")
-"""By codec: the first bytes of what it compressed. Snappy may come without, see `check_start`."""
+"""Magic bytes by codec. Snappy may have none; see `check_snappy_start`."""
 
 ZSTD: Final = int(Codec.ZSTD)
 FEW_RECORDS_MAX: Final = 16
@@ -86,7 +86,7 @@ def validate_batch(
     except CorruptBatchError as error:
         raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
     _validate_records(view, attributes & CODEC_MASK)
-    if view.max_timestamp_ms < view.base_timestamp_ms:  # Retention goes by the former.
+    if view.max_timestamp_ms < view.base_timestamp_ms:  # Retention uses the max timestamp.
         raise KafkaError(
             ErrorCode.invalid_timestamp,
             f"the largest timestamp, {view.max_timestamp_ms}, is before the first record's",
@@ -105,7 +105,7 @@ def is_small_compressed(view: RecordBatchView) -> bool:
 
 
 def _validate_extent(view: RecordBatchView, limits: BatchLimits) -> None:
-    """The buffer holds exactly one batch, in the one format, and not too large a one."""
+    """Check that the buffer holds exactly one batch, of format 2 and within the size limit."""
     if view.magic != MAGIC:
         raise _invalid(f"record format {view.magic} is not {MAGIC}")
     if view.batch_length < BATCH_LENGTH_MIN:
@@ -135,11 +135,11 @@ def _validate_codec(codec: int, zstd_allowed: bool) -> None:
 
 
 def _validate_records(view: RecordBatchView, codec: int) -> None:
-    """So many records can be in so many bytes, and the first, or all of a few, are sound."""
+    """Check the record count against the size, then the first record, or all if there are few."""
     size_bytes = view.batch_length - BATCH_LENGTH_MIN
     record_count = view.record_count
     if record_count * RECORD_BYTES_MIN > size_bytes * EXPANSION_MAX[codec]:
-        raise _invalid(f"{record_count} records cannot be in {size_bytes} bytes")
+        raise _invalid(f"{record_count} records cannot fit in {size_bytes} bytes")
     buffer, start = view.buffer, view.position + HEADER_BYTES
     if codec:
         magic = MAGICS[codec]
@@ -158,11 +158,11 @@ def _validate_records(view: RecordBatchView, codec: int) -> None:
         raise _invalid(f"unreadable records: {error}") from None
     end = start + size_bytes
     if record_end > end or (is_small and record_end != end):
-        raise _invalid("the records do not end where they should")
+        raise _invalid("the records do not match the batch length")
 
 
 def _validate_timestamps(view: RecordBatchView, limits: BatchLimits, now_ms: int) -> None:
-    """Hold the largest and the first record's timestamp, as the header claims them, to the bounds."""
+    """Check the header's max and base timestamps against the topic's limits."""
     if view.max_timestamp_ms > now_ms + limits.timestamp_after_max_ms:
         raise KafkaError(
             ErrorCode.invalid_timestamp,

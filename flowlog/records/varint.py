@@ -1,4 +1,4 @@
-"""Zigzag variable-length integers, as they stand inside records.
+"""Zigzag variable-length integers, as used inside records.
 
 Seven bits a byte, lowest first; the eighth bit says that more follow. Zigzag folds the sign into
 bit 0 so that small negative numbers stay short.
@@ -27,7 +27,7 @@ def append_varint(out: bytearray, value: int) -> None:
 def read_varint(
     buffer: bytes | bytearray | memoryview, position: int, max_bytes: int = VARINT_MAX_BYTES
 ) -> tuple[int, int]:
-    """Read one number; return it and the position behind it.
+    """Read one number; return it and the position after it.
 
     Raises:
         CorruptBatchError: the number is longer than `max_bytes` or runs past the buffer's end.
