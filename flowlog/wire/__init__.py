@@ -18,7 +18,7 @@ def _import_kio_alone() -> None:
     sys.modules["hypothesis"] = None  # type: ignore[assignment]  # an import of it fails
     try:
         import kio.static._phantom  # noqa: F401
-    except ImportError:  # kio has moved it: then the start is slow, no more
+    except ImportError:  # kio moved the module; this only slows the start
         pass
     finally:
         del sys.modules["hypothesis"]

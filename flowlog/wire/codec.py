@@ -1,8 +1,8 @@
 """Read and write whole messages: bodies of requests and responses, and data messages.
 
-The one place where bytes of strangers become objects. Whatever the bytes, a reader returns a
+The one place where untrusted bytes become objects. For any input, a reader returns a
 message or raises `ProtocolError`, and takes memory in proportion to the bytes that are there.
-Headers and frames are not in here (`headers`, `frames`).
+Headers and frames are in `framing`.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from .schema import Direction, message_schema
 
 
 def read_request(api_key: int, version: int, body: Buffer) -> Any:
-    """Read a request's body; raises `ProtocolError` unless it is one.
+    """Read a request's body; raises `ProtocolError` if it is malformed.
 
-    `records` fields are slices of `body`: pass a memoryview and they are not copied. Bytes behind
+    `records` fields are slices of `body`: pass a memoryview and they are not copied. Bytes after
     the last field are ignored, as Kafka does: librdkafka 2.16 asks for all topics (Metadata 9 and
     later) with three bytes too many.
     """
@@ -85,7 +85,7 @@ def read_message(
 def write_message(name: str, version: int, direction: Direction, message: Any) -> bytes:
     """Write any message by kio's name of it.
 
-    What cannot be written is our bug and raises what Python raises, with a note of where.
+    A failure here is a bug in flowlog. The exception propagates, with a note naming the message.
     """
     out = bytearray()
     try:

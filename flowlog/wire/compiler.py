@@ -1,8 +1,8 @@
 """Compile a reader for one message at one version.
 
 Each struct becomes one function `read_<struct>(buffer, position, end, budget)` that returns an
-instance of its class and the position behind it. Neighbouring fields of fixed size are unpacked
-in one go. `budget` is explained at `reading.claim`.
+instance of its class and the position after it. Neighbouring fields of fixed size are unpacked
+in one call. `budget` is explained at `primitives.claim`.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Source:
         self._depth -= 1
 
     def constant(self, prefix: str, value: Any) -> str:
-        """Give a value a name of its own; return the name."""
+        """Bind a value to a unique global name; return the name."""
         name = f"{prefix}_{len(self._globals)}"
         self._globals[name] = value
         return name
@@ -62,7 +62,7 @@ class Source:
 
 
 def identifier(name: str) -> str:
-    """The name itself, after checking that it can be nothing but a name."""
+    """Return the name, after checking that it is a plain identifier."""
     assert name.isidentifier(), f"{name!r} cannot become part of source code"
     return name
 
@@ -221,7 +221,7 @@ class _ReaderSource:
     def _write_tagged_field(self, field: FieldSchema) -> None:
         with self._source.block(f"if {field.tag} in tags"):
             self._source.line(f"position, stop = tags[{field.tag}]")
-            # The value may read on to the message's end; it must have stopped at its own.
+            # Reads are bounded only by the message's end, so check the field's own size afterwards.
             self._write_value(field, is_flexible=True)
             self._source.line("expect_position(position, stop)")
 
@@ -285,8 +285,8 @@ def compile_writer(
 class _WriterSource:
     """Writes the source of writers; one per message, so that each struct comes once.
 
-    Where a newer version can say null and the asked one cannot, null is written as empty: that is
-    what the older versions meant by it (JoinGroup's `protocol_name`, "all topics" in Metadata 0).
+    If a field is nullable only in newer versions, older versions write null as empty, which had
+    that meaning there (JoinGroup's `protocol_name`, "all topics" in Metadata 0).
     """
 
     def __init__(self, source: Source, merged: Merged, classes: Mapping[str, type[Any]]) -> None:

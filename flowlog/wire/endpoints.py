@@ -1,4 +1,4 @@
-"""Where the leaders are: what Produce and Fetch answers say to a client that asked the wrong node."""
+"""Leader endpoints in Produce and Fetch responses, for a client that reached the wrong node."""
 
 from __future__ import annotations
 

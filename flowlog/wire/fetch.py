@@ -5,7 +5,7 @@
     from 7 forgotten topics: name or id, partitions (4 each); from 11 rack id
 
 Version 12 made it flexible, version 13 names topics by id, version 15 moved the replica into a
-tag. Property tests hold this against the compiled reader.
+tag. Property tests compare this with the compiled reader.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _FIRST_TOPIC_ID_VERSION: Final = 13
 _FIRST_REPLICA_TAG_VERSION: Final = 15
 
 HIGH_WATERMARK_UNSUPPORTED: Final = 2**63 - 1
-"""A follower that does not tell its high watermark (before version 18)."""
+"""The value for a follower that does not report its high watermark (before version 18)."""
 
 _int32: Final = Struct(">i").unpack_from
 _int64: Final = Struct(">q").unpack_from
@@ -59,7 +59,7 @@ _LEAST_COMPACT_TOPIC_BYTES: Final = 3
 
 @dataclass(slots=True)
 class FetchPartition:
-    """One partition to read; what a version does not say is -1 or `None`."""
+    """One partition to read; fields missing from a version are -1 or `None`."""
 
     index: int
     current_leader_epoch: int
@@ -110,9 +110,9 @@ class FetchRequest:
 def read_fetch_request(
     version: int, body: Buffer, elements_max: int = MAX_ELEMENT_COUNT
 ) -> FetchRequest:
-    """Read a request's body; raises `ProtocolError` unless it is one.
+    """Read a request's body; raises `ProtocolError` if it is malformed.
 
-    `elements_max`: a broker knows how many topics and partitions there are to ask for.
+    `elements_max` limits the number of topics and partitions in the request.
     """
     assert version in VERSIONS, f"Fetch version {version}"
     read = _read_flexible if version >= _FIRST_FLEXIBLE_VERSION else _read_legacy
@@ -123,7 +123,7 @@ def read_fetch_request(
 
 
 def _first_fields(version: int) -> tuple[Struct, Callable[..., FetchRequest]]:
-    """The fixed fields before the topics, and what makes a request of them."""
+    """The layout of the fixed fields before the topics, and the request's constructor."""
     session = "ii" if version >= _FIRST_SESSION_VERSION else ""
     if version < _FIRST_REPLICA_TAG_VERSION:
         return Struct(">iiiib" + session), FetchRequest
@@ -296,12 +296,12 @@ Records = Buffer | Sequence[Sized] | None
 
 @dataclass(slots=True)
 class FetchPartitionResult:
-    """The answer for one partition; versions that lack a field leave it out.
+    """The response for one partition; versions that lack a field leave it out.
 
     Attributes:
         aborted_transactions: producer id and first offset of each; `None` for read uncommitted.
-        records: encoded batches as one buffer, or a sequence of buffers and of whatever else stands
-            for as many bytes as its `len`; they go out as they are.
+        records: encoded batches as one buffer, or a sequence of buffers and placeholders whose
+            `len` is their size in bytes; they are passed through unchanged.
         diverging_epoch: epoch and end offset where a follower's log differs (KIP-595).
         current_leader: leader id and epoch, for a client that asked the wrong node (KIP-951).
         snapshot_id: end offset and epoch of the snapshot to fetch instead (KIP-630).
@@ -322,7 +322,7 @@ class FetchPartitionResult:
 
 @dataclass(slots=True)
 class FetchTopicResult:
-    """The answer for one topic: its name is written up to version 12, its id after it."""
+    """The response for one topic: its name is written up to version 12, its id after it."""
 
     name: str | None
     topic_id: UUID | None
@@ -338,8 +338,7 @@ def write_fetch_response(
     session_id: int = 0,
     node_endpoints: Sequence[NodeEndpoint] = (),
 ) -> list[Sized]:
-    """Write a response's body as a list of buffers to send one after the other, and of what else
-    there was for records.
+    """Write a response body as a list of buffers and record placeholders, to be sent in order.
 
     `error_code` and `session_id` exist from version 7; `node_endpoints` have the addresses of all
     `current_leader`s.
@@ -360,7 +359,7 @@ def write_fetch_response(
 
 
 class _Body:
-    """Buffers done, and `out`, the one that grows."""
+    """The finished buffers, and `out`, the buffer being written."""
 
     __slots__ = ("_done", "out")
 

@@ -12,14 +12,14 @@ MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """The default bound, as Kafka's `socket.request.max.bytes`."""
 
 MAX_FRAME_BYTES_BEFORE_AUTHENTICATION: Final = 64 * 1024
-"""The bound for a client that has not said yet who it is, where that is asked."""
+"""The limit for an unauthenticated client, where authentication is required."""
 
 SIZE_BYTES: Final = 4
 _size: Final = Struct(">i")
 
 
 class FrameReader:
-    """Cuts a stream of bytes into frames; hands them out as views, copied only where they must be.
+    """Splits a byte stream into frames, returned as views and copied only when necessary.
 
     A frame that lies whole inside the bytes of one `feed` is a view of them. One that spans several
     is gathered in a buffer that grows with what has arrived, never with what the size announces;
@@ -35,12 +35,12 @@ class FrameReader:
 
     @property
     def pending_bytes(self) -> int:
-        """What was fed and is not handed out yet."""
+        """The number of bytes fed but not yet returned in a frame."""
         return len(self._input) - self._position
 
     @property
     def announced_bytes(self) -> int:
-        """The size of the frame that is not whole yet; 0 where none has begun."""
+        """The declared size of the incomplete frame; 0 if there is none."""
         if len(self._input) - self._position < SIZE_BYTES:
             return 0
         size: int = _size.unpack_from(self._input, self._position)[0]
@@ -49,14 +49,14 @@ class FrameReader:
     def feed(self, data: Buffer) -> None:
         """Take bytes as they arrive; keeps `data`, so the caller must not change it any more.
 
-        Nothing bounds what is fed before `next_frame` is asked: ask until it returns `None` first.
+        Only `next_frame` enforces the size limit: call it until it returns `None` before feeding.
         """
         if self._position == len(self._input):
             self._input, self._position, self._may_grow = data, 0, False
         elif self._may_grow:
             self._input += data  # type: ignore[operator]
         else:
-            # Views of the old buffer are out, so it cannot grow: what is left moves to a new one.
+            # The old buffer has exported views and cannot grow, so move the rest to a new one.
             rest = bytearray(memoryview(self._input)[self._position :])
             rest += data
             self._input, self._position, self._may_grow = rest, 0, True
@@ -83,7 +83,7 @@ class FrameReader:
 
 
 def frame(payload_bytes: int) -> bytes:
-    """The size that goes before a message of so many bytes, its header included."""
+    """The size prefix for a message of `payload_bytes`, including its header."""
     return _size.pack(payload_bytes)
 
 
@@ -101,7 +101,7 @@ _KEPT_HEADER_BYTES: Final = 256
 
 
 class RequestHeader(NamedTuple):
-    """Who asks what, and the number to put on the answer."""
+    """The header of a request."""
 
     api_key: int
     api_version: int
@@ -112,8 +112,8 @@ class RequestHeader(NamedTuple):
 def read_request_header(frame: Buffer) -> tuple[RequestHeader, int]:
     """Read a frame's header; return it and where the body begins.
 
-    For an API or version that flowlog knows no message for, the position is that behind the
-    client id: the caller cannot read such a body anyway, but can still answer by number.
+    For an unknown API or version, the position is just after the client id. The caller cannot read
+    such a body, but can still respond with the correlation id.
 
     Raises:
         ProtocolError: the frame does not begin with a request header.
@@ -154,9 +154,9 @@ class HeaderReader:
 
 
 def response_start(api_key: int, api_version: int, correlation_id: int, body_bytes: int) -> bytes:
-    """What goes before the body of an answer: the frame's size and the header.
+    """The bytes before a response body: the frame size and the header.
 
-    An answer to an unknown version, which only ApiVersions has, is written as version 0.
+    Only ApiVersions responds to an unknown version; that response is written as version 0.
     """
     if api_key != API_VERSIONS_KEY and is_flexible(api_key, api_version):
         return _flexible_response.pack(body_bytes + _FLEXIBLE_HEADER_BYTES, correlation_id)

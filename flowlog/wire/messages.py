@@ -125,7 +125,7 @@ class ClassesOf:
 
 
 class Message:
-    """Every class of one API or data message, as attributes; see the module's words."""
+    """Every class of one API or data message, as attributes; see the module docstring."""
 
     def __init__(self, name: str) -> None:
         self._name = name

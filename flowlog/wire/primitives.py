@@ -1,7 +1,7 @@
 """Readers of variable-size values, each bounded by the bytes that are really there.
 
 All take a buffer, a position in it and, where they slice, the exclusive end of what may be read;
-they return the value and the position behind it. A read past the buffer raises `IndexError` or
+they return the value and the position after it. A read past the buffer raises `IndexError` or
 `struct.error`, unknown error numbers `KeyError`, bad UTF-8 `ValueError`: `codec` turns all of
 them into `ProtocolError`. What those would not catch (Python slices shorten themselves) is
 checked here.
@@ -18,7 +18,7 @@ from uuid import UUID
 
 
 class ProtocolError(Exception):
-    """Bytes that are no message of the Kafka protocol; the connection they came from is closed.
+    """The bytes are not a valid Kafka message; their connection is closed.
 
     The message says what was wrong and never repeats the bytes, so that it can be logged.
     """
@@ -26,13 +26,13 @@ class ProtocolError(Exception):
 
 MALFORMED: Final = (ProtocolError, struct.error, LookupError, ValueError)
 """What readers raise on malformed bytes: reads past the end, unknown error numbers, bad UTF-8.
-Whoever calls a reader catches these and raises `ProtocolError`."""
+Callers of a reader catch these and raise `ProtocolError`."""
 
 
 Buffer = bytes | bytearray | memoryview
 
 MAX_STRING_BYTES: Final = 0x7FFF
-"""Kafka's bound for every string, also where the length's encoding could say more."""
+"""Kafka's limit for every string, even if the length encoding allows more."""
 
 MAX_TAG_COUNT: Final = 1_000
 """Tagged fields in one struct; Kafka's own schemas define fewer than ten."""
@@ -83,13 +83,13 @@ def _text(buffer: Buffer, position: int, length: int, end: int) -> tuple[str, in
 
 
 def read_string(buffer: Buffer, position: int, end: int) -> tuple[str, int]:
-    """Read a string behind a 16-bit length."""
+    """Read a string prefixed by a 16-bit length."""
     (length,) = _int16_at(buffer, position)
     return _text(buffer, position + 2, length, end)
 
 
 def read_nullable_string(buffer: Buffer, position: int, end: int) -> tuple[str | None, int]:
-    """Read a string behind a 16-bit length, where -1 means null."""
+    """Read a string prefixed by a 16-bit length, where -1 means null."""
     (length,) = _int16_at(buffer, position)
     if length == -1:
         return None, position + 2
@@ -97,7 +97,7 @@ def read_nullable_string(buffer: Buffer, position: int, end: int) -> tuple[str |
 
 
 def read_compact_string(buffer: Buffer, position: int, end: int) -> tuple[str, int]:
-    """Read a string behind a varint of its length plus one."""
+    """Read a string prefixed by a varint of its length plus one."""
     length = buffer[position]
     if length < 0x80:
         return _text(buffer, position + 1, length - 1, end)
@@ -106,14 +106,14 @@ def read_compact_string(buffer: Buffer, position: int, end: int) -> tuple[str, i
 
 
 def read_nullable_compact_string(buffer: Buffer, position: int, end: int) -> tuple[str | None, int]:
-    """Read a string behind a varint of its length plus one, where 0 means null."""
+    """Read a string prefixed by a varint of its length plus one, where 0 means null."""
     if buffer[position] == 0:
         return None, position + 1
     return read_compact_string(buffer, position, end)
 
 
 def read_slice(buffer: Buffer, position: int, end: int) -> tuple[Buffer, int]:
-    """Read bytes behind a 32-bit length; a slice of the buffer, so no copy of a memoryview."""
+    """Read bytes prefixed by a 32-bit length; a slice of the buffer, so no copy of a memoryview."""
     (length,) = _int32_at(buffer, position)
     stop = _stop(position + 4, length, end)
     return buffer[position + 4 : stop], stop
@@ -129,7 +129,7 @@ def read_nullable_slice(buffer: Buffer, position: int, end: int) -> tuple[Buffer
 
 
 def read_compact_slice(buffer: Buffer, position: int, end: int) -> tuple[Buffer, int]:
-    """Read bytes behind a varint of their length plus one; a slice of the buffer."""
+    """Read bytes prefixed by a varint of their length plus one; a slice of the buffer."""
     length, position = read_uvarint(buffer, position)
     stop = _stop(position, length - 1, end)
     return buffer[position:stop], stop
@@ -155,7 +155,7 @@ def read_count(buffer: Buffer, position: int) -> tuple[int, int]:
 
 
 def read_compact_count(buffer: Buffer, position: int) -> tuple[int, int]:
-    """Read an array's count from a varint of one more; -1 means null."""
+    """Read an array's count from a varint of the count plus one; -1 means null."""
     count = buffer[position]
     if count < 0x80:
         return count - 1, position + 1
@@ -164,10 +164,10 @@ def read_compact_count(buffer: Buffer, position: int) -> tuple[int, int]:
 
 
 def claim(count: int, least_bytes: int, left_bytes: int, budget: list[int]) -> None:
-    """Believe an array's count only if its elements can be there, and few enough.
+    """Check an array's count against the remaining bytes and the element budget.
 
     Args:
-        count: null (-1) is refused here too; readers of nullable arrays look before they ask.
+        count: null (-1) is rejected too; readers of nullable arrays check for it first.
         least_bytes: the fewest bytes one element takes.
         budget: one number, the elements that the message may still have; counted down here.
     """
@@ -183,7 +183,7 @@ def read_tags(
 ) -> tuple[dict[int, tuple[int, int]], int]:
     """Find a struct's tagged fields: start and exclusive stop of each known one.
 
-    Unknown tags are skipped. KIP-482 wants tags in ascending order, which also rules out doubles.
+    Unknown tags are skipped. KIP-482 requires ascending order, which also rules out duplicates.
     """
     count, position = read_uvarint(buffer, position)
     if count > MAX_TAG_COUNT:
@@ -203,7 +203,7 @@ def read_tags(
 
 
 def skip_tags(buffer: Buffer, position: int, end: int) -> int:
-    """Skip the tagged fields of a struct that has none we know; return the position behind."""
+    """Skip the tagged fields of a struct with no known tags; return the position after them."""
     if buffer[position] == 0:
         return position + 1
     _, position = read_tags(buffer, position, end, ())
@@ -257,14 +257,14 @@ def put_uvarint(out: bytearray, value: int) -> None:
 
 
 def put_string(out: bytearray, value: str) -> None:
-    """Write a string behind a 16-bit length."""
+    """Write a string prefixed by a 16-bit length."""
     encoded = value.encode()
     out += _int16(len(encoded))
     out += encoded
 
 
 def put_nullable_string(out: bytearray, value: str | None) -> None:
-    """Write a string behind a 16-bit length, -1 for null."""
+    """Write a string prefixed by a 16-bit length, -1 for null."""
     if value is None:
         out += _NULL_INT16
     else:
@@ -272,7 +272,7 @@ def put_nullable_string(out: bytearray, value: str | None) -> None:
 
 
 def put_compact_string(out: bytearray, value: str) -> None:
-    """Write a string behind a varint of its length plus one."""
+    """Write a string prefixed by a varint of its length plus one."""
     encoded = value.encode()
     if len(encoded) > MAX_STRING_BYTES:
         raise ValueError(f"a string of {len(encoded)} bytes; Kafka takes {MAX_STRING_BYTES}")
@@ -281,7 +281,7 @@ def put_compact_string(out: bytearray, value: str) -> None:
 
 
 def put_nullable_compact_string(out: bytearray, value: str | None) -> None:
-    """Write a string behind a varint of its length plus one, 0 for null."""
+    """Write a string prefixed by a varint of its length plus one, 0 for null."""
     if value is None:
         out.append(0)
     else:
@@ -289,13 +289,13 @@ def put_nullable_compact_string(out: bytearray, value: str | None) -> None:
 
 
 def put_bytes(out: bytearray, value: Buffer) -> None:
-    """Write bytes behind a 32-bit length."""
+    """Write bytes prefixed by a 32-bit length."""
     out += _int32(len(value))
     out += value
 
 
 def put_nullable_bytes(out: bytearray, value: Buffer | None) -> None:
-    """Write bytes behind a 32-bit length, -1 for null."""
+    """Write bytes prefixed by a 32-bit length, -1 for null."""
     if value is None:
         out += _NULL_INT32
     else:
@@ -303,13 +303,13 @@ def put_nullable_bytes(out: bytearray, value: Buffer | None) -> None:
 
 
 def put_compact_bytes(out: bytearray, value: Buffer) -> None:
-    """Write bytes behind a varint of their length plus one."""
+    """Write bytes prefixed by a varint of their length plus one."""
     put_uvarint(out, len(value) + 1)
     out += value
 
 
 def put_nullable_compact_bytes(out: bytearray, value: Buffer | None) -> None:
-    """Write bytes behind a varint of their length plus one, 0 for null."""
+    """Write bytes prefixed by a varint of their length plus one, 0 for null."""
     if value is None:
         out.append(0)
     else:
@@ -322,7 +322,7 @@ def put_count(out: bytearray, count: int) -> None:
 
 
 def put_compact_count(out: bytearray, count: int) -> None:
-    """Write an array's count as a varint of one more; -1 for null."""
+    """Write an array's count as a varint of the count plus one; -1 for null."""
     if count < 0x7F:
         out.append(count + 1)
     else:

@@ -1,9 +1,9 @@
-"""Read Produce requests, versions 3 to 13, by hand: the hottest message there is.
+"""A hand-written reader for Produce requests, versions 3 to 13: the hottest path.
 
     transactional id, acks (2), timeout (4), topics: name or id, partitions: index (4), records
 
 Version 9 made it flexible, version 13 names topics by id. Record bytes stay where they are: a
-partition's records are a view of the body. Property tests hold this against the compiled reader.
+partition's records are a view of the body. Property tests compare this with the compiled reader.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ProduceTopic:
 
 @dataclass(slots=True)
 class ProduceRequest:
-    """`acks` is 0 (no answer), 1 (the leader has it) or -1 (all in-sync replicas have it)."""
+    """`acks` is 0 (no response), 1 (the leader has it) or -1 (all in-sync replicas have it)."""
 
     transactional_id: str | None
     acks: int
@@ -80,9 +80,9 @@ class ProduceRequest:
 def read_produce_request(
     version: int, body: Buffer, elements_max: int = MAX_ELEMENT_COUNT
 ) -> ProduceRequest:
-    """Read a request's body; raises `ProtocolError` unless it is one.
+    """Read a request's body; raises `ProtocolError` if it is malformed.
 
-    `elements_max`: a broker knows how many topics and partitions there are to write to.
+    `elements_max` limits the number of topics and partitions in the request.
     """
     assert version in VERSIONS, f"Produce version {version}"
     view = body if type(body) is memoryview else memoryview(body)
@@ -186,7 +186,7 @@ _leader: Final = Struct(">iix").pack
 
 @dataclass(slots=True)
 class ProducePartitionResult:
-    """The answer for one partition.
+    """The response for one partition.
 
     `record_errors` holds index within the batch and a message; `current_leader` leader id and
     epoch, for a client that asked the wrong node. Versions that lack a field leave it out.
@@ -204,7 +204,7 @@ class ProducePartitionResult:
 
 @dataclass(slots=True)
 class ProduceTopicResult:
-    """The answer for one topic: its name is written up to version 12, its id after it."""
+    """The response for one topic: its name is written up to version 12, its id after it."""
 
     name: str | None
     topic_id: UUID | None
@@ -241,7 +241,7 @@ def write_produce_response(
 
 @lru_cache(maxsize=128)
 def _topic_start(version: int, name: str | None, topic_id: UUID | None, row_count: int) -> bytes:
-    """What stands before a topic's rows."""
+    """The bytes before a topic's rows."""
     out = bytearray()
     if version < _FIRST_FLEXIBLE_VERSION:
         put_string(out, name or "")

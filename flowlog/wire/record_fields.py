@@ -104,7 +104,7 @@ class FieldReader:
         return self._take(self.uvarint() - 1 if compact else self.int32())
 
     def array_count(self, *, compact: bool = False) -> int:
-        """How many elements follow; each takes at least one byte, so no lie can be large."""
+        """Read an array's count, bounded by the remaining bytes: an element takes at least one."""
         count = self.uvarint() - 1 if compact else self.int32()
         if not 0 <= count <= len(self._data) - self._position:
             raise ValueError(f"an array of {count} in {len(self._data)} bytes")
@@ -133,7 +133,7 @@ NO_TAGS: Final = b"\x00"
 
 
 def value_of_version_0(data: bytes) -> FieldReader:
-    """The fields behind the version. Raises `ValueError` for any version but 0."""
+    """The fields after the version. Raises `ValueError` for any version but 0."""
     fields = FieldReader(data)
     version = fields.int16()
     if version != 0:
@@ -142,7 +142,7 @@ def value_of_version_0(data: bytes) -> FieldReader:
 
 
 def integer(value: int, size: int) -> bytes:
-    """Signed, of that many bytes."""
+    """Encode a signed integer in `size` bytes."""
     return value.to_bytes(size, "big", signed=True)
 
 
@@ -151,7 +151,7 @@ def to_integer(data: bytes) -> int:
 
 
 def tagged(number: int, data: bytes) -> bytes:
-    """The tagged fields of a struct that has just this one."""
+    """Encode a tagged fields section with a single field."""
     return b"\x01" + uvarint(number) + uvarint(len(data)) + data
 
 

@@ -37,7 +37,7 @@ _NULL_TIMESTAMP_MS: Final = -1
 class FieldSchema:
     """One field of a struct at one version.
 
-    `is_nullable` speaks of the array where the field is one, else of the value. A UUID is never
+    For an array field, `is_nullable` refers to the array, not its elements. A UUID is never
     nullable on the wire: all zeroes stand for `None`.
     """
 
@@ -130,7 +130,7 @@ def _field_name(kio_name: str, kind: str) -> str:
 
 
 def _default(declared: Any, kind: str, *, is_array: bool, is_nullable: bool) -> Any:
-    """The value a field has when nobody gives one: the schema's default, else zero or empty.
+    """The value of an unset field: the schema's default, else zero or empty.
 
     A nullable array without a default is empty, since null often means "all"; any other nullable
     field without a default is `None`.
@@ -217,7 +217,7 @@ def is_flexible(api_key: int, version: int) -> bool:
 def has_flexible_header(api_key: int, version: int) -> bool:
     """Whether a request's header ends in tags; False where that cannot be known.
 
-    Bounded, since strangers choose the numbers; exact for all that Kafka has.
+    The cache is bounded because clients choose the arguments; it fits all of Kafka's versions.
     """
     return has_version(api_key, version) and is_flexible(api_key, version)
 
@@ -270,7 +270,7 @@ def least_struct_bytes(struct: StructSchema) -> int:
 def least_element_bytes(field: FieldSchema, *, is_flexible: bool) -> int:
     """The fewest bytes that can encode one element of the array `field`; at least 1.
 
-    Readers multiply it with an array's count before they believe the count.
+    Readers multiply it by an array's count to validate the count.
     """
     least = _least_value_bytes(field, is_flexible=is_flexible)
     assert least >= 1, f"elements of {field.name} may take no bytes: their count is unbounded"
