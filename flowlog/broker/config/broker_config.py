@@ -49,7 +49,7 @@ class BrokerConfig:
         """Check every key and value.
 
         Raises:
-            ConfigError: an unknown key (with a suggestion) or a value that does not fit.
+            ConfigError: an unknown key (with a suggestion) or an invalid value.
         """
         for name, text in properties.items():
             find_key(BROKER_KEYS, name).parse(text)
@@ -59,7 +59,7 @@ class BrokerConfig:
         config.voters  # noqa: B018
         folders = [folder.absolute() for folder in config.data_dirs]
         if not folders or len(set(folders)) < len(folders):
-            raise ConfigError("log.dirs: one folder at least, and none of them twice")
+            raise ConfigError("log.dirs: give at least one folder, and no folder twice")
         return config
 
     def text(self, name: str) -> str | None:
@@ -69,7 +69,7 @@ class BrokerConfig:
         return self._derived(name) or BROKER_KEYS[name].default
 
     def is_given(self, name: str) -> bool:
-        """Whether somebody set it, by its name or an older spelling, be it to the default."""
+        """Whether it was set explicitly, under this or an older name, even to its default."""
         return name in self.properties or self._derived(name) is not None
 
     def _derived(self, name: str) -> str | None:
@@ -88,7 +88,7 @@ class BrokerConfig:
         return None
 
     def value(self, name: str) -> ConfigValue:
-        """The parsed setting; a key without value and default must not be asked for."""
+        """The parsed setting. The key must have a value or a default."""
         text = self.text(name)
         assert text is not None, f"{name} has no default"
         return BROKER_KEYS[name].parse(text)
@@ -126,25 +126,24 @@ class BrokerConfig:
 
     @property
     def advertised(self) -> Endpoint | None:
-        """The address to tell clients, or None for the one that they came in by."""
+        """The advertised address, or None to use the address that the client connected to."""
         if not self.text("advertised.listeners"):
             return None
         return Endpoint.parse(self.strings("advertised.listeners")[0])
 
     @property
     def voters(self) -> dict[int, tuple[str, int]]:
-        """Host and port of the nodes that keep the metadata, by node id; empty for a broker alone.
+        """Host and port of the quorum voters, by node id; empty for a standalone broker.
 
         Raises:
-            ConfigError: an entry is not ID@HOST:PORT, or an id stands twice.
+            ConfigError: an entry is not ID@HOST:PORT, or an id appears twice.
         """
         found: dict[int, tuple[str, int]] = {}
         for text in self.strings("controller.quorum.voters"):
             node_id, _, address = text.partition("@")
             if not node_id.isdigit() or int(node_id) in found:
                 raise ConfigError(
-                    f"controller.quorum.voters: {text!r} needs a node's number of its own, as "
-                    "1@host:9092"
+                    f"controller.quorum.voters: {text!r} needs a unique node id, as in 1@host:9092"
                 )
             endpoint = Endpoint.parse(address)
             found[int(node_id)] = endpoint.host, endpoint.port
@@ -156,5 +155,5 @@ class BrokerConfig:
 
     @property
     def data_dir(self) -> Path:
-        """The first of them, which holds the metadata."""
+        """The first data folder, which holds the metadata."""
         return self.data_dirs[0]

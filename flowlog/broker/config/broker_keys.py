@@ -15,7 +15,7 @@ from .topic_keys import TOPIC_KEYS
 def _bounded(
     name: str, unit: str, doc: str, *, default: int, low: int, high: int
 ) -> tuple[ConfigKey, ConfigKey, ConfigKey]:
-    """A setting that groups may have of their own, and the bounds that the broker sets them."""
+    """A setting that share groups can override, and the keys for its minimum and maximum."""
 
     def key(prefix: str, default: int, doc: str) -> ConfigKey:
         return ConfigKey(
@@ -24,8 +24,8 @@ def _bounded(
 
     return (
         key("", default, doc),
-        key("min.", low, f"The least that a share group may set as {name}"),
-        key("max.", high, f"The most that a share group may set as {name}"),
+        key("min.", low, f"Minimum {name} that a share group may set"),
+        key("max.", high, f"Maximum {name} that a share group may set"),
     )
 
 
@@ -36,7 +36,7 @@ SHARE_KEYS: Final = (
         "group.share.max.size",
         ConfigType.INT,
         "200",
-        "The most members of a share group.",
+        "Maximum size of a share group.",
         low=1,
         high=1000,
     ),
@@ -44,13 +44,13 @@ SHARE_KEYS: Final = (
         "group.share.assignors",
         ConfigType.LIST,
         "simple",
-        "How partitions are shared out among a share group's members.",
+        "The assignor for share groups.",
         choices=("simple",),
     ),
     *_bounded(
         "session.timeout.ms",
         ", in milliseconds",
-        "Silence after which a member of a share group is removed",
+        "Session timeout for members of a share group",
         default=45_000,
         low=45_000,
         high=60_000,
@@ -58,7 +58,7 @@ SHARE_KEYS: Final = (
     *_bounded(
         "heartbeat.interval.ms",
         ", in milliseconds",
-        "How often members of a share group report",
+        "Heartbeat interval for members of a share group",
         default=5_000,
         low=5_000,
         high=15_000,
@@ -66,7 +66,7 @@ SHARE_KEYS: Final = (
     *_bounded(
         "record.lock.duration.ms",
         ", in milliseconds",
-        "How long a record that was delivered is kept from the others",
+        "How long a delivered record stays locked for its consumer",
         default=30_000,
         low=15_000,
         high=60_000,
@@ -74,7 +74,7 @@ SHARE_KEYS: Final = (
     *_bounded(
         "delivery.count.limit",
         "",
-        "How often a record is delivered at the most",
+        "Maximum number of delivery attempts for a record",
         default=5,
         low=2,
         high=10,
@@ -82,7 +82,7 @@ SHARE_KEYS: Final = (
     *_bounded(
         "partition.max.record.locks",
         "",
-        "The most records of a partition that may be locked, or known apart, at once",
+        "Maximum number of in-flight records (locked or tracked) per partition",
         default=2_000,
         low=100,
         high=4_000,
@@ -91,7 +91,7 @@ SHARE_KEYS: Final = (
         "group.share.max.share.sessions",
         ConfigType.INT,
         "2000",
-        "The most share sessions that the broker keeps.",
+        "Maximum number of share sessions that the broker keeps.",
         low=1,
     ),
     ConfigKey(
@@ -120,14 +120,14 @@ SHARE_KEYS: Final = (
         "share.coordinator.state.topic.min.isr",
         ConfigType.SHORT,
         "1",
-        "Replicas that must have a record of a share group's progress before it counts.",
+        "Replicas that must have a share state record before it is committed.",
         low=1,
     ),
     ConfigKey(
         "share.coordinator.snapshot.update.records.per.snapshot",
         ConfigType.INT,
         "500",
-        "Changes of a share partition's state that are written between two whole states.",
+        "Number of share state updates written between two snapshots.",
         low=0,
         high=500,
     ),
@@ -135,15 +135,15 @@ SHARE_KEYS: Final = (
         "share.coordinator.state.topic.prune.interval.ms",
         ConfigType.INT,
         "300000",
-        "How often what has been superseded of share groups' progress is deleted.",
+        "How often obsolete share state records are deleted.",
         low=1,
     ),
     ConfigKey(
         "share.coordinator.cold.partition.snapshot.interval.ms",
         ConfigType.INT,
         "300000",
-        "Age at which the whole state of a quiet share partition is written again, so that what "
-        "comes before it can be deleted, in milliseconds.",
+        "Age at which an idle share partition gets a new snapshot, so that older records can be "
+        "deleted, in milliseconds.",
         low=1,
     ),
 )
@@ -154,28 +154,28 @@ TRANSACTION_KEYS: Final = (
         "transaction.max.timeout.ms",
         ConfigType.INT,
         "900000",
-        "The longest time that a producer may ask for a transaction to take, in milliseconds.",
+        "Maximum transaction timeout that a producer may request, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "transactional.id.expiration.ms",
         ConfigType.INT,
         "604800000",
-        "Idle time after which a transactional id is forgotten, in milliseconds.",
+        "Idle time after which a transactional id expires, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "transaction.remove.expired.transaction.cleanup.interval.ms",
         ConfigType.INT,
         "3600000",
-        "How often transactional ids are looked through for idle ones, in milliseconds.",
+        "How often to check for expired transactional ids, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "transaction.partition.verification.enable",
         ConfigType.BOOLEAN,
         "true",
-        "Whether a transaction's first write to a partition is held against its coordinator.",
+        "Whether a transaction's first write to a partition is verified with its coordinator.",
     ),
     ConfigKey(
         "transaction.state.log.num.partitions",
@@ -203,14 +203,14 @@ TRANSACTION_KEYS: Final = (
         "transaction.state.log.min.isr",
         ConfigType.INT,
         "1",
-        "Replicas that must have a transaction's record before it counts.",
+        "Replicas that must have a transaction state record before it is committed.",
         low=1,
     ),
 )
 
 
 def _topic_defaults() -> Iterator[ConfigKey]:
-    """Each topic setting under its broker-wide name: what topics without an own value get."""
+    """The broker-wide default of each topic setting."""
     for key in TOPIC_KEYS.values():
         if not key.broker_key:
             continue
@@ -227,7 +227,7 @@ def _topic_defaults() -> Iterator[ConfigKey]:
 
 
 _OWN = [
-    ConfigKey("node.id", ConfigType.INT, "1", "This node's number in the cluster.", low=0),
+    ConfigKey("node.id", ConfigType.INT, "1", "This node's id in the cluster.", low=0),
     ConfigKey(
         "listeners",
         ConfigType.LIST,
@@ -238,33 +238,33 @@ _OWN = [
         "advertised.listeners",
         ConfigType.LIST,
         None,
-        "The address that clients are told; when not given the one that they came in by.",
+        "The address advertised to clients; by default, the one they connected to.",
     ),
     ConfigKey(
         "controller.quorum.voters",
         ConfigType.LIST,
         "",
-        "The nodes that keep the cluster's metadata, as 1@host:port,2@host:port,3@host:port; the "
-        "same list for all. Empty: this broker is a cluster of its own.",
+        "The voters of the metadata quorum, as 1@host:port,2@host:port,3@host:port; the same list"
+        " on all nodes. Empty: a standalone broker.",
     ),
     ConfigKey(
         "controller.quorum.bootstrap.servers",
         ConfigType.LIST,
         "",
-        "Nodes of a cluster that this broker joins, as host:port: they say who keeps the metadata.",
+        "Nodes of the cluster to join, as host:port; used to discover the metadata quorum.",
     ),
     ConfigKey(
         "broker.session.timeout.ms",
         ConfigType.INT,
         "4000",
-        "After so long without a sign of life others lead a broker's partitions.",
+        "Time without a heartbeat after which a broker's partitions get new leaders.",
         low=1,
     ),
     ConfigKey(
         "replica.lag.time.max.ms",
         ConfigType.LONG,
         "30000",
-        "A follower that has not caught up for so long is not in sync any more.",
+        "A follower that has not caught up for this long leaves the in-sync replicas.",
         low=1,
     ),
     *(
@@ -283,13 +283,13 @@ _OWN = [
         "auto.leader.rebalance.enable",
         ConfigType.BOOLEAN,
         "true",
-        "Whether the controller gives partitions back to the first of their replicas.",
+        "Whether the controller moves leadership back to the preferred replicas.",
     ),
     ConfigKey(
         "leader.imbalance.check.interval.seconds",
         ConfigType.LONG,
         "300",
-        "How often partitions go back to the first of their replicas.",
+        "How often leadership moves back to the preferred replicas.",
         low=1,
     ),
     ConfigKey("log.dirs", ConfigType.LIST, "flowlog-data", "The folders that hold the data."),
@@ -297,25 +297,25 @@ _OWN = [
         "log.dirs.start.anew",
         ConfigType.BOOLEAN,
         "false",
-        "flowlog's own, for one start: begin anew what is missing in log.dirs, be it the metadata "
-        "log or partitions, and keep logs that do not belong there as ...-stray.",
+        "flowlog only, for one start: recreate a metadata log or partitions missing from "
+        "log.dirs, and keep logs that do not belong there as ...-stray.",
     ),
     ConfigKey(
         "log.stray.restore",
         ConfigType.BOOLEAN,
         "false",
-        "flowlog's own, for one start: restore topics from the logs that are kept as ...-stray.",
+        "flowlog only, for one start: restore topics from the logs that are kept as ...-stray.",
     ),
     ConfigKey(
         "log.dir.free.bytes.floor",
         ConfigType.LONG,
         "-1",
-        "flowlog's own: free bytes that clients' records may not fill, so that offsets, metadata "
-        "and a recovery still can; -1 is 1% of the file system, at most 64 MiB.",
+        "flowlog only: free bytes reserved for offsets, metadata and recovery, which client "
+        "records may not use; -1 is 1% of the file system, at most 64 MiB.",
         low=-1,
     ),
     ConfigKey("cluster.id", ConfigType.STRING, "", "The cluster's id; generated when left empty."),
-    ConfigKey("broker.rack", ConfigType.STRING, "", "The rack that this broker stands in."),
+    ConfigKey("broker.rack", ConfigType.STRING, "", "This broker's rack."),
     ConfigKey(
         "replica.selector.class",
         ConfigType.STRING,
@@ -345,19 +345,19 @@ _OWN = [
         "log.retention.minutes",
         ConfigType.INT,
         None,
-        "Retention in minutes; log.retention.ms goes first.",
+        "Retention in minutes; log.retention.ms takes precedence.",
     ),
     ConfigKey(
         "log.retention.hours",
         ConfigType.INT,
         "168",
-        "Retention in hours; log.retention.minutes goes first.",
+        "Retention in hours; log.retention.minutes takes precedence.",
     ),
     ConfigKey(
         "log.roll.hours",
         ConfigType.INT,
         "168",
-        "Segment age in hours; log.roll.ms goes first.",
+        "Segment age in hours; log.roll.ms takes precedence.",
         low=1,
     ),
     ConfigKey(
@@ -371,15 +371,15 @@ _OWN = [
         "log.flush.offset.checkpoint.interval.ms",
         ConfigType.INT,
         "60000",
-        "How often the recovery points are written down, in milliseconds.",
+        "How often recovery points are checkpointed, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "durability",
         ConfigType.STRING,
         "replicated",
-        "When an acknowledgement may leave: replicated (as Kafka) or fsync (once the disks of a "
-        "majority of the replicas have it).",
+        "When a write is acknowledged: replicated (as in Kafka) or fsync (once a majority of the "
+        "replicas have it on disk).",
         choices=("replicated", "fsync"),
     ),
     ConfigKey(
@@ -415,23 +415,23 @@ _OWN = [
         "max.connections",
         ConfigType.INT,
         str(INT_MAX),
-        "The most connections at one time; never more than the open files that the system allows "
-        "(ulimit -n), less those for the logs.",
+        "Maximum number of connections; capped by the open file limit (ulimit -n) minus the files"
+        " reserved for logs.",
         low=1,
     ),
     ConfigKey(
         "max.connections.per.ip",
         ConfigType.INT,
         str(INT_MAX),
-        "The most connections from one address; never more than nine tenths of all, so that others "
-        "get in.",
+        "Maximum connections from one address; capped at 90% of the total, so that others can "
+        "connect.",
         low=1,
     ),
     ConfigKey(
         "fetch.max.bytes",
         ConfigType.INT,
         "57671680",
-        "The most bytes that one fetch is answered with.",
+        "Maximum size of a fetch response, in bytes.",
         low=1024,
     ),
     ConfigKey(
@@ -444,7 +444,7 @@ _OWN = [
         "log.cleaner.backoff.ms",
         ConfigType.LONG,
         "15000",
-        "Time between two looks for logs that need compaction, in milliseconds.",
+        "How often to check for logs that need compaction, in milliseconds.",
         low=1,
     ),
     ConfigKey(
@@ -458,22 +458,22 @@ _OWN = [
         "log.cleaner.io.max.bytes.per.second",
         ConfigType.DOUBLE,
         "1.7976931348623157E308",
-        "The most that compaction reads and writes in a second.",
+        "Maximum bytes per second that compaction reads and writes.",
         low=1024,
     ),
     ConfigKey(
         "max.incremental.fetch.session.cache.slots",
         ConfigType.INT,
         "1000",
-        "The most fetch sessions at one time; other clients name their partitions in each fetch.",
+        "Maximum number of fetch sessions; further clients send full fetch requests.",
         low=0,
     ),
     ConfigKey(
         "metadata.log.max.record.bytes.between.snapshots",
         ConfigType.LONG,
         "20971520",
-        "In a cluster: after so many bytes of changes the metadata is written down as a whole, and "
-        "older records go.",
+        "In a cluster: bytes of metadata records after which a snapshot is written and older "
+        "records are deleted.",
         low=1,
     ),
     ConfigKey(
@@ -508,14 +508,14 @@ _OWN = [
         "offsets.retention.check.interval.ms",
         ConfigType.LONG,
         "600000",
-        "How often expired offsets are looked for, in milliseconds.",
+        "How often to check for expired offsets, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "offset.metadata.max.bytes",
         ConfigType.INT,
         "4096",
-        "The longest text that a committed offset may carry, in bytes.",
+        "Maximum size of a committed offset's metadata, in bytes.",
     ),
     ConfigKey(
         "group.initial.rebalance.delay.ms",
@@ -536,21 +536,19 @@ _OWN = [
         "1800000",
         "The longest session timeout that a member may ask for, in milliseconds.",
     ),
-    ConfigKey(
-        "group.max.size", ConfigType.INT, str(INT_MAX), "The most members of a group.", low=1
-    ),
+    ConfigKey("group.max.size", ConfigType.INT, str(INT_MAX), "Maximum size of a group.", low=1),
     ConfigKey(
         "group.consumer.max.size",
         ConfigType.INT,
         str(INT_MAX),
-        "The most members of a new-protocol group.",
+        "Maximum size of a new-protocol group.",
         low=1,
     ),
     ConfigKey(
         "group.consumer.assignors",
         ConfigType.LIST,
         "uniform,range,flowlog",
-        "The assignors that new-protocol groups may ask for; the first is for those that do not.",
+        "The assignors available to new-protocol groups; the first is the default.",
         choices=("uniform", "range", "flowlog"),
     ),
     ConfigKey(
@@ -564,42 +562,42 @@ _OWN = [
         "group.consumer.session.timeout.ms",
         ConfigType.INT,
         "45000",
-        "Silence after which a member of a new-protocol group is removed, in milliseconds.",
+        "Session timeout for members of a new-protocol group, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "group.consumer.min.session.timeout.ms",
         ConfigType.INT,
         "1000",
-        "The least that a group may set for its session timeout, in milliseconds.",
+        "Minimum session timeout that a group may set, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "group.consumer.max.session.timeout.ms",
         ConfigType.INT,
         "60000",
-        "The most that a group may set for its session timeout, in milliseconds.",
+        "Maximum session timeout that a group may set, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "group.consumer.heartbeat.interval.ms",
         ConfigType.INT,
         "5000",
-        "How often members of a new-protocol group report, in milliseconds.",
+        "Heartbeat interval for members of a new-protocol group, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "group.consumer.min.heartbeat.interval.ms",
         ConfigType.INT,
         "100",
-        "The least that a group may set for its heartbeat interval, in milliseconds.",
+        "Minimum heartbeat interval that a group may set, in milliseconds.",
         low=1,
     ),
     ConfigKey(
         "group.consumer.max.heartbeat.interval.ms",
         ConfigType.INT,
         "15000",
-        "The most that a group may set for its heartbeat interval, in milliseconds.",
+        "Maximum heartbeat interval that a group may set, in milliseconds.",
         low=1,
     ),
 ]

@@ -1,4 +1,4 @@
-"""The settings of a single group, which go before the broker's own for all groups."""
+"""Per-group settings, which override the broker-wide ones."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _DURATION: Final = re.compile(
 
 
 class ResetKind(enum.Enum):
-    """Values are the setting's words."""
+    """The strategies of `share.auto.offset.reset`."""
 
     EARLIEST = "earliest"
     LATEST = "latest"
@@ -33,17 +33,17 @@ class ResetKind(enum.Enum):
 
 
 class ShareReset(NamedTuple):
-    """The place to begin; `duration_ms` before now where it is BY_DURATION."""
+    """Where a share group starts; for BY_DURATION, `duration_ms` before now."""
 
     kind: ResetKind
     duration_ms: int = 0
 
 
 def parse_share_reset(text: str) -> ShareReset:
-    """The place that the setting names.
+    """Parse `share.auto.offset.reset`.
 
     Raises:
-        ConfigError: it names none.
+        ConfigError: the value is invalid.
     """
     word = text.strip()
     if word in (ResetKind.EARLIEST.value, ResetKind.LATEST.value):
@@ -59,7 +59,7 @@ def parse_share_reset(text: str) -> ShareReset:
 
 
 def _milliseconds(text: str) -> int | None:
-    """Of an ISO 8601 duration in days or less; None: it is none."""
+    """Parse an ISO 8601 duration with units of days or smaller; None if invalid."""
     found = _DURATION.fullmatch(text)
     if found is None or len(text) < len("PT0S") - 1:
         return None
@@ -76,7 +76,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "consumer.session.timeout.ms",
             ConfigType.INT,
             "45000",
-            "Silence after which a member of a new-protocol group is removed, in milliseconds.",
+            "Session timeout for members of a new-protocol group, in milliseconds.",
             low=1,
             broker_key="group.consumer.session.timeout.ms",
         ),
@@ -84,7 +84,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "consumer.heartbeat.interval.ms",
             ConfigType.INT,
             "5000",
-            "How often members of a new-protocol group report, in milliseconds.",
+            "Heartbeat interval for members of a new-protocol group, in milliseconds.",
             low=1,
             broker_key="group.consumer.heartbeat.interval.ms",
         ),
@@ -92,15 +92,14 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "consumer.topics.together",
             ConfigType.STRING,
             "",
-            "For the flowlog assignor: sets of topics, as in a,b;c. Partition p of all topics of a "
-            "set goes to the same member. Of other topics those with the same number of partitions "
-            "are a set.",
+            "For the flowlog assignor: sets of topics, as in a,b;c. Partition p of all topics of "
+            "a set goes to the same member. Unlisted topics are grouped by partition count.",
         ),
         ConfigKey(
             "share.session.timeout.ms",
             ConfigType.INT,
             "45000",
-            "Silence after which a member of a share group is removed, in milliseconds.",
+            "Session timeout for members of a share group, in milliseconds.",
             low=1,
             broker_key="group.share.session.timeout.ms",
         ),
@@ -108,7 +107,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "share.heartbeat.interval.ms",
             ConfigType.INT,
             "5000",
-            "How often members of a share group report, in milliseconds.",
+            "Heartbeat interval for members of a share group, in milliseconds.",
             low=1,
             broker_key="group.share.heartbeat.interval.ms",
         ),
@@ -116,7 +115,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "share.record.lock.duration.ms",
             ConfigType.INT,
             "30000",
-            "How long a record that was delivered is kept from the others, in milliseconds.",
+            "How long a delivered record stays locked for its consumer, in milliseconds.",
             low=1,
             broker_key="group.share.record.lock.duration.ms",
         ),
@@ -124,7 +123,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "share.delivery.count.limit",
             ConfigType.INT,
             "5",
-            "How often a record is delivered at the most.",
+            "Maximum number of delivery attempts for a record.",
             low=1,
             broker_key="group.share.delivery.count.limit",
         ),
@@ -132,7 +131,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "share.partition.max.record.locks",
             ConfigType.INT,
             "2000",
-            "The most records of a partition that may be locked, or known apart, at once.",
+            "Maximum number of in-flight records (locked or tracked) per partition.",
             low=1,
             broker_key="group.share.partition.max.record.locks",
         ),
@@ -140,8 +139,8 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "share.auto.offset.reset",
             ConfigType.STRING,
             "latest",
-            "Where a share group begins in a partition: earliest, latest, or by_duration: with a "
-            "time before now as ISO 8601 has it, as in by_duration:PT1H.",
+            "Where a share group starts in a partition: earliest, latest, or an ISO 8601 duration"
+            " before now, as in by_duration:PT1H.",
         ),
         ConfigKey(
             "share.isolation.level",
@@ -154,7 +153,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "share.renew.acknowledge.enable",
             ConfigType.BOOLEAN,
             "true",
-            "Whether a consumer may ask for more time with a record.",
+            "Whether a consumer may renew a record's acquisition lock.",
         ),
     ]
 )
@@ -198,11 +197,10 @@ _BOUNDS: Final = {
 
 
 def check_group_value(name: str, text: str, broker: BrokerLayers) -> None:
-    """Refuse a number outside the bounds that the broker sets for every group, a place to begin
-    that is none, and topics that cannot be together.
+    """Reject a number outside the broker's bounds, a bad offset reset, or overlapping topic sets.
 
     Raises:
-        ConfigError: it is outside; a text that is no number is the key's own business.
+        ConfigError: for any of these. Non-numeric text is left to `ConfigKey.parse`.
     """
     if name == "share.auto.offset.reset":
         parse_share_reset(text)

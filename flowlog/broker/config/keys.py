@@ -23,7 +23,7 @@ ConfigValue = bool | int | float | str | tuple[str, ...]
 class ConfigType(IntEnum):
     """The types of configuration values, numbered as DescribeConfigs names them."""
 
-    UNKNOWN = 0  # of loggers' levels, as Kafka has it
+    UNKNOWN = 0  # used for logger levels, as in Kafka
     BOOLEAN = 1
     STRING = 2
     INT = 3

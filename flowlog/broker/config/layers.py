@@ -1,6 +1,6 @@
-"""Which value of a setting counts: the topic's own, the broker's changed ones, the given, the default.
+"""Config precedence: topic override, dynamic broker config, static broker config, default.
 
-`DescribeConfigs` shows every layer that has a value; the first is the one in force.
+`DescribeConfigs` shows every layer that has a value; the first is the effective one.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ class ConfigLayer:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLayers:
-    """A broker's settings: what was changed on it, what was changed on all, what it was given."""
+    """A broker's settings: per-broker overrides, cluster-wide overrides and the static config."""
 
     own: Mapping[str, str]
     every: Mapping[str, str]
     given: BrokerConfig
 
     def layers(self, key: ConfigKey) -> Iterator[ConfigLayer]:
-        """The layers that have a value for the broker setting, the one in force first."""
+        """The layers that have a value for the broker setting, the effective one first."""
         name = key.name
         if name in self.own:
             yield ConfigLayer(name, self.own[name], ConfigSource.DYNAMIC_BROKER)
@@ -61,7 +61,7 @@ class BrokerLayers:
 def topic_layers(
     key: ConfigKey, overrides: Mapping[str, str], broker: BrokerLayers
 ) -> Iterator[ConfigLayer]:
-    """The layers that have a value for the topic setting, the one in force first."""
+    """The layers that have a value for the topic setting, the effective one first."""
     if key.name in overrides:
         yield ConfigLayer(key.name, overrides[key.name], ConfigSource.TOPIC)
     yield from _fallbacks(key, broker)
@@ -70,7 +70,7 @@ def topic_layers(
 def group_layers(
     key: ConfigKey, overrides: Mapping[str, str], broker: BrokerLayers
 ) -> Iterator[ConfigLayer]:
-    """The layers that have a value for the group setting, the one in force first."""
+    """The layers that have a value for the group setting, the effective one first."""
     if key.name in overrides:
         yield ConfigLayer(key.name, overrides[key.name], ConfigSource.DYNAMIC_GROUP)
     yield from _fallbacks(key, broker)
@@ -84,7 +84,7 @@ def _fallbacks(key: ConfigKey, broker: BrokerLayers) -> Iterator[ConfigLayer]:
 
 
 def group_values(overrides: Mapping[str, str], broker: BrokerLayers) -> dict[str, ConfigValue]:
-    """Every group setting's value in force, parsed."""
+    """Every group setting's effective value, parsed."""
     values: dict[str, ConfigValue] = {}
     for key in GROUP_KEYS.values():
         text = next(group_layers(key, overrides, broker)).text
@@ -94,7 +94,7 @@ def group_values(overrides: Mapping[str, str], broker: BrokerLayers) -> dict[str
 
 
 def topic_values(overrides: Mapping[str, str], broker: BrokerLayers) -> dict[str, ConfigValue]:
-    """Every topic setting's value in force, parsed."""
+    """Every topic setting's effective value, parsed."""
     values: dict[str, ConfigValue] = {}
     for key in TOPIC_KEYS.values():
         text = next(topic_layers(key, overrides, broker)).text

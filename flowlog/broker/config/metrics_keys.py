@@ -34,7 +34,7 @@ METRICS_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "match",
             ConfigType.LIST,
             "",
-            "Which clients are meant: name=pattern with names such as client_id.",
+            "The clients to match: name=pattern, with names such as client_id.",
         ),
         ConfigKey("metrics", ConfigType.LIST, "", "Prefixes of the metrics wanted; * is all."),
     ]
@@ -42,10 +42,10 @@ METRICS_KEYS: Final[Mapping[str, ConfigKey]] = table(
 
 
 def check_match(text: str) -> None:
-    """Refuse a selection of clients that could not be applied.
+    """Validate the `match` setting.
 
     Raises:
-        ConfigError: no `name=pattern`, an unknown name or a pattern that is none.
+        ConfigError: not `name=pattern`, an unknown name or an invalid pattern.
     """
     if len(text) > MATCH_LENGTH_MAX:
         raise ConfigError(f"match: {len(text)} characters, above {MATCH_LENGTH_MAX}")
@@ -56,4 +56,4 @@ def check_match(text: str) -> None:
         try:
             re.compile(pattern)
         except (re.error, OverflowError, RecursionError) as error:
-            raise ConfigError(f"match: {pattern!r} is no pattern: {error}") from None
+            raise ConfigError(f"match: {pattern!r} is not a valid pattern: {error}") from None
