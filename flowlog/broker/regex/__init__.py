@@ -1,5 +1,5 @@
 """Regular expressions over topic names, in RE2's syntax, at a cost that is linear in the name.
 
-Clients send us expressions, so nothing that backtracks may run them: `(a+)+$` would stop the
-broker. `syntax` reads them, `automaton` runs them.
+Expressions come from clients, so matching must not backtrack: `(a+)+$` would stall the broker.
+`syntax` parses them and `automaton` runs them.
 """

@@ -9,24 +9,24 @@ from typing import Final, NamedTuple, TypeAlias
 from .syntax import WORD, Chars, Choice, Condition, Node, Repeat, Sequence, parse
 
 STEPS_MAX: Final = 2_000  # of a compiled expression: nested counted repeats multiply
-REMEMBERED_MAX: Final = 20_000  # places in remembered states: about a megabyte
+CACHED_POSITIONS_MAX: Final = 20_000  # total positions in cached states: about a megabyte
 
 
 class Read(NamedTuple):
-    """Go on at `then` after one of these characters."""
+    """Consume one of these characters and continue at `then`."""
 
     mask: int
     then: int
 
 
 class Split(NamedTuple):
-    """Go on at all of these."""
+    """Continue at all of these steps."""
 
     then: tuple[int, ...]
 
 
 class Check(NamedTuple):
-    """Go on if it is so here."""
+    """Continue at `then` if the condition holds."""
 
     condition: Condition
     then: int
@@ -34,7 +34,7 @@ class Check(NamedTuple):
 
 Step: TypeAlias = Read | Split | Check
 State: TypeAlias = tuple[frozenset[int], bool, bool]
-"""Where it stands before the next character; whether at the start, and behind a word character."""
+"""The active steps, whether at the start, and whether after a word character."""
 
 MATCHED: Final = 0
 
@@ -43,18 +43,18 @@ class Pattern:
     """One expression, for whole names."""
 
     def __init__(self, pattern: str) -> None:
-        """Raises `ValueError` for what is no expression, or too large a one."""
+        """Raises `ValueError` if the expression is invalid or too large."""
         root = parse(pattern)
         if _size(root) > STEPS_MAX:
             raise ValueError("the expression is too large")
         self.steps_taken = 0
-        """What matching has cost until now: characters read, and steps looked at for them."""
+        """The total cost of matching so far: characters read plus steps visited."""
         self._steps: list[Step] = [Split(())]
         start = self._compile(root, MATCHED)
         self._start: State = (frozenset((start,)), True, False)
         self._transitions: dict[tuple[State, str], State] = {}
         self._accepting: dict[State, bool] = {}
-        self._remembered = 0
+        self._cached_positions = 0
 
     @property
     def size(self) -> int:
@@ -62,7 +62,7 @@ class Pattern:
         return len(self._steps)
 
     def matches(self, name: str) -> bool:
-        """Whether the expression stands for the whole name."""
+        """Whether the expression matches the whole name."""
         if not name.isascii():
             return False
         self.steps_taken += len(name)
@@ -71,7 +71,7 @@ class Pattern:
             key = (state, character)
             following = self._transitions.get(key)
             if following is None:
-                following = self._remember(key)
+                following = self._add_transition(key)
             state = following
             if not state[0]:
                 return False
@@ -81,11 +81,11 @@ class Pattern:
             accepts = self._accepting[state] = MATCHED in closure
         return accepts
 
-    def _remember(self, key: tuple[State, str]) -> State:
-        if self._remembered >= REMEMBERED_MAX:
+    def _add_transition(self, key: tuple[State, str]) -> State:
+        if self._cached_positions >= CACHED_POSITIONS_MAX:
             self._transitions.clear()
             self._accepting.clear()
-            self._remembered = 0
+            self._cached_positions = 0
         state, character = key
         bit = 1 << ord(character)
         is_word = bool(WORD & bit)
@@ -93,11 +93,11 @@ class Pattern:
         steps = (self._steps[i] for i in here)
         there = frozenset(s.then for s in steps if isinstance(s, Read) and s.mask & bit)
         following = self._transitions[key] = (there, False, is_word)
-        self._remembered += 1 + len(there)
+        self._cached_positions += 1 + len(there)
         return following
 
     def _closure(self, state: State, *, at_end: bool, before_word: bool) -> set[int]:
-        """Every step that is reached without reading on."""
+        """All steps reachable without consuming a character."""
         positions, at_start, behind_word = state
         truth = {
             Condition.START: at_start,
@@ -120,7 +120,7 @@ class Pattern:
         self.steps_taken += len(reached)
         return reached
 
-    # Compiling, from the end to the start: each node is given where to go on behind it.
+    # Compilation runs backwards: each node is given the step that follows it.
 
     def _add(self, step: Step) -> int:
         self._steps.append(step)
@@ -163,7 +163,7 @@ class Pattern:
 def _size(node: Node) -> int:
     """How many nodes there are once repeats are written out: what compiling costs, in steps.
 
-    Nothing counts as one too, for `(){1000}` is a thousand times nothing.
+    An empty sequence counts as one, because `(){1000}` is still expanded a thousand times.
     """
     match node:
         case Sequence(parts):
@@ -178,27 +178,27 @@ def _size(node: Node) -> int:
 
 @lru_cache(maxsize=64)
 def cached_pattern(pattern: str) -> Pattern:
-    """The expression, compiled once. Raises `ValueError` for what is none."""
+    """Compile and cache the expression. Raises `ValueError` if it is invalid."""
     return Pattern(pattern)
 
 
-COMPILING_COST: Final = 5  # of a step of the expression, in steps of matching
+COMPILING_COST: Final = 5  # the cost of compiling one step, in matching steps
 
 
 NAME_COST_MAX: Final = 500_000  # length times size: the longest topic name with any expression
 
 
 def bounded_matcher(pattern: str, budget: StepBudget) -> Callable[[str], bool]:
-    """Whether a name matches, for names of any length.
+    """Return a matcher that is safe for names of any length.
 
-    Raises `ValueError` for what is no expression; so does what it returns when a name alone, or all
+    Raises `ValueError` for an invalid expression. The matcher raises it when one name, or all names
     together, cost too many steps.
     """
     compiled = cached_pattern(pattern)
 
     def matches(name: str) -> bool:
         if budget.left <= 0 or len(name) * compiled.size > NAME_COST_MAX:
-            raise ValueError("the expression is too large for so many or so long names")
+            raise ValueError("the expression is too large for the number or length of the names")
         before = compiled.steps_taken
         found = compiled.matches(name)
         budget.left -= compiled.steps_taken - before
@@ -215,17 +215,17 @@ class StepBudget:
 
 
 class MatchingTopics:
-    """Every name is matched once; topics that come later are matched then."""
+    """The topics that match a pattern, updated incrementally so each name is matched once."""
 
     def __init__(self, pattern: str) -> None:
         self._pattern = pattern
-        self._names: frozenset[str] = frozenset()  # of which all that match are known
+        self._names: frozenset[str] = frozenset()  # the names of the last complete pass
         self._matching: frozenset[str] = frozenset()
-        self._looked_at: set[str] = set()  # since then
+        self._looked_at: set[str] = set()  # names checked since that pass
         self._found: set[str] = set()
 
     def among(self, names: frozenset[str], budget: StepBudget) -> frozenset[str] | None:
-        """The names that match; None: the budget is spent, the next call goes on from here."""
+        """The matching names, or None if the budget ran out; the next call then resumes."""
         if names == self._names:
             return self._matching
         if budget.left <= 0:

@@ -1,7 +1,7 @@
-"""RE2's syntax, read into nodes: what `com.google.re2j` takes, over ASCII.
+"""A parser for RE2 syntax as accepted by `com.google.re2j`, over ASCII.
 
-Left out are what needs backtracking and RE2 refuses too (look-around, back references), and the
-Unicode classes other than letters and digits.
+Not supported: look-around and back references, which need backtracking and which RE2 also rejects,
+and Unicode classes other than letters and digits.
 Source: the syntax page of RE2 (github.com/google/re2/wiki/Syntax).
 """
 
@@ -37,7 +37,7 @@ class Repeat(NamedTuple):
 
 
 class Condition(enum.Enum):
-    """What must be so between two characters."""
+    """A zero-width assertion."""
 
     START = "at the start"
     END = "at the end"
@@ -60,7 +60,7 @@ def mask_of(characters: str) -> int:
 
 
 def mask_between(first: int, last: int) -> int:
-    """Both inclusive; what is above ASCII does not occur in names."""
+    """The mask of an inclusive range, clipped to ASCII because names are ASCII."""
     last = min(last, 127)
     return 0 if first > last else ((1 << (last - first + 1)) - 1) << first
 
@@ -84,7 +84,7 @@ _UNICODE: Final = {"L": LOWER | UPPER, "Ll": LOWER, "Lu": UPPER, "N": DIGITS, "N
 
 
 class Reader:
-    """Every method raises `ValueError` where the text is not what it has to be."""
+    """A cursor over the pattern. Methods raise `ValueError` on a syntax error."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -100,7 +100,7 @@ class Reader:
 
     def next(self) -> str:
         if not self.more:
-            raise ValueError("it ends too early")
+            raise ValueError("unexpected end of expression")
         character = self.peek
         self._position += 1
         return character
@@ -130,7 +130,7 @@ class Reader:
         return taken
 
     def counted_repeat(self) -> tuple[int, int | None] | None:
-        """`{2}`, `{2,}` or `{2,5}`; braces that are none of these stand for themselves."""
+        """Read `{2}`, `{2,}` or `{2,5}`; any other braces are literals."""
         found = _COUNTED.match(self._text, self._position)
         if found is None:
             return None
@@ -140,7 +140,7 @@ class Reader:
         return low, high
 
     def escaped(self) -> int:
-        """The characters that an escape (behind its backslash) stands for."""
+        """Read an escape after its backslash; return the mask of characters it matches."""
         if not self.more:
             raise ValueError("trailing \\ at end of expression")
         character = self.next()
@@ -196,10 +196,10 @@ _POSIX: Final = {
 
 
 def read_class(reader: Reader, *, ignore_case: bool) -> int:
-    """The set of a class; `reader` stands behind its opening bracket."""
+    """Read a character class after its opening bracket; return its mask."""
     negated = reader.take("^")
     mask = 0
-    if reader.take("]"):  # in the first place it stands for itself
+    if reader.take("]"):  # a leading ] is a literal
         mask = _range(reader, mask_of("]"))
     while not reader.take("]"):
         if not reader.more:
@@ -221,7 +221,7 @@ def _element(reader: Reader) -> int:
 
 
 def _range(reader: Reader, first: int) -> int:
-    """`a-z`; a hyphen at the end stands for itself."""
+    """Read a range such as `a-z`; a trailing hyphen is a literal."""
     if not reader.more or reader.peek != "-" or reader.follows("-]"):
         return first
     reader.next()
@@ -244,8 +244,8 @@ def _posix(reader: Reader) -> int:
 
 
 LENGTH_MAX: Final = 16_384  # characters
-REPEATS_MAX: Final = 1000  # as in RE2; also of repeats in repeats, multiplied
-DEPTH_MAX: Final = 100  # of groups in groups
+REPEATS_MAX: Final = 1000  # as in RE2; also bounds the product of nested repeats
+DEPTH_MAX: Final = 100  # group nesting
 
 _SIMPLE_REPEATS: Final = {"*": (0, None), "+": (1, None), "?": (0, 1)}
 _CONDITIONS: Final = {
@@ -258,10 +258,10 @@ _FLAGS: Final = frozenset("imsU")
 
 
 def parse(pattern: str) -> Node:
-    """The expression.
+    """Parse an expression into a syntax tree.
 
     Raises:
-        ValueError: it is none, with what is wrong.
+        ValueError: the expression is invalid; the message says why.
     """
     if len(pattern) > LENGTH_MAX:
         raise ValueError(f"the expression is too long: more than {LENGTH_MAX} characters")
@@ -274,7 +274,7 @@ def parse(pattern: str) -> Node:
 
 
 def _check_repeats(node: Node, most: int) -> None:
-    """Refuse counted repeats in one another that come to more than `most` times."""
+    """Reject nested repeats whose counts multiply to more than `most`."""
     match node:
         case Sequence(parts) | Choice(parts):
             for part in parts:
