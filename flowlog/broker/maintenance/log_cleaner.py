@@ -67,7 +67,7 @@ class LogCleaner:
                 await self._clean(chosen)
                 self._failed.pop(chosen.log, None)
             except (CleaningFailedError, OSError, KafkaError) as error:
-                self._say_failed(chosen.log, str(error))
+                self._log_failure(chosen.log, str(error))
 
     async def _choose(self, done: set[PartitionLog]) -> _Candidate | None:
         best: _Candidate | None = None
@@ -75,18 +75,18 @@ class LogCleaner:
             log = partition.log
             if log in done or not log.config.is_compacted:
                 continue
-            dirty = self._worth_it(partition)
+            dirty = self._due_range(partition)
             if dirty is not None and (best is None or _need(dirty) > _need(best.dirty)):
                 best = _Candidate(log, dirty)
             await checkpoint()  # requests go first
         return best
 
-    def _worth_it(self, partition: Partition) -> DirtyRange | None:
+    def _due_range(self, partition: Partition) -> DirtyRange | None:
         log = partition.log
         try:
             dirty = find_dirty(log, partition.last_stable_offset, self._clock.now_ms())
         except (StorageError, KafkaError) as error:
-            self._say_failed(log, str(error))
+            self._log_failure(log, str(error))
             return None
         return dirty if dirty is not None and is_due(dirty, log.config) else None
 
@@ -94,7 +94,7 @@ class LogCleaner:
         """Clean one log and record the offset it is cleaned to.
 
         Raises:
-            CleaningFailedError, StorageError, KafkaError: the log is as good as before.
+            CleaningFailedError, StorageError, KafkaError: cleaning failed; the log is intact.
         """
         log, started_ms = chosen.log, self._clock.monotonic_ms()
         expiry_ms = self._node.expiry.at(now_ms=self._clock.now_ms(), monotonic_ms=started_ms)
@@ -131,7 +131,7 @@ class LogCleaner:
             seconds,
         )
 
-    def _say_failed(self, log: PartitionLog, what: str) -> None:
+    def _log_failure(self, log: PartitionLog, what: str) -> None:
         if self._failed.get(log) != what:
             self._failed[log] = what
             logger.warning("storage.compaction: %s is not compacted: %s", log.name, what)
