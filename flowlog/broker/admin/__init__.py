@@ -1,1 +1,1 @@
-"""Administration: a request becomes checked records for the controller, or the error to answer."""
+"""Administration: turn a request into validated controller records, or an error."""

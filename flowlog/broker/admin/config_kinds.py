@@ -54,7 +54,7 @@ class Alteration:
 
 @dataclass(frozen=True, slots=True)
 class ConfigEntry:
-    """A setting as it stands: the value in force and every layer that has one."""
+    """A setting's effective value, and every layer that has a value for it."""
 
     key: ConfigKey
     layers: tuple[ConfigLayer, ...]
@@ -78,7 +78,7 @@ class ConfigEntry:
 
 
 def check_alterations(alterations: Sequence[Alteration]) -> None:
-    """Refuse what fits no setting of any kind.
+    """Reject duplicate keys and null values, for any resource type.
 
     Raises:
         KafkaError: INVALID_REQUEST.
@@ -94,12 +94,12 @@ def check_alterations(alterations: Sequence[Alteration]) -> None:
 def new_text(
     keys: Mapping[str, ConfigKey], present: Mapping[str, str | None], change: Alteration
 ) -> str | None:
-    """The setting's text after the change; None takes it back to its default.
+    """The setting's text after the change; None resets it to its default.
 
-    `present` has the texts in force, for lists that grow or shrink.
+    `present` holds the effective values, which APPEND and SUBTRACT start from.
 
     Raises:
-        ConfigError: an unknown key, no list, or a value that does not fit.
+        ConfigError: an unknown key, a list operation on a non-list, or an invalid value.
     """
     if change.operation is Operation.DELETE:
         return None
@@ -128,7 +128,7 @@ def invalid_request(message: str) -> KafkaError:
 
 
 def invalid_config(error: ConfigError) -> KafkaError:
-    """What a client hears of a value that does not fit."""
+    """Convert a `ConfigError` to INVALID_CONFIG for the client."""
     return KafkaError(
         ErrorCode.invalid_config, f"{error}; {error.hint}" if error.hint else str(error)
     )
@@ -149,14 +149,14 @@ class ConfigKind(Protocol):
         """Every setting of the resource, which has passed `check_name`."""
 
     def check_change(self, key: str, text: str | None) -> None:
-        """Refuse what the key's type alone allows; raises `KafkaError` or `ConfigError`."""
+        """Apply checks beyond the key's type; raises `KafkaError` or `ConfigError`."""
 
     def names(self) -> list[str]:
         """The resources that ListConfigResources shows."""
 
 
 class ConfigView:
-    """What the settings of all kinds derive from."""
+    """The sources of all settings: the metadata image and the static broker config."""
 
     def __init__(self, image: MetadataImage, given: BrokerConfig, node_id: int) -> None:
         self.image = image
@@ -164,7 +164,7 @@ class ConfigView:
         self.node_id = node_id
 
     def broker_layers(self, name: str = "") -> BrokerLayers:
-        """Of this broker, or as far as they are known of another one."""
+        """The config layers of this broker, or of another broker as far as they are known."""
         return BrokerLayers(
             own=self.image.overrides(ResourceType.BROKER, name or str(self.node_id)),
             every=self.image.overrides(ResourceType.BROKER, EVERY_BROKER),
@@ -238,7 +238,7 @@ class BrokerConfigs:
 
 
 class GroupConfigs:
-    """Settings of groups; any name may have some, before there is such a group."""
+    """Settings of groups; they can be set before the group exists."""
 
     keys = GROUP_KEYS
 
@@ -266,7 +266,7 @@ class GroupConfigs:
 
 
 class MetricsConfigs:
-    """Which metrics clients are asked for (KIP-714), kept for brokers that collect them."""
+    """Client metrics subscriptions (KIP-714), stored for brokers that collect metrics."""
 
     keys = METRICS_KEYS
 

@@ -32,7 +32,7 @@ from .config_kinds import (
     invalid_request,
     new_text,
 )
-from .topics import check_kept_setting
+from .topics import check_required_setting
 
 LOGGER = ResourceType.BROKER_LOGGER
 
@@ -44,9 +44,9 @@ class ConfigAdmin:
         self._controller = controller
         self._node_id = node_id
         self._view = view = ConfigView(controller.image, given, node_id)
-        self._usual: Mapping[str, ConfigValue] = {}
-        self._usual_for: object = None
-        """What was changed on the broker when they were found out."""
+        self._defaults: Mapping[str, ConfigValue] = {}
+        self._defaults_key: object = None
+        """The dynamic broker overrides from which the cached defaults were computed."""
         self._kinds: Mapping[int, ConfigKind] = {
             ResourceType.TOPIC: TopicConfigs(view),
             ResourceType.BROKER: BrokerConfigs(view),
@@ -55,29 +55,29 @@ class ConfigAdmin:
         }
 
     def topic_values(self, topic: str) -> Mapping[str, ConfigValue]:
-        """The values in force for the topic, parsed, by Kafka's key."""
+        """The effective values for the topic, parsed, by Kafka's key."""
         own = self._controller.image.overrides(ResourceType.TOPIC, topic)
-        usual = self._usual_topic_values()
+        defaults = self._default_topic_values()
         if not own:
-            return usual
+            return defaults
         known = own.keys() & TOPIC_KEYS.keys()  # An Apache Kafka in the cluster may have others.
-        return {**usual, **{key: TOPIC_KEYS[key].parse(own[key]) for key in known}}
+        return {**defaults, **{key: TOPIC_KEYS[key].parse(own[key]) for key in known}}
 
-    def _usual_topic_values(self) -> Mapping[str, ConfigValue]:
-        """Those of topics without settings of their own: a broker may have thousands."""
+    def _default_topic_values(self) -> Mapping[str, ConfigValue]:
+        """The values for topics without overrides. Cached: there may be thousands of topics."""
         broker = self._view.broker_layers()
         changed = {**broker.every}, {**broker.own}
-        if changed != self._usual_for:
-            self._usual, self._usual_for = topic_values({}, broker), changed
-        return self._usual
+        if changed != self._defaults_key:
+            self._defaults, self._defaults_key = topic_values({}, broker), changed
+        return self._defaults
 
     def group_values(self, group: str) -> dict[str, ConfigValue]:
-        """The values in force for the group, parsed, by Kafka's key."""
+        """The effective values for the group, parsed, by Kafka's key."""
         overrides = self._controller.image.overrides(ResourceType.GROUP, group)
         return group_values(overrides, self._view.broker_layers())
 
     def of_new_topic(self, given: Mapping[str, str]) -> list[ConfigEntry]:
-        """Every setting of a topic that is made with these."""
+        """All settings of a topic created with these overrides."""
         broker = self._view.broker_layers()
         return [
             ConfigEntry(key, tuple(topic_layers(key, given, broker))) for key in TOPIC_KEYS.values()
@@ -97,7 +97,7 @@ class ConfigAdmin:
         return kind.describe(name)
 
     def resources(self, resource_types: Sequence[int]) -> Iterator[tuple[int, str]]:
-        """The resources of the given kinds, of all kinds when there are none given.
+        """The resources of the given types, or of all types if none is given.
 
         Raises:
             KafkaError: UNSUPPORTED_VERSION for a kind that does not exist.
@@ -121,7 +121,7 @@ class ConfigAdmin:
         """Change some settings of a resource, all or none.
 
         Raises:
-            KafkaError: INVALID_CONFIG or INVALID_REQUEST for what does not fit, or as `describe`.
+            KafkaError: INVALID_CONFIG or INVALID_REQUEST for an invalid change, or as `describe`.
         """
         check_alterations(alterations)
         if resource_type == LOGGER:
@@ -136,7 +136,7 @@ class ConfigAdmin:
         def decided(present: Mapping[str, str | None], change: Alteration) -> str | None:
             text = _decided(kind, present, change)
             if resource_type == ResourceType.TOPIC:
-                check_kept_setting(name, change.name, text)
+                check_required_setting(name, change.name, text)
             return text
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
@@ -164,7 +164,7 @@ class ConfigAdmin:
         """Make `configs` the only settings of the resource (AlterConfigs).
 
         Raises:
-            KafkaError: as `alter`; INVALID_REQUEST for loggers, which Kafka does not alter so.
+            KafkaError: as `alter`; INVALID_REQUEST for loggers, as in Kafka.
         """
         if resource_type not in self._kinds:
             raise invalid_request(f"resources of type {resource_type} cannot be replaced")
@@ -187,7 +187,7 @@ class ConfigAdmin:
             )
 
     def _check_alterable(self, resource_type: int, name: str) -> None:
-        """Another broker's settings are not known here, but the controller changes those of all."""
+        """Check the name. The controller can alter other brokers, though not describe them."""
         if resource_type == ResourceType.TOPIC and not name:
             raise invalid_request("every topic has its own settings; name one")
         others = map(str, self._controller.image.brokers)

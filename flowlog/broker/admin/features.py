@@ -1,4 +1,4 @@
-"""Raising and lowering the cluster's features: a wish becomes a record or an error. Pure."""
+"""Upgrade and downgrade cluster features: an update becomes a record or an error. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class UpgradeType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class FeatureUpdate:
-    """A level that somebody asks for."""
+    """A requested feature level."""
 
     name: str
     level: int
@@ -38,7 +38,7 @@ class FeatureUpdate:
 
 
 def decide_feature(image: MetadataImage, update: FeatureUpdate) -> list[MetadataRecord]:
-    """The records that bring the feature to its new level; none if it is there.
+    """The records that set the feature's new level; none if it is unchanged.
 
     Raises:
         KafkaError: INVALID_UPDATE_VERSION.
@@ -56,7 +56,7 @@ def decide_feature(image: MetadataImage, update: FeatureUpdate) -> list[Metadata
         update.name in (METADATA_VERSION, KRAFT_VERSION)
         and update.upgrade_type != UpgradeType.UPGRADE
     ):
-        raise _refused(update, "it cannot go back")
+        raise _refused(update, "it cannot be downgraded")
     now = level(image, update.name)
     if update.level < now and update.upgrade_type == UpgradeType.UPGRADE:
         raise _refused(update, f"it is at level {now}; a downgrade must be requested explicitly")
@@ -80,14 +80,14 @@ class FeatureAdmin:
     def __init__(
         self, controller: Controller, upgrade_quorum: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """`upgrade_quorum` raises `kraft.version` to 1; a broker alone is there already."""
+        """`upgrade_quorum` raises `kraft.version` to 1; a standalone broker is already at 1."""
         self._upgrade_quorum = upgrade_quorum
         self._controller = controller
 
     async def update(
         self, updates: Sequence[FeatureUpdate], *, validate_only: bool = False
     ) -> None:
-        """Make every update; of two for one feature the last counts, as in Kafka.
+        """Apply all updates; the last one for a feature wins, as in Kafka.
 
         Raises:
             KafkaError: as `decide_feature`.

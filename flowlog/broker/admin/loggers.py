@@ -1,6 +1,6 @@
 """The levels of this process's loggers, by Kafka's level names; not kept over a restart.
 
-A logger is named as in Python's logging; "root" is the root logger. What is set counts at once.
+Loggers have their Python names; "root" is the root logger. Changes take effect immediately.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def logger_names() -> list[str]:
 
 
 def describe_loggers() -> list[ConfigEntry]:
-    """Each logger's level in force."""
+    """Each logger's effective level."""
     return [_entry(name) for name in logger_names()]
 
 
@@ -52,7 +52,7 @@ def check_levels(alterations: list[Alteration]) -> None:
     known = set(logger_names())
     for change in alterations:
         if change.operation not in (Operation.SET, Operation.DELETE):
-            raise invalid_request(f"logger {change.name!r}: a level is set or deleted, no list")
+            raise invalid_request(f"logger {change.name!r}: a level can only be set or deleted")
         if change.name not in known:
             raise KafkaError(ErrorCode.invalid_config, f"no logger {change.name!r}")
         if change.operation is Operation.DELETE and change.name == ROOT:
@@ -60,12 +60,12 @@ def check_levels(alterations: list[Alteration]) -> None:
         if change.operation is Operation.SET and change.text not in LEVELS:
             raise KafkaError(
                 ErrorCode.invalid_config,
-                f"logger {change.name!r}: level {change.text!r} is none of {', '.join(LEVELS)}",
+                f"logger {change.name!r}: level {change.text!r} is not one of {', '.join(LEVELS)}",
             )
 
 
 def set_levels(alterations: list[Alteration]) -> None:
-    """Carry out what `check_levels` let pass."""
+    """Apply alterations that passed `check_levels`."""
     for change in alterations:
         wanted = LEVELS[change.text or ""] if change.operation is Operation.SET else logging.NOTSET
         _logger(change.name).setLevel(wanted)
@@ -83,6 +83,6 @@ def _entry(name: str) -> ConfigEntry:
 
 
 def _word(level: int) -> str:
-    """Kafka's name of a level: the least severe whose number is not below."""
+    """The name of the least severe Kafka level at or above `level`."""
     fitting = [word for word, number in LEVELS.items() if number >= level]
     return fitting[-1] if fitting else "FATAL"

@@ -1,5 +1,6 @@
-"""Limits of users, clients and addresses: kept in the metadata, found by filters. Pure but for
-`QuotaAdmin`. They are stored and shown; nothing is slowed down by them yet.
+"""Quotas for users, clients and IP addresses, stored in the metadata and queried by filter.
+
+They are not enforced yet. Everything except `QuotaAdmin` is pure.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _FRACTION: Final = 1e-6
 
 
 class MatchType(IntEnum):
-    """How a filter looks at one kind of name, numbered as in the protocol."""
+    """How a filter matches one entity type, numbered as in the protocol."""
 
     EXACT = 0
     DEFAULT = 1
@@ -41,7 +42,7 @@ class MatchType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class QuotaFilter:
-    """What a describe asks for: `exact` names by kind, and kinds that must be there at all."""
+    """A describe filter: `exact` names by entity type, and types that must be `present`."""
 
     exact: Mapping[str, str | None]
     present: frozenset[str]
@@ -68,9 +69,9 @@ def quota_filter(components: Sequence[tuple[str, int, str | None]], *, strict: b
         if not kind or kind in exact or kind in present:
             raise _invalid(f"kind {kind!r} is empty or appears twice in the filter")
         if kind not in (USER, CLIENT, IP):
-            raise KafkaError(ErrorCode.unsupported_version, f"there are no quotas by {kind!r}")
+            raise KafkaError(ErrorCode.unsupported_version, f"unknown quota entity type {kind!r}")
         if (name is not None) != (how == MatchType.EXACT) or how not in tuple(MatchType):
-            raise _invalid(f"match type {how} of {kind!r} does not go with the name {name!r}")
+            raise _invalid(f"match type {how} of {kind!r} is invalid with the name {name!r}")
         if how == MatchType.ANY:
             present.add(kind)
         else:
@@ -88,7 +89,7 @@ class QuotaChange:
 
 
 def decide_quotas(image: MetadataImage, change: QuotaChange) -> list[MetadataRecord]:
-    """The records of what really changes.
+    """The records for the quotas whose value changes.
 
     Raises:
         KafkaError: INVALID_REQUEST.
@@ -116,7 +117,7 @@ def _allowed_keys(entity: Entity) -> Mapping[str, type]:
         raise _invalid("an entity needs at least one type, without duplicates")
     unknown = [kind for kind in kinds if kind not in (USER, CLIENT, IP)]
     if unknown:
-        raise _invalid(f"there are no quotas by {unknown[0]!r}")
+        raise _invalid(f"unknown quota entity type {unknown[0]!r}")
     if any(name == "" for _, name in entity):
         raise _invalid("an entity's name is empty; null names the default")
     _check_kinds(kinds)
@@ -132,7 +133,7 @@ def _check_kinds(kinds: Sequence[str]) -> None:
 
 
 def _check_address(text: str | None) -> None:
-    """An IP address; unlike Kafka, no name is looked up, since that would hold up the broker."""
+    """Require an IP address. Unlike Kafka, do not resolve host names: that would block."""
     try:
         ipaddress.ip_address(text or "127.0.0.1")
     except ValueError:
@@ -141,7 +142,7 @@ def _check_address(text: str | None) -> None:
 
 def _check_value(allowed: Mapping[str, type], key: str, value: float) -> None:
     if key not in allowed:
-        raise _invalid(f"quota {key!r} is none of {', '.join(allowed)}")
+        raise _invalid(f"quota {key!r} is not one of {', '.join(allowed)}")
     if not value > 0:
         raise _invalid(f"quota {key} must be above 0, not {value:g}")
     if allowed[key] is int and abs(value % 1.0) > _FRACTION:
@@ -153,8 +154,10 @@ def _invalid(message: str) -> KafkaError:
 
 
 def shown_order(limits: Mapping[str, float]) -> list[str]:
-    """Kafka shows them as a Java hash map has them, whichever was set first: by name, but for
-    the producer's rate, which comes last, and first once all four are there."""
+    """The keys in the order of Kafka's Java hash map, which ignores insertion order.
+
+    They sort by name, except that the producer rate is last, or first when all four are set.
+    """
     is_all = len(limits) == len(_USER_KEYS)
     return sorted(limits, key=lambda key: ((key == "producer_byte_rate") != is_all, key))
 
@@ -174,7 +177,7 @@ class QuotaAdmin:
     async def change(
         self, changes: Sequence[QuotaChange], *, validate_only: bool = False
     ) -> list[KafkaError | None]:
-        """One outcome for each change, in their order; a change that fails fails alone."""
+        """Return one outcome per change, in order. Changes fail independently."""
         outcomes: list[KafkaError | None] = []
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:

@@ -1,4 +1,4 @@
-"""Topics for logs that were set aside because nobody knew theirs: how they are brought back."""
+"""Restore topics from stray logs, which were set aside because their topic was unknown."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from flowlog.broker.controller.records import (
 from .topics import NAME_LENGTH_MAX, NewTopic, new_partition
 
 KEEP_ALL: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
-"""The topic's own settings are lost: nothing may be too old or too much before somebody says so."""
+"""The topic's settings are lost, so retention is off until an operator sets it."""
 
 
 def decide_restored_topics(
@@ -27,15 +27,15 @@ def decide_restored_topics(
     internal: Iterable[NewTopic],
     node_id: int,
 ) -> list[MetadataRecord]:
-    """The records that make a topic again of each stray log's topic that does not exist.
+    """The records that recreate the missing topics of stray logs.
 
     Args:
         strays: the topic's name, as its folder has it, by topic id and partition.
-        internal: how the broker's own topics are made. Which partition holds a group depends on
-            their number.
+        internal: the definitions of the internal topics. Their partition count determines which
+            partition holds a group.
 
-    A name that is taken gets `.restored-` and a part of the id behind it. A topic has partitions up
-    to the last one that had records: how many more there were is not known.
+    A name in use gets the suffix `.restored-` and part of the topic id. Partitions are restored up
+    to the last one that had records, because the original count is unknown.
     """
     own = {topic.name: topic for topic in internal}
     taken = set(image.topics)
@@ -67,7 +67,7 @@ def decide_restored_topics(
 def decide_restored_partitions(
     image: MetadataImage, logs: Iterable[tuple[UUID, int]], node_id: int
 ) -> list[PartitionRecord]:
-    """The partitions that known topics lack for their logs: the metadata is older than those."""
+    """Records for partitions of known topics that have logs but are missing from stale metadata."""
     last_indexes = dict(sorted(logs))
     return [
         new_partition(image, topic_id, index, (node_id,))

@@ -1,8 +1,7 @@
-"""Topics: making, growing and deleting them.
+"""Create topics, add partitions and delete topics.
 
-The `decide_…` functions are pure: an image and a wish in, metadata records out, `KafkaError` for a
-wish that cannot be had. `TopicAdmin` hands them to the controller; a topic that fails does not
-hold up its neighbours in the same request.
+The `decide_…` functions are pure: they turn an image and a request into metadata records, or raise
+`KafkaError`. `TopicAdmin` passes them to the controller. Topics in one request fail independently.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ TRANSACTIONS_TOPIC: Final = "__transaction_state"
 SHARE_STATE_TOPIC: Final = "__share_group_state"
 METADATA_TOPIC: Final = "__cluster_metadata"  # the name of Kafka's metadata log; never a topic
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_STATE_TOPIC})
-KEPT_SETTINGS: Final[Mapping[str, Mapping[str, str]]] = {
+REQUIRED_SETTINGS: Final[Mapping[str, Mapping[str, str]]] = {
     OFFSETS_TOPIC: {"cleanup.policy": "compact"},
     TRANSACTIONS_TOPIC: {"cleanup.policy": "compact"},
     SHARE_STATE_TOPIC: {
@@ -55,7 +54,7 @@ KEPT_SETTINGS: Final[Mapping[str, Mapping[str, str]]] = {
         "retention.ms": "-1",
     },
 }
-"""Settings of internal topics: with others, records that are still needed would be deleted."""
+"""Required settings of internal topics: other values would delete records still needed."""
 DEFAULT: Final = -1
 
 _NAME = re.compile(r"[a-zA-Z0-9._-]+")
@@ -63,7 +62,7 @@ _NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
 @dataclass(frozen=True, slots=True)
 class NewTopic:
-    """A topic that somebody asks for; DEFAULT counts take the broker's settings.
+    """A topic to create; DEFAULT counts come from the broker's settings.
 
     `assignments` gives (partition, replicas) pairs by hand, and excludes the two counts.
     """
@@ -74,12 +73,12 @@ class NewTopic:
     assignments: tuple[tuple[int, tuple[int, ...]], ...] = ()
     configs: Mapping[str, str | None] = field(default_factory=dict)
     is_internal: bool = False
-    """The broker makes it for itself; nobody else may make such a topic."""
+    """Created by the broker for its own use; clients may not create it."""
 
 
 @dataclass(frozen=True, slots=True)
 class TopicDefaults:
-    """What a new topic gets where the request leaves it open."""
+    """Defaults for the counts that a request does not specify."""
 
     partition_count: int
     replication_factor: int
@@ -87,7 +86,7 @@ class TopicDefaults:
 
 @dataclass(frozen=True, slots=True)
 class CreatedTopic:
-    """What became, or would become, of a wish."""
+    """A topic that was created, or would be without `validate_only`."""
 
     name: str
     topic_id: UUID
@@ -96,7 +95,7 @@ class CreatedTopic:
 
 
 def check_name(name: str) -> None:
-    """Refuse what could not be a folder, a metric or a Kafka topic.
+    """Reject a name that is not valid for a folder, a metric or a Kafka topic.
 
     Raises:
         KafkaError: INVALID_TOPIC_EXCEPTION.
@@ -113,7 +112,7 @@ def check_name(name: str) -> None:
 
 
 def check_configs(configs: Mapping[str, str | None]) -> None:
-    """Refuse unknown topic settings and values that do not fit.
+    """Reject unknown topic settings and invalid values.
 
     Raises:
         KafkaError: INVALID_CONFIG.
@@ -129,13 +128,13 @@ def check_configs(configs: Mapping[str, str | None]) -> None:
             raise KafkaError(ErrorCode.invalid_config, message) from None
 
 
-def check_kept_setting(topic: str, name: str, text: str | None) -> None:
-    """Refuse to change what an internal topic needs; None takes the setting back to its default.
+def check_required_setting(topic: str, name: str, text: str | None) -> None:
+    """Reject a change to a required setting of an internal topic; None means reset to default.
 
     Raises:
         KafkaError: INVALID_CONFIG.
     """
-    needed = KEPT_SETTINGS.get(topic, {}).get(name)
+    needed = REQUIRED_SETTINGS.get(topic, {}).get(name)
     if needed is not None and (text is None or text.strip() != needed):
         raise KafkaError(
             ErrorCode.invalid_config,
@@ -146,10 +145,10 @@ def check_kept_setting(topic: str, name: str, text: str | None) -> None:
 def decide_topic(
     image: MetadataImage, new: NewTopic, defaults: TopicDefaults, topic_id: UUID
 ) -> list[MetadataRecord]:
-    """The records that make the topic.
+    """The records that create the topic.
 
     Raises:
-        KafkaError: the name, a count, an assignment or a setting cannot be had.
+        KafkaError: the name is invalid or taken, or a count, assignment or setting is invalid.
     """
     check_name(new.name)
     if new.name == METADATA_TOPIC:
@@ -182,8 +181,8 @@ def decide_more_partitions(
     """The records that grow a topic to `count` partitions.
 
     Raises:
-        KafkaError: no such topic, an internal one, not more than now, or an assignment that does
-            not fit.
+        KafkaError: the topic is unknown or internal, `count` is not an increase, or an assignment
+            is invalid.
     """
     topic = image.topic(name)
     if topic is None:
@@ -257,10 +256,10 @@ def _check_partition_count(count: int) -> None:
 
 
 def _place(image: MetadataImage, topic_id: UUID, index: int, factor: int) -> tuple[int, ...]:
-    """Replicas in turn over the brokers, so that leaders and copies spread evenly; racks first.
+    """Place replicas round-robin, across racks first, so leaders and followers spread evenly.
 
-    Each topic begins with another broker, or the first one would lead all that have one partition.
-    Brokers that are away are taken only where there are not enough others.
+    The starting broker varies by topic, or one broker would lead all single-partition topics.
+    Unavailable brokers are used only if there are too few others.
     """
     nodes = [node for node in sorted(image.brokers) if can_lead(image, node)]
     if len(nodes) < factor:
@@ -296,7 +295,7 @@ def _partition_records(
 def new_partition(
     image: MetadataImage, topic_id: UUID, index: int, nodes: tuple[int, ...]
 ) -> PartitionRecord:
-    """The record of a partition that begins on these brokers; the first that is there leads it."""
+    """The record of a new partition on these brokers; the first available one is the leader."""
     there = tuple(node for node in nodes if can_lead(image, node)) or nodes
     return PartitionRecord(
         partition_id=index,
@@ -313,37 +312,37 @@ def new_partition(
 
 
 class TopicAdmin:
-    """Makes, grows and deletes topics; returns when every partition has its leader."""
+    """Creates, grows and deletes topics; returns when every partition has a leader."""
 
     def __init__(self, controller: Controller, defaults: TopicDefaults) -> None:
         self._controller = controller
         self._defaults = defaults
 
     async def create(
-        self, wishes: Sequence[NewTopic], *, validate_only: bool = False
+        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[CreatedTopic | KafkaError]:
-        """One outcome for each wish, in their order."""
+        """Return one outcome per topic, in order."""
         outcomes: list[CreatedTopic | KafkaError] = []
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
             records: list[MetadataRecord] = []
-            times = Counter(wish.name for wish in wishes)
+            times = Counter(new_topic.name for new_topic in new_topics)
             taken: dict[str, str] = {}
             partition_count = 0
-            for wish in wishes:
+            for new_topic in new_topics:
                 try:
-                    if times[wish.name] > 1:
+                    if times[new_topic.name] > 1:
                         raise KafkaError(
-                            ErrorCode.invalid_request, f"topic {wish.name!r} appears twice"
+                            ErrorCode.invalid_request, f"topic {new_topic.name!r} appears twice"
                         )
-                    if other := taken.get(metric_name(wish.name)):
-                        raise _collision(wish.name, other)
-                    made = decide_topic(image, wish, self._defaults, uuid4())
+                    if other := taken.get(metric_name(new_topic.name)):
+                        raise _collision(new_topic.name, other)
+                    made = decide_topic(image, new_topic, self._defaults, uuid4())
                 except KafkaError as error:
                     outcomes.append(error)
                 else:
-                    outcomes.append(created := _describe(wish.name, made))
-                    taken[metric_name(wish.name)] = wish.name
+                    outcomes.append(created := _describe(new_topic.name, made))
+                    taken[metric_name(new_topic.name)] = new_topic.name
                     records += made
                     partition_count += created.partition_count
                 if partition_count > PARTITIONS_MAX:
@@ -357,20 +356,20 @@ class TopicAdmin:
         try:
             await self._controller.change_for_client(decide)
         except KafkaError as error:
-            outcomes += [error] * (len(wishes) - len(outcomes))
+            outcomes += [error] * (len(new_topics) - len(outcomes))
             return [o if isinstance(o, KafkaError) else error for o in outcomes]
         made = [outcome.name for outcome in outcomes if isinstance(outcome, CreatedTopic)]
         if made and not validate_only:
             logger.info("created %d topic(s): %.200s", len(made), ", ".join(made))
         return outcomes
 
-    async def ensure(self, wish: NewTopic) -> None:
-        """Make the topic unless it exists.
+    async def ensure(self, new_topic: NewTopic) -> None:
+        """Create the topic unless it exists.
 
         Raises:
-            KafkaError: it does not exist and cannot be made.
+            KafkaError: it does not exist and cannot be created.
         """
-        [outcome] = await self.create([wish])
+        [outcome] = await self.create([new_topic])
         if (
             isinstance(outcome, KafkaError)
             and outcome.error_code is not ErrorCode.topic_already_exists
@@ -388,7 +387,7 @@ class TopicAdmin:
         """Give the topic `count` partitions in all.
 
         Raises:
-            KafkaError: it has as many already, or the request does not fit.
+            KafkaError: it already has that many, or the request is invalid.
         """
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.broker.admin.topics import (
-    KEPT_SETTINGS,
     OFFSETS_TOPIC,
+    REQUIRED_SETTINGS,
     SHARE_STATE_TOPIC,
     TRANSACTIONS_TOPIC,
     NewTopic,
@@ -37,7 +37,7 @@ class CoordinatorTopic:
 
     def as_new(self, config: BrokerConfig) -> NewTopic:
         """The topic to create on the first request for its coordinator."""
-        configs = {**KEPT_SETTINGS[self.name], "compression.type": self.compression}
+        configs = {**REQUIRED_SETTINGS[self.name], "compression.type": self.compression}
         if self.has_min_isr:
             configs["min.insync.replicas"] = str(self._integer(config, "min.isr"))
         configs["segment.bytes"] = str(self._integer(config, "segment.bytes"))

@@ -1,6 +1,6 @@
-"""CreateTopics (API key 19): make topics, each with its own outcome.
+"""CreateTopics (API key 19): create topics, each with its own outcome.
 
-Versions 2-7. v5 returns counts and settings, v7 the topic's id. The answer leaves when every
+Versions 2-7. v5 returns counts and settings, v7 the topic's id. The response is sent when every
 partition of the new topics has a leader, so a client can produce at once.
 Source: CreateTopicsRequest.json in apache/kafka.
 """
@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.admin.topics import INTERNAL_TOPICS, KEPT_SETTINGS, CreatedTopic, NewTopic
+from flowlog.broker.admin.topics import INTERNAL_TOPICS, REQUIRED_SETTINGS, CreatedTopic, NewTopic
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -24,20 +24,20 @@ UNKNOWN: Final = -1
 
 
 async def handle(request: Any, context: RequestContext) -> Any:
-    wishes = [_wish(topic, context) for topic in request.topics]
-    outcomes = await context.services.topics.create(wishes, validate_only=request.validate_only)
-    settings = cache(partial(_settings, context))  # Mostly those of all topics are the same.
-    rows = {  # one for a name that appears twice
-        wish.name: _refused(wish.name, outcome)
+    new_topics = [_new_topic(topic, context) for topic in request.topics]
+    outcomes = await context.services.topics.create(new_topics, validate_only=request.validate_only)
+    settings = cache(partial(_settings, context))  # Topics usually have the same settings.
+    rows = {  # one entry for a name that appears twice
+        new_topic.name: _refused(new_topic.name, outcome)
         if isinstance(outcome, KafkaError)
-        else _created(wish, outcome, settings)
-        for wish, outcome in zip(wishes, outcomes, strict=True)
+        else _created(new_topic, outcome, settings)
+        for new_topic, outcome in zip(new_topics, outcomes, strict=True)
     }
     return messages.create_topics.CreateTopicsResponse(topics=tuple(rows.values()))
 
 
-def _wish(topic: Any, context: RequestContext) -> NewTopic:
-    """In a cluster an internal topic may be asked for: an Apache Kafka broker does it in its client's name."""
+def _new_topic(topic: Any, context: RequestContext) -> NewTopic:
+    """In a cluster, internal topics are allowed: Kafka brokers create them on a client's behalf."""
     is_internal = topic.name in INTERNAL_TOPICS and context.services.cluster is not None
     configs = {config.name: config.value for config in topic.configs}
     return NewTopic(
@@ -47,7 +47,7 @@ def _wish(topic: Any, context: RequestContext) -> NewTopic:
         assignments=tuple(
             (row.partition_index, tuple(row.broker_ids)) for row in topic.assignments
         ),
-        configs={**configs, **KEPT_SETTINGS[topic.name]} if is_internal else configs,
+        configs={**configs, **REQUIRED_SETTINGS[topic.name]} if is_internal else configs,
         is_internal=is_internal,
     )
 
@@ -65,11 +65,11 @@ def _refused(name: str, error: KafkaError) -> Any:
 
 
 Given = frozenset[tuple[str, str]]
-"""The settings that a topic is made with."""
+"""The overrides that a topic is created with."""
 
 
-def _created(wish: NewTopic, topic: CreatedTopic, settings: Callable[[Given], Any]) -> Any:
-    given = frozenset((key, text) for key, text in wish.configs.items() if text is not None)
+def _created(new_topic: NewTopic, topic: CreatedTopic, settings: Callable[[Given], Any]) -> Any:
+    given = frozenset((key, text) for key, text in new_topic.configs.items() if text is not None)
     return messages.create_topics.CreatableTopicResult(
         name=topic.name,
         topic_id=topic.topic_id,
@@ -81,7 +81,7 @@ def _created(wish: NewTopic, topic: CreatedTopic, settings: Callable[[Given], An
 
 
 def _settings(context: RequestContext, given: Given) -> tuple[Any, ...]:
-    """Every setting of such a topic."""
+    """All settings of a topic with these overrides."""
     return tuple(
         messages.create_topics.CreatableTopicConfigs(
             name=entry.key.name,
