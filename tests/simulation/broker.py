@@ -45,7 +45,7 @@ from flowlog.broker.controller.records import (
     PartitionRecord,
     TopicRecord,
 )
-from flowlog.broker.handlers.common.replica_fetch import read_copy
+from flowlog.broker.handlers.common.replica_fetch import read_for_follower
 from flowlog.broker.raft.machine import Position, RaftMachine
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partition import Partition
@@ -471,7 +471,7 @@ class SimulatedBroker:
             row.diverging_epoch = SimpleNamespace(epoch=-1, end_offset=-1)
             try:
                 partition = self.partitions.find_by_id(TOPIC_ID, wanted.index)
-                told = read_copy(partition, wanted, request, context, 10**6)
+                told = read_for_follower(partition, wanted, request, context, 10**6)
             except KafkaError as error:
                 row.error_code = error.error_code
             except OSError:

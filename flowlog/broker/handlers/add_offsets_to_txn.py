@@ -1,8 +1,8 @@
 """AddOffsetsToTxn (API key 25): a group's offsets become part of a transaction.
 
-Versions 0-4. v2 knows PRODUCER_FENCED, v3 is flexible, v4 knows TRANSACTION_ABORTABLE (KIP-890).
-What is added is the partition of `__consumer_offsets` that holds the group; clients of
-transaction version 2 leave that to TxnOffsetCommit.
+Versions 0-4. v2 adds PRODUCER_FENCED, v3 is flexible, v4 adds TRANSACTION_ABORTABLE (KIP-890). The
+request adds the group's `__consumer_offsets` partition; with transaction version 2, TxnOffsetCommit
+does that instead.
 Source: AddOffsetsToTxnRequest.json and `KafkaApis.handleAddOffsetsToTxnRequest` in apache/kafka.
 """
 

@@ -1,8 +1,8 @@
 """AddPartitionsToTxn (API key 24): partitions become part of a transaction, all of them or none.
 
-Versions 0-5. Clients send v0-3; v2 knows PRODUCER_FENCED, v3 is flexible. Brokers send v4 and v5:
-many transactions at once, each to be added to or only verified, by producers of transaction
-version 2 (KIP-890). Internal topics are not for clients.
+Versions 0-5. Clients send v0-3; v2 adds PRODUCER_FENCED, v3 is flexible. Brokers send v4 and v5,
+which batch transactions and either verify partitions or add them for producers of transaction
+version 2 (KIP-890). Clients may not add internal topics.
 Source: AddPartitionsToTxnRequest.json and `KafkaApis.handleAddPartitionsToTxnRequest` in
 apache/kafka.
 """
@@ -24,13 +24,13 @@ from flowlog.wire import messages
 API_KEY: Final = 24
 VERSIONS: Final = (0, 5)
 FENCED_SINCE: Final = 2
-OF_BROKERS_SINCE: Final = 4
+BATCHED_SINCE: Final = 4
 
 Outcomes = Mapping[TopicPartition, ErrorCode]
 
 
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
-    if context.version >= OF_BROKERS_SINCE:
+    if context.version >= BATCHED_SINCE:
         return _handle_many(request, context)
     m = messages.add_partitions_to_txn
     adding = AddPartitions(
@@ -93,7 +93,7 @@ def _add(adding: AddPartitions, context: RequestContext) -> Outcomes | Awaitable
 
 
 def _unusable(adding: AddPartitions, context: RequestContext) -> Outcomes:
-    """Outcomes for all if one of the partitions cannot be had; empty if all can."""
+    """An error for every partition if any is unknown or forbidden; otherwise empty."""
     errors = {key: _error(*key, context) for key in adding.partitions}
     if all(error is ErrorCode.none for error in errors.values()):
         return {}
@@ -104,7 +104,7 @@ def _unusable(adding: AddPartitions, context: RequestContext) -> Outcomes:
 
 
 def _error(topic: str, index: int, context: RequestContext) -> ErrorCode:
-    if topic in INTERNAL_TOPICS and context.version < OF_BROKERS_SINCE:
+    if topic in INTERNAL_TOPICS and context.version < BATCHED_SINCE:
         return ErrorCode.topic_authorization_failed
     image = context.services.metadata.topic(topic)
     if image is None or not 0 <= index < len(image.partitions):

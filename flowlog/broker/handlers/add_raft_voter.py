@@ -1,7 +1,7 @@
-"""AddRaftVoter (API key 80): a node that follows the metadata is to vote on it, too.
+"""AddRaftVoter (API key 80): promote an observer of the metadata quorum to voter.
 
-Versions 0-1. v1 lets the answer come before the change is committed; here it always comes after that.
-A node is its number and its data folder. Source: AddRaftVoterRequest.json in apache/kafka; KIP-853.
+Versions 0-1. v1 allows a response before the change is committed; flowlog always waits. A voter is
+identified by node id and directory id. Source: AddRaftVoterRequest.json in apache/kafka; KIP-853.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""AllocateProducerIds (API key 67): a broker needs ids for producers, which no other will give out.
+"""AllocateProducerIds (API key 67): reserve a block of producer ids for one broker.
 
-Version 0. The active controller answers. Source: AllocateProducerIdsRequest.json in apache/kafka; KIP-730.
+Version 0. Handled by the active controller.
+Source: AllocateProducerIdsRequest.json in apache/kafka; KIP-730.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""AlterClientQuotas (API key 49): set and take away limits of users, clients and addresses.
+"""AlterClientQuotas (API key 49): set and remove quotas of users, clients and IP addresses.
 
 Versions 0-1; the versions differ in encoding only. An entity that the request names more than
-once is refused and answered once.
+once gets a single error entry.
 Source: AlterClientQuotasRequest.json in apache/kafka; KIP-546.
 """
 

@@ -1,6 +1,6 @@
-"""AlterPartition (API key 56): a partition's leader says who is in sync.
+"""AlterPartition (API key 56): a partition's leader updates its in-sync replicas.
 
-Versions 2-3; v3 has the epochs of the brokers. The active controller answers.
+Versions 2-3; v3 has the epochs of the brokers. Handled by the active controller.
 Source: AlterPartitionRequest.json in apache/kafka; KIP-497, KIP-903.
 """
 
@@ -35,14 +35,14 @@ async def handle(request: Any, context: RequestContext) -> Any:
         records: list[MetadataRecord] = []
         for topic in request.topics:
             for row in topic.partitions:
-                wish = IsrRequest(
+                isr_request = IsrRequest(
                     leader=request.broker_id,
                     leader_epoch=row.leader_epoch,
                     partition_epoch=row.partition_epoch,
                     isr=tuple((one.broker_id, one.broker_epoch) for one in row.new_isr_with_epochs),
                     recovery_state=row.leader_recovery_state,
                 )
-                decided = decide_isr(image, topic.topic_id, row.partition_index, wish)
+                decided = decide_isr(image, topic.topic_id, row.partition_index, isr_request)
                 if isinstance(decided, ErrorCode):
                     errors[topic.topic_id, row.partition_index] = decided
                 elif decided is not None:

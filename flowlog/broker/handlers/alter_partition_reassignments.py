@@ -1,7 +1,7 @@
-"""AlterPartitionReassignments (API key 45): give partitions other replicas, or stop doing so.
+"""AlterPartitionReassignments (API key 45): start or cancel partition reassignments.
 
-Versions 0-1. v1 can forbid to change the number of replicas (KIP-860). The answer leaves when the moves
-have begun; ListPartitionReassignments tells when they are done.
+Versions 0-1. v1 can forbid changing the replication factor (KIP-860). The response is sent once the
+reassignments have started; ListPartitionReassignments shows when they are done.
 Source: AlterPartitionReassignmentsRequest.json in apache/kafka; KIP-455.
 """
 
@@ -29,7 +29,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
     def decide(image: MetadataImage) -> Sequence[MetadataRecord]:
         records: dict[
             tuple[str, int], MetadataRecord
-        ] = {}  # one for a partition that appears twice
+        ] = {}  # one entry for a partition that appears twice
         for topic in request.topics:
             for row in topic.partitions:
                 key = topic.name, row.partition_index

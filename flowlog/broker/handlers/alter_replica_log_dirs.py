@@ -1,7 +1,7 @@
 """AlterReplicaLogDirs (API key 34): move replicas to another folder of their broker.
 
-Versions 1-2. Left out: the move. A replica is in the folder already, or the request is not
-attempted.
+Versions 1-2. Moving is not implemented: the result is OPERATION_NOT_ATTEMPTED unless the replica is
+already in that folder.
 Source: AlterReplicaLogDirsRequest.json in apache/kafka; KIP-113.
 """
 

@@ -1,7 +1,7 @@
-"""AlterShareGroupOffsets (API key 91): where an empty share group goes on.
+"""AlterShareGroupOffsets (API key 91): set the start offsets of an empty share group.
 
-Version 0. A group that is not there is made. What became of the records before is forgotten: each
-partition begins anew at the offset.
+Version 0. A missing group is created. Each partition's delivery state is discarded, and it restarts
+at the given offset.
 Source: AlterShareGroupOffsetsRequest.json in apache/kafka; KIP-932.
 """
 

@@ -2,7 +2,7 @@
 
 Versions 0-4. v3 adds the client's software name and flexible encoding, v4 allows feature ranges
 that begin at 0. The response header is version 0 at every version, so that a client which guessed
-too high can still read the answer: error 35 in a v0 body with the versions of this very API.
+too high can still read the response: error 35 in a v0 body with the versions of ApiVersions.
 Source: ApiVersionsRequest.json in apache/kafka; KIP-511.
 """
 
@@ -62,7 +62,7 @@ def handle(request: Any, context: RequestContext) -> Any:
 
 
 def unknown_api_versions_body(served: Mapping[int, tuple[int, int]]) -> bytes:
-    """The body to answer with.
+    """The response body for an unsupported version of ApiVersions.
 
     Args:
         served: lowest and highest version (inclusive) by API key; ApiVersions must be in it.

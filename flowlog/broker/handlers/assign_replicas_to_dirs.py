@@ -1,7 +1,7 @@
-"""AssignReplicasToDirs (API key 73): a broker with several disks says on which of them its replicas are.
+"""AssignReplicasToDirs (API key 73): a broker reports the log directory of each replica.
 
-Version 0. The active controller answers. Brokers of Apache Kafka send it; flowlog's do not: which disk a
-partition is on matters to its own broker alone.
+Version 0. Handled by the active controller. Brokers of Apache Kafka send it; flowlog's do not:
+which disk a partition is on matters to its own broker alone.
 Source: AssignReplicasToDirsRequest.json in apache/kafka; KIP-858.
 """
 

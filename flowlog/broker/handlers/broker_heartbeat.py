@@ -1,6 +1,7 @@
-"""BrokerHeartbeat (API key 63): a broker lives, has caught up, or wants to stop.
+"""BrokerHeartbeat (API key 63): a broker is alive, has caught up, or wants to shut down.
 
-Versions 0-2. The active controller answers. Source: BrokerHeartbeatRequest.json in apache/kafka; KIP-631.
+Versions 0-2. Handled by the active controller.
+Source: BrokerHeartbeatRequest.json in apache/kafka; KIP-631.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
 async def _register(request: Any, context: RequestContext) -> int:
     cluster = context.cluster
     cluster.check_id(request.cluster_id)
-    wish = Registration(
+    registration = Registration(
         node_id=request.broker_id,
         cluster_id=request.cluster_id,
         incarnation_id=request.incarnation_id,
@@ -52,9 +52,9 @@ async def _register(request: Any, context: RequestContext) -> int:
     now_ms = context.services.clock.monotonic_ms()
 
     def decide(image: MetadataImage) -> Sequence[MetadataRecord]:
-        is_live = cluster.sessions.is_live(wish.node_id, now_ms)
-        return decide_registration(image, wish, is_live=is_live)
+        is_live = cluster.sessions.is_live(registration.node_id, now_ms)
+        return decide_registration(image, registration, is_live=is_live)
 
     await cluster.controller.change_for_client(decide)
-    cluster.sessions.touch(wish.node_id, now_ms)
-    return cluster.controller.image.brokers[wish.node_id].epoch
+    cluster.sessions.touch(registration.node_id, now_ms)
+    return cluster.controller.image.brokers[registration.node_id].epoch

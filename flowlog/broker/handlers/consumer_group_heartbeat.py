@@ -1,4 +1,4 @@
-"""ConsumerGroupHeartbeat (API key 68): be a member of a KIP-848 group, and hear what to consume.
+"""ConsumerGroupHeartbeat (API key 68): maintain KIP-848 group membership and get the assignment.
 
 Versions 0-1. v1 adds subscriptions by regular expression, and its clients bring their own member
 id; a client of v0 may be given one.

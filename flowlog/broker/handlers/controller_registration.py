@@ -1,6 +1,6 @@
-"""ControllerRegistration (API key 70): a controller of Apache Kafka says where it is and what it supports.
+"""ControllerRegistration (API key 70): register a Kafka controller's endpoints and features.
 
-Version 0. The active controller answers. flowlog's nodes do not send it: they register as brokers.
+Version 0. Handled by the active controller. flowlog's nodes do not send it: they register as brokers.
 Source: ControllerRegistrationRequest.json in apache/kafka; KIP-919.
 """
 

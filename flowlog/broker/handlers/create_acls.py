@@ -1,4 +1,4 @@
-"""CreateAcls (API key 30): allow or deny something to somebody.
+"""CreateAcls (API key 30): create access control entries.
 
 Versions 1-3. This broker has no authorizer: each row is refused as Kafka does without one.
 Source: CreateAclsRequest.json in apache/kafka; KIP-140.

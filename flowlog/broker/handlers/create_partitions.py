@@ -21,7 +21,7 @@ VERSIONS: Final = (0, 3)
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.create_partitions
     names = [topic.name for topic in request.topics]
-    rows = {}  # one for a name that appears twice
+    rows = {}  # one entry for a name that appears twice
     for topic in request.topics:
         row = m.CreatePartitionsTopicResult(name=topic.name)
         try:

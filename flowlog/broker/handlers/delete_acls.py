@@ -1,4 +1,4 @@
-"""DeleteAcls (API key 31): take back what was allowed or denied.
+"""DeleteAcls (API key 31): delete access control entries.
 
 Versions 1-3. This broker has no authorizer: each row is refused as Kafka does without one.
 Source: DeleteAclsRequest.json in apache/kafka; KIP-140.

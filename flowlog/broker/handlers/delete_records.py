@@ -1,4 +1,4 @@
-"""DeleteRecords (API key 21): move the start of partitions up, giving up the records before it.
+"""DeleteRecords (API key 21): advance log start offsets, deleting the records before them.
 
 Versions 0-2; the versions differ in encoding only. Offset -1 means the high watermark.
 Source: DeleteRecordsRequest.json in apache/kafka; KIP-107.
@@ -22,10 +22,10 @@ HIGH_WATERMARK: Final = -1
 
 
 async def handle(request: Any, context: RequestContext) -> Any:
-    """Answers once the new starts are on the disk: deleted records do not come back."""
+    """Respond once the new start offsets are on disk, so deleted records cannot reappear."""
     m = messages.delete_records
     results = []
-    async with anyio.create_task_group() as tasks:  # Their starts are written together.
+    async with anyio.create_task_group() as tasks:  # The start offsets are written together.
         for topic in request.topics:
             rows = []
             for wanted in topic.partitions:

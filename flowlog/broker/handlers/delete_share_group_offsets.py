@@ -1,4 +1,4 @@
-"""DeleteShareGroupOffsets (API key 92): an empty share group forgets how far it was in topics.
+"""DeleteShareGroupOffsets (API key 92): delete an empty share group's offsets for topics.
 
 Version 0. Each topic has its own outcome.
 Source: DeleteShareGroupOffsetsRequest.json in apache/kafka; KIP-932.

@@ -1,7 +1,7 @@
 """DeleteTopics (API key 20): delete topics by name or id, each with its own outcome.
 
 Versions 1-6. v5 adds error messages, v6 names topics by id too. Records of a deleted topic are
-gone at once; a topic made again under the name has another id.
+gone at once; a recreated topic has a new id.
 Source: DeleteTopicsRequest.json in apache/kafka; KIP-516.
 """
 
@@ -24,7 +24,7 @@ BY_ID_SINCE: Final = 6
 
 async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.delete_topics
-    rows = {}  # one for a topic that appears twice
+    rows = {}  # one entry for a topic that appears twice
     if context.version < BY_ID_SINCE:
         wanted: list[tuple[str | None, UUID | None]] = [
             (name, None) for name in request.topic_names

@@ -1,4 +1,4 @@
-"""DescribeAcls (API key 29): who may do what.
+"""DescribeAcls (API key 29): list access control entries.
 
 Versions 1-3. This broker has no authorizer, and says so as Kafka does without one.
 Source: DescribeAclsRequest.json in apache/kafka; KIP-140.

@@ -33,7 +33,7 @@ def handle(request: Any, context: RequestContext) -> Any:
     if request.endpoint_type != BROKERS:
         return m.DescribeClusterResponse(
             error_code=ErrorCode.mismatched_endpoint_type,
-            error_message="this endpoint is a broker's",
+            error_message="this is a broker endpoint",
         )
     return m.DescribeClusterResponse(
         cluster_id=services.cluster_id,

@@ -1,4 +1,4 @@
-"""DescribeLogDirs (API key 35): the data folders, and what each partition takes of them.
+"""DescribeLogDirs (API key 35): the data folders and the size of each partition in them.
 
 Versions 1-5. v3 adds a top-level error, v4 the file system's total and free bytes.
 Source: DescribeLogDirsRequest.json in apache/kafka; KIP-113, KIP-827.

@@ -1,7 +1,7 @@
-"""DescribeProducers (API key 61): the producers that a partition remembers (KIP-664).
+"""DescribeProducers (API key 61): a partition's active producers (KIP-664).
 
-Version 0. `current_txn_start_offset` tells who holds the last stable offset back: what an operator
-looks for when readers of committed records stand still.
+Version 0. `current_txn_start_offset` shows which producer holds back the last stable offset.
+Operators check it when read_committed consumers stall.
 Source: DescribeProducersRequest.json in apache/kafka.
 """
 

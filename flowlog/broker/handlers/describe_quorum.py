@@ -1,7 +1,7 @@
-"""DescribeQuorum (API key 55): who votes on the metadata log, and how far each one is.
+"""DescribeQuorum (API key 55): the metadata quorum's voters and their replication progress.
 
-Versions 0-2. v1 adds fetch times, v2 directories, addresses and messages. A broker alone is a quorum
-of one: leader, only voter, always caught up.
+Versions 0-2. v1 adds fetch times, v2 directories, addresses and messages. A standalone broker is a
+quorum of one: leader, only voter, always caught up.
 Source: DescribeQuorumRequest.json in apache/kafka; KIP-595, KIP-836, KIP-853.
 """
 

@@ -1,8 +1,7 @@
-"""DescribeShareGroupOffsets (API key 90): how far share groups are, and how far behind.
+"""DescribeShareGroupOffsets (API key 90): the start offsets and lag of share groups.
 
-Versions 0-1. v1 adds the lag: records from the start offset to the end that are not done with;
--1 where that is not known. Without topics all are described in which the group has a state; of a
-group that does not exist that is none.
+Versions 0-1. v1 adds the lag: the records from the start offset on whose delivery is not complete,
+or -1 if unknown. Null topics means all topics with state for the group; an unknown group has none.
 Source: DescribeShareGroupOffsetsRequest.json in apache/kafka; KIP-932, KIP-1226.
 """
 
@@ -65,7 +64,7 @@ async def _group(group: Any, context: RequestContext) -> Any:
 
 
 def _asked(group: Any, context: RequestContext) -> tuple[dict[UUID, list[int]], list[Any]]:
-    """The partitions to describe by topic, and the answers for topics that do not exist."""
+    """The partitions to describe by topic, and the response rows for topics that do not exist."""
     if group.topics is None:
         ready = context.services.groups.share.initialized_partitions(group.group_id)
         known = context.services.metadata.topics_by_id
@@ -82,7 +81,7 @@ def _asked(group: Any, context: RequestContext) -> tuple[dict[UUID, list[int]], 
 
 
 def _unknown(wanted: Any) -> Any:
-    """As Kafka has it: without an error, as a partition without a state."""
+    """Describe an unknown topic as Kafka does: no error, and partitions without state."""
     m = messages.describe_share_group_offsets
     return m.DescribeShareGroupOffsetsResponseTopic(
         topic_name=wanted.topic_name,

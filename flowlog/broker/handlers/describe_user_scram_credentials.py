@@ -1,7 +1,7 @@
 """DescribeUserScramCredentials (API key 50): which users have passwords, never the passwords.
 
-Version 0. Nobody has one here yet: asking for all finds none, asking for one says so. Kafka's
-kafka-configs asks this whenever it shows users.
+Version 0. There are no credentials yet: the full list is empty, and a named user is not found.
+kafka-configs sends this request whenever it describes users.
 Source: DescribeUserScramCredentialsRequest.json in apache/kafka; KIP-554.
 """
 

@@ -1,7 +1,7 @@
 """ElectLeaders (API key 43): let the preferred replica lead, or any replica where none is in sync.
 
-Versions 0-2. v1 adds unclean elections, v2 is flexible. Where all partitions are asked for, those that
-need no election are left out of the answer, as in Kafka.
+Versions 0-2. v1 adds unclean elections, v2 is flexible. If all partitions are requested, the
+response omits those that need no election, as in Kafka.
 Source: ElectLeadersRequest.json and `ReplicationControlManager.electLeaders` in apache/kafka;
 KIP-183, KIP-460.
 """
@@ -67,7 +67,7 @@ def _wanted(request: Any, image: MetadataImage) -> dict[str, Sequence[int]]:
     if request.topic_partitions is None:
         return {name: range(len(topic.partitions)) for name, topic in image.topics.items()}
     wanted: dict[str, Sequence[int]] = {}
-    for row in request.topic_partitions:  # a topic, or a partition, may stand twice
+    for row in request.topic_partitions:  # a topic or partition may appear twice
         wanted[row.topic] = tuple(dict.fromkeys((*wanted.get(row.topic, ()), *row.partitions)))
     return wanted
 

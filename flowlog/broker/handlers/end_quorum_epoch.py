@@ -1,4 +1,4 @@
-"""EndQuorumEpoch (API key 54): the leader of the metadata quorum gives up, and names successors.
+"""EndQuorumEpoch (API key 54): the leader of the metadata quorum resigns and names successors.
 
 Versions 0-1. Between nodes only. Source: EndQuorumEpochRequest.json in apache/kafka; KIP-595.
 """

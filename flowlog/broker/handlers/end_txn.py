@@ -1,8 +1,8 @@
 """EndTxn (API key 26): commit or abort a transaction.
 
-Versions 0-5. v2 knows PRODUCER_FENCED, v3 is flexible, v4 knows TRANSACTION_ABORTABLE; v5 is of
-transaction version 2: the answer has the producer's next epoch, and its next id when the epochs
-are used up (KIP-890). The answer leaves when the outcome is certain.
+Versions 0-5. v2 adds PRODUCER_FENCED, v3 is flexible, v4 adds TRANSACTION_ABORTABLE. v5 uses
+transaction version 2: it returns the producer's next epoch, and a new id when the epochs are
+exhausted (KIP-890). The response is sent once the outcome is certain.
 Source: EndTxnRequest.json and `KafkaApis.handleEndTxnRequest` in apache/kafka.
 """
 

@@ -1,6 +1,6 @@
-"""Envelope (API key 58): another broker passes on what a client asked it for.
+"""Envelope (API key 58): a client request forwarded by another broker.
 
-Version 0. The active controller carries the request out as if the client had come itself.
+Version 0. The active controller handles the request as if the client had sent it directly.
 Source: EnvelopeRequest.json in apache/kafka; KIP-590.
 """
 
@@ -30,14 +30,14 @@ async def handle(request: Any, context: RequestContext) -> Any:
     if cluster is None or not cluster.quorum.is_active:
         return m.EnvelopeResponse(error_code=ErrorCode.not_controller)
     try:
-        answer = await _carry_out(request.request_data, request.request_principal, context)
+        answer = await _handle_embedded(request.request_data, request.request_principal, context)
         return m.EnvelopeResponse(response_data=answer)
     except (KafkaError, ProtocolError):
         return m.EnvelopeResponse(error_code=ErrorCode.invalid_request)
 
 
-async def _carry_out(data: bytes, principal: bytes, context: RequestContext) -> bytes:
-    """The response to the request inside, from its header on."""
+async def _handle_embedded(data: bytes, principal: bytes, context: RequestContext) -> bytes:
+    """The response to the embedded request, with its header but no size prefix."""
     header, start = read_request_header(data)
     api = context.services.apis.get(header.api_key)
     if api is None or not api.min_served_version <= header.api_version <= api.max_version:

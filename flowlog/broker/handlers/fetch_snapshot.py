@@ -1,4 +1,4 @@
-"""FetchSnapshot (API key 59): a piece of the leader's snapshot of the metadata, for who lacks its records.
+"""FetchSnapshot (API key 59): a chunk of the leader's metadata snapshot, for a lagging node.
 
 Versions 0-1; v1 adds directory ids. A Fetch of the metadata log names the snapshot; its file is asked for
 from position 0 on until `size` is reached. Between nodes only.

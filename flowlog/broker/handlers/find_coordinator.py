@@ -1,9 +1,9 @@
-"""FindCoordinator (API key 10): which broker looks after a group or a transactional id.
+"""FindCoordinator (API key 10): which broker coordinates a group or a transactional id.
 
 Versions 0-6. v1 adds the kind of key, v3 is flexible, v4 takes many keys, each with its own
 outcome (KIP-699), v5 and v6 bring new errors and share groups (KIP-890, KIP-932).
-The topic behind a kind of coordinator is made when the first key is asked for, and the answer
-waits until it is there. A share partition's key is `group:topic id:partition`.
+The first request for a coordinator type creates its internal topic and waits for it. A share
+partition's key is `group:topic id:partition`.
 Source: FindCoordinatorRequest.json and `KafkaApis.getCoordinator` in apache/kafka.
 """
 
@@ -44,7 +44,7 @@ Errors = Sequence[ErrorCode]
 
 
 class KeyType(enum.IntEnum):
-    """What a coordinator is asked for."""
+    """The type of coordinator requested."""
 
     GROUP = 0
     TRANSACTION = 1
@@ -122,7 +122,7 @@ def _response(keys: Keys, errors: Errors, key_type: int, context: RequestContext
 def _find(
     key_type: int, key: str, context: RequestContext
 ) -> tuple[ErrorCode, tuple[int, str, int]]:
-    """Who leads the partition that holds the key's state."""
+    """The leader of the partition that holds the key's state."""
     services = context.services
     if services.cluster is None:
         return ErrorCode.none, (services.node_id, *context.broker_address())

@@ -1,10 +1,10 @@
-"""InitProducerId (API key 22): a producer id, and the right to a transactional id.
+"""InitProducerId (API key 22): get a producer id and take ownership of a transactional id.
 
-Versions 0-5. v2 is flexible, v3 lets a producer go on after an error with the id and epoch it had
-(KIP-360), v4 knows PRODUCER_FENCED, v5 TRANSACTION_ABORTABLE (KIP-890).
+Versions 0-5. v2 is flexible, v3 lets a producer recover from an error using its id and epoch
+(KIP-360), v4 adds PRODUCER_FENCED, v5 TRANSACTION_ABORTABLE (KIP-890).
 A producer without a transactional id gets a fresh id with epoch 0, whichever id it had before.
-Left out: v6, which is not stable in Kafka either: two-phase commit (KIP-939), refused as by a
-Kafka where it is not enabled.
+v6 (two-phase commit, KIP-939) is unstable in Kafka and not supported. Two-phase commit is rejected
+as in a Kafka broker that has it disabled.
 Source: InitProducerIdRequest.json and `KafkaApis.handleInitProducerIdRequest` in apache/kafka.
 """
 

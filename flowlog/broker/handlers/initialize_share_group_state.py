@@ -1,4 +1,4 @@
-"""InitializeShareGroupState (API key 83): set the states of share partitions anew.
+"""InitializeShareGroupState (API key 83): initialize or reset the states of share partitions.
 
 Version 0. Between brokers: here group and share coordinator are in one, and the API is for tools.
 Source: InitializeShareGroupStateRequest.json in apache/kafka; KIP-932.
@@ -11,7 +11,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.handlers.common.share import answered
+from flowlog.broker.handlers.common.share import run_per_partition
 from flowlog.broker.share_partitions.persister import SharePartitionKey
 from flowlog.wire import messages
 
@@ -23,10 +23,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.initialize_share_group_state
     states = context.services.share_states
 
-    async def ask(key: SharePartitionKey, row: Any) -> None:
+    async def operation(key: SharePartitionKey, row: Any) -> None:
         await states.initialize(key, state_epoch=row.state_epoch, start_offset=row.start_offset)
 
-    topics = await answered(request, ask, _row, _error)
+    topics = await run_per_partition(request, operation, _row, _error)
     return m.InitializeShareGroupStateResponse(
         results=tuple(
             m.InitializeStateResult(topic_id=topic_id, partitions=rows) for topic_id, rows in topics

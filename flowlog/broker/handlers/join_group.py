@@ -23,7 +23,7 @@ MEMBER_ID_FIRST_SINCE: Final = 4
 SKIP_ASSIGNMENT_SINCE: Final = 9
 NOT_GIVEN: Final = -1
 NAME_CHARS_MAX: Final = 1_000
-"""Of a name in a member id: a longer one would not fit beside the rest into what a leader reads."""
+"""Limit on the name in a member id, so that the id fits in the response to the group leader."""
 
 
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:

@@ -1,6 +1,6 @@
-"""LeaveGroup (API key 13): members leave at once instead of by the end of their sessions.
+"""LeaveGroup (API key 13): members leave at once, without waiting for the session timeout.
 
-Versions 0-5. v0-2 name one member and hear its outcome as the answer's own error; v3 takes many,
+Versions 0-5. v0-2 take one member and return its outcome as the top-level error; v3 takes many,
 by member id or by instance id (KIP-345), each with its outcome; v4 is flexible, v5 adds reasons.
 Source: LeaveGroupRequest.json in apache/kafka.
 """

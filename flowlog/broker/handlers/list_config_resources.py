@@ -1,7 +1,7 @@
 """ListConfigResources (API key 74): which topics, brokers, groups and subscriptions have settings.
 
-Versions 0-1. v0 knew client metrics subscriptions only (ListClientMetricsResources), v1 all kinds
-and a choice among them.
+Versions 0-1. v0 lists only client metrics subscriptions (ListClientMetricsResources); v1 lists all
+resource types and can filter by type.
 Source: ListConfigResourcesRequest.json in apache/kafka; KIP-1142.
 """
 

@@ -1,8 +1,8 @@
 """ListOffsets (API key 2): find the offset for a timestamp, or for a special timestamp.
 
 Versions 1-11. v2 adds the isolation level, v4 the leader epoch used for fencing (KIP-320), v5 the
-error OFFSET_NOT_AVAILABLE, v7 the max timestamp (KIP-734), v8, v9 and v11 ask about tiers of storage (KIP-405): everything is local
-here, so the earliest local offset is the log's start and nothing is ever tiered.
+error OFFSET_NOT_AVAILABLE, v7 the max timestamp (KIP-734). v8, v9 and v11 add tiered storage
+queries (KIP-405). Nothing is tiered here, so the earliest local offset is the log start offset.
 Source: ListOffsetsRequest.json in apache/kafka.
 """
 
@@ -28,7 +28,7 @@ UNKNOWN: Final = -1
 NEVER: Final = 2**15
 
 SPECIAL_SINCE: Final = {EARLIEST: 1, LATEST: 1, MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, -5: 9, -6: 11}
-"""The versions that brought the special timestamps; -5 and -6 ask about tiers of storage."""
+"""The first version of each special timestamp; -5 and -6 are for tiered storage."""
 
 Found = tuple[int, int, int]  # offset, timestamp in milliseconds, leader epoch; -1 for unknown
 
@@ -60,7 +60,7 @@ async def _row(topic: str, query: Any, request: Any, context: RequestContext) ->
             found = partition.log.log_end_offset, UNKNOWN, partition.leader_epoch
         else:
             found = await find_offset(partition, query.timestamp, request.isolation_level)
-    except KafkaError as error:  # a row fails alone, never its neighbours
+    except KafkaError as error:  # partitions fail independently
         row.error_code = error.error_code
         if error.error_code is ErrorCode.offset_not_available and context.version < 5:
             row.error_code = ErrorCode.leader_not_available
@@ -70,7 +70,7 @@ async def _row(topic: str, query: Any, request: Any, context: RequestContext) ->
 
 
 async def find_offset(partition: Partition, timestamp_ms: int, isolation_level: int) -> Found:
-    """The first readable record at or after `timestamp_ms`, or what a special timestamp asks."""
+    """Find the first readable record at or after `timestamp_ms`, or resolve a special timestamp."""
     log = partition.log
     end_offset = partition.readable_end(isolation_level)
     if timestamp_ms == LATEST:
@@ -82,7 +82,7 @@ async def find_offset(partition: Partition, timestamp_ms: int, isolation_level: 
     if timestamp_ms == MAX_TIMESTAMP:
         found = await log.reader.look_up_timestamp(None)
     elif timestamp_ms < 0:
-        found = None  # tiers of storage: nothing is in one
+        found = None  # there is no tiered storage
     else:
         found = await log.reader.look_up_timestamp(timestamp_ms)
     if found is None or found.offset >= end_offset:

@@ -1,4 +1,4 @@
-"""ListPartitionReassignments (API key 46): which partitions are on their way to other replicas.
+"""ListPartitionReassignments (API key 46): the reassignments in progress.
 
 Version 0. Source: ListPartitionReassignmentsRequest.json in apache/kafka; KIP-455.
 """

@@ -1,8 +1,7 @@
 """ListTransactions (API key 66): the transactional ids that this broker coordinates (KIP-664).
 
-Versions 0-2. Filters by state and producer id; v1 by how long the transaction runs (KIP-994), v2
-by a pattern of the transactional id (KIP-1152), matched as RE2 does: whoever asks must not be
-able to stop the broker.
+Versions 0-2. Filters by state and producer id, v1 by duration (KIP-994), v2 by a transactional id
+pattern (KIP-1152). Patterns are matched as in RE2, so that a client cannot stall the broker.
 Source: ListTransactionsRequest.json and `TransactionStateManager.listTransactionStates` in
 apache/kafka.
 """
@@ -34,7 +33,7 @@ def handle(request: Any, context: RequestContext) -> Any:
             matches=_pattern(request.transactional_id_pattern),
         )
         views = context.services.transactions.list_transactions(filters)
-    except ValueError:  # The expression is none, or takes too long.
+    except ValueError:  # The expression is invalid or too expensive.
         return m.ListTransactionsResponse(error_code=ErrorCode.invalid_regular_expression)
     return m.ListTransactionsResponse(
         unknown_state_filters=tuple(unknown_states(request.state_filters)),
@@ -50,5 +49,5 @@ def handle(request: Any, context: RequestContext) -> Any:
 
 
 def _pattern(text: str | None) -> Callable[[str], bool] | None:
-    """What matches whole transactional ids; None: everything does."""
+    """A matcher for whole transactional ids; None if there is no filter."""
     return bounded_matcher(text, StepBudget(MATCHING_STEPS_MAX)) if text else None

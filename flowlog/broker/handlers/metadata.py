@@ -1,8 +1,8 @@
-"""Metadata (API key 3): brokers, topics, partitions and who leads them.
+"""Metadata (API key 3): brokers, topics, partitions and their leaders.
 
 Versions 0-13. Null topics (an empty list in v0) asks for all, an empty list for none. v4 lets the
 client forbid automatic creation, v7 adds leader epochs, v10 topic ids, v12 asks by id alone,
-v13 a top-level error. Automatic creation is answered when the topic's leaders exist.
+v13 a top-level error. After auto-creation, the response waits until the topic has leaders.
 Without an authorizer every operation is authorized (v8 and later show it when asked).
 Source: MetadataRequest.json in apache/kafka.
 """
@@ -47,7 +47,7 @@ async def _create_then_answer(names: list[str], request: Any, context: RequestCo
 
 
 def _all_refused(request: Any) -> Any:
-    """Versions 10 and 11 have a field for ids, but cannot be asked by them alone."""
+    """Versions 10 and 11 have a topic id field, but do not support lookup by id alone."""
     m = messages.metadata
     return m.MetadataResponse(
         topics=tuple(
@@ -60,7 +60,7 @@ def _all_refused(request: Any) -> Any:
 
 
 def _to_create(request: Any, context: RequestContext) -> list[str]:
-    """Names that are asked for, do not exist, and may be made by asking."""
+    """The requested topics that do not exist and may be auto-created."""
     if not (request.topics and request.allow_auto_topic_creation):  # Always true before v4.
         return []
     if not context.services.config.boolean("auto.create.topics.enable"):
@@ -102,7 +102,7 @@ def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
     if asked is None or (context.version == 0 and not asked):
         return [_topic_row(topic, operations) for topic in image.topics.values()]
     rows = []
-    # Once each: some topics have thousands of partitions.
+    # Deduplicate: some topics have thousands of partitions.
     for wanted in {(topic.topic_id, topic.name): topic for topic in asked}.values():
         if wanted.topic_id is not None:
             topic = image.topics_by_id.get(wanted.topic_id)

@@ -1,8 +1,8 @@
-"""OffsetCommit (API key 8): keep where a group is in its partitions.
+"""OffsetCommit (API key 8): commit a group's offsets.
 
 Versions 2-10. v2-4 carry a retention time, which is honoured; v6 adds leader epochs, v7 static
-members, v8 is flexible, v9 speaks of member epochs too (KIP-848) and hears GROUP_ID_NOT_FOUND,
-v10 names topics by id. A partition that does not exist fails alone; the others are kept.
+members, v8 is flexible, v9 adds member epochs (KIP-848) and GROUP_ID_NOT_FOUND, v10 names topics by
+id. An unknown partition does not prevent the others from being committed.
 Source: OffsetCommitRequest.json and `KafkaApis.handleOffsetCommitRequest` in apache/kafka.
 """
 
@@ -58,7 +58,7 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 
 def _find(topic: Any, context: RequestContext) -> TopicImage | None:
-    """The topic that is meant, by name or by id."""
+    """Look up the topic by name or by id."""
     metadata = context.services.metadata
     if context.version < TOPIC_IDS_SINCE:
         return metadata.topic(topic.name)
@@ -91,7 +91,7 @@ def _rows_to_commit(
 
 
 def _merge(errors: Errors, result: CommitResult) -> Errors:
-    """Put the coordinator's outcomes where ours said that there was nothing against it."""
+    """Fill in the coordinator's outcomes for the partitions that passed validation."""
     outcomes = iter(result.rows)
 
     def outcome(error: ErrorCode) -> ErrorCode:

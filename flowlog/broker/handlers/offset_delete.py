@@ -1,7 +1,7 @@
-"""OffsetDelete (API key 47): forget where a group is in some partitions.
+"""OffsetDelete (API key 47): delete a group's committed offsets for some partitions.
 
-Version 0. Offsets in topics that a member consumes stay (GROUP_SUBSCRIBED_TO_TOPIC); of groups
-with members only consumers' can be deleted at all.
+Version 0. Offsets of subscribed topics are kept (GROUP_SUBSCRIBED_TO_TOPIC). A non-empty group must
+be a consumer group.
 Source: OffsetDeleteRequest.json and `KafkaApis.handleOffsetDeleteRequest` in apache/kafka; KIP-496.
 """
 

@@ -1,11 +1,10 @@
-"""OffsetFetch (API key 9): where a group is in its partitions.
+"""OffsetFetch (API key 9): a group's committed offsets.
 
-Versions 1-10. Null topics ask for all (since v2, which also has an error for the whole answer),
+Versions 1-10. Null topics means all topics (since v2, which also adds a top-level error),
 v5 adds leader epochs, v6 is flexible, v7 asks for stable offsets, v8 takes many groups, v9 member
 epochs (KIP-848; ignored for classic groups, as in Kafka), v10 names topics by id.
-Without a committed offset the answer is -1 and no error. Offsets are only ever answered when they
-are committed; who asks for stable ones hears UNSTABLE_OFFSET_COMMIT where an undecided transaction
-may still move one.
+A partition without a committed offset gets -1 and no error. Only committed offsets are returned. A
+request for stable offsets gets UNSTABLE_OFFSET_COMMIT if an open transaction may change one.
 Source: OffsetFetchRequest.json and `KafkaApis.handleOffsetFetchRequest` in apache/kafka.
 """
 
@@ -92,7 +91,7 @@ def _wanted_by_name(
 
 
 def _unstable(topic: str, fetched: FetchedOffsets, request: Any) -> frozenset[int]:
-    """The topic's partitions whose offset may still move, if the client minds."""
+    """The topic's partitions with pending offsets, if the client requires stable offsets."""
     if not request.require_stable:
         return frozenset()
     return frozenset(index for name, index in fetched.unstable if name == topic)
@@ -122,7 +121,7 @@ def _rows(
 
 
 def distinct_groups(groups: Sequence[Any]) -> tuple[Any, ...]:
-    """Drop repeated queries for all offsets of a group: a few bytes each, with a large answer."""
+    """Drop repeated queries for all offsets of a group: a few bytes each, with a large response."""
     rows = {group.group_id if group.topics is None else n: group for n, group in enumerate(groups)}
     return tuple(rows.values())
 
@@ -191,7 +190,7 @@ def _name(topic: Any, context: RequestContext) -> str | None:
 def _topics_by_id(
     group: Any, fetched: FetchedOffsets, request: Any, context: RequestContext
 ) -> Iterator[Any]:
-    """What was found, under ids; of all offsets, those whose topic still exists."""
+    """The fetched offsets by topic id, omitting offsets of deleted topics."""
     m = messages.offset_fetch
     metadata = context.services.metadata
     for name, rows in fetched.topics.items():

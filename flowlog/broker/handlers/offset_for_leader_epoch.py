@@ -1,7 +1,7 @@
 """OffsetForLeaderEpoch (API key 23): where a leader epoch's records end (KIP-101, KIP-320).
 
 Versions 2-4. v3 adds the replica id, v4 flexible encoding. An epoch that this log never had is
-answered with epoch -1 and offset -1. To replica id -3 a follower says where its copy ends.
+answered with epoch -1 and offset -1. For replica id -3, a follower returns its log end offset.
 Source: OffsetForLeaderEpochRequest.json in apache/kafka.
 """
 
@@ -27,7 +27,7 @@ def handle(request: Any, context: RequestContext) -> Any:
             m.OffsetForLeaderTopicResult(
                 topic=topic.topic,
                 partitions=tuple(
-                    _end_of_copy(topic.topic, query, context)
+                    _replica_end_offset(topic.topic, query, context)
                     if request.replica_id == ANY_REPLICA
                     else _end_offset(topic.topic, query, context)
                     for query in topic.partitions
@@ -52,8 +52,8 @@ def _end_offset(topic: str, query: Any, context: RequestContext) -> Any:
     return row
 
 
-def _end_of_copy(topic: str, query: Any, context: RequestContext) -> Any:
-    """Where the log here ends, of whatever epoch, whoever leads."""
+def _replica_end_offset(topic: str, query: Any, context: RequestContext) -> Any:
+    """The local replica's latest epoch and log end offset, whether or not it is the leader."""
     row = messages.offset_for_leader_epoch.EpochEndOffset(
         partition=query.partition, leader_epoch=-1, end_offset=-1
     )

@@ -1,6 +1,6 @@
 """ReadShareGroupState (API key 84): the states of share partitions, for their leader.
 
-Version 0. A leader's epoch that is newer than the state's fences those before it.
+Version 0. A leader epoch newer than the stored one fences earlier leaders.
 Source: ReadShareGroupStateRequest.json in apache/kafka; KIP-932.
 """
 
@@ -11,7 +11,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.handlers.common.share import answered
+from flowlog.broker.handlers.common.share import run_per_partition
 from flowlog.broker.share_partitions.persister import SharePartitionKey, ShareState
 from flowlog.wire import messages
 
@@ -23,10 +23,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.read_share_group_state
     states = context.services.share_states
 
-    async def ask(key: SharePartitionKey, row: Any) -> ShareState:
+    async def operation(key: SharePartitionKey, row: Any) -> ShareState:
         return await states.read(key, leader_epoch=row.leader_epoch)
 
-    topics = await answered(request, ask, _row, _error)
+    topics = await run_per_partition(request, operation, _row, _error)
     return m.ReadShareGroupStateResponse(
         results=tuple(
             m.ReadStateResult(topic_id=topic_id, partitions=rows) for topic_id, rows in topics

@@ -1,6 +1,6 @@
-"""ReadShareGroupStateSummary (API key 87): how far share groups are, without the batches.
+"""ReadShareGroupStateSummary (API key 87): share partition states without their batches.
 
-Versions 0-1. v1 adds how many records are done with. Fences nobody.
+Versions 0-1. v1 adds the delivery complete count. Does not fence earlier leaders.
 Source: ReadShareGroupStateSummaryRequest.json in apache/kafka; KIP-932.
 """
 
@@ -11,7 +11,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.handlers.common.share import answered
+from flowlog.broker.handlers.common.share import run_per_partition
 from flowlog.broker.share_partitions.persister import SharePartitionKey, ShareStateSummary
 from flowlog.wire import messages
 
@@ -23,10 +23,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.read_share_group_state_summary
     states = context.services.share_states
 
-    async def ask(key: SharePartitionKey, row: Any) -> ShareStateSummary:
+    async def operation(key: SharePartitionKey, row: Any) -> ShareStateSummary:
         return await states.summary(key, leader_epoch=row.leader_epoch)
 
-    topics = await answered(request, ask, _row, _error)
+    topics = await run_per_partition(request, operation, _row, _error)
     return m.ReadShareGroupStateSummaryResponse(
         results=tuple(
             m.ReadStateSummaryResult(topic_id=topic_id, partitions=rows)

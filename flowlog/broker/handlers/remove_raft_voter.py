@@ -1,6 +1,6 @@
-"""RemoveRaftVoter (API key 81): a node is not to vote on the metadata any more, dead or alive.
+"""RemoveRaftVoter (API key 81): remove a voter, running or not, from the metadata quorum.
 
-Version 0. Refused where too few of the other voters are there: nothing could be decided afterwards.
+Version 0. Rejected if too few of the remaining voters are available to commit anything.
 Source: RemoveRaftVoterRequest.json in apache/kafka; KIP-853.
 """
 

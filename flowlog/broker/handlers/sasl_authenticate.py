@@ -19,5 +19,5 @@ VERSIONS: Final = (0, 2)
 
 def handle(request: Any, context: RequestContext) -> Any:
     return messages.sasl_authenticate.SaslAuthenticateResponse(
-        error_code=ErrorCode.illegal_sasl_state, error_message="this listener has no logins"
+        error_code=ErrorCode.illegal_sasl_state, error_message="this listener does not use SASL"
     )

@@ -1,7 +1,7 @@
-"""ShareAcknowledge (API key 79): say what became of records, and perhaps take leave.
+"""ShareAcknowledge (API key 79): acknowledge records, and optionally close the share session.
 
-Versions 1-2. v2 can ask for more time with records (KIP-1222). Answered once it is durable. The
-last request of a session (epoch -1) releases what the member still holds.
+Versions 1-2. v2 can renew acquisition locks (KIP-1222). The response is sent once the change is
+durable. The last request of a session (epoch -1) releases the member's acquired records.
 Source: ShareAcknowledgeRequest.json in apache/kafka; KIP-932.
 """
 
@@ -14,16 +14,16 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.share import (
-    NOT_NAMED,
+    NO_LEADER_HINT,
     Leader,
     Outcomes,
     acknowledge,
     batches_of,
     by_topic,
     check_member,
+    current_leaders,
     endpoints,
     error_fields,
-    leaders_instead,
     lock_timeout_ms,
     share_enabled,
 )
@@ -52,7 +52,7 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 
 def _session(request: Any, context: RequestContext) -> ShareSession:
-    """The session that the request goes on with, or ends."""
+    """The session that the request continues or closes."""
     sessions = context.services.shares.sessions
     epoch = request.share_session_epoch
     if epoch == INITIAL_EPOCH:
@@ -73,7 +73,7 @@ def _response(
     request: Any, context: RequestContext, outcomes: Outcomes, error: KafkaError | None = None
 ) -> Any:
     m = messages.share_acknowledge.response
-    leaders = leaders_instead(outcomes, context)
+    leaders = current_leaders(outcomes, context)
     return m.ShareAcknowledgeResponse(
         **error_fields(error),
         acquisition_lock_timeout_ms=lock_timeout_ms(request, context, error),
@@ -81,7 +81,7 @@ def _response(
             m.ShareAcknowledgeTopicResponse(
                 topic_id=topic_id,
                 partitions=tuple(
-                    _row(p, outcomes[p], leaders.get(p, NOT_NAMED)) for p in partitions
+                    _row(p, outcomes[p], leaders.get(p, NO_LEADER_HINT)) for p in partitions
                 ),
             )
             for topic_id, partitions in by_topic(outcomes).items()

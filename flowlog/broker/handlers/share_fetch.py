@@ -1,9 +1,9 @@
-"""ShareFetch (API key 78): get records that nobody else gets meanwhile, and acknowledge others.
+"""ShareFetch (API key 78): acquire records, and acknowledge earlier ones.
 
-Versions 1-2. v2 can limit the number of records exactly, and ask for more time with records; such
-a request brings no new ones, so that its answer is not late (KIP-1206, KIP-1222).
-A session names its partitions once (`ShareSession`); it is answered with those that have something
-new. The last request of a session (epoch -1) releases what the member still holds.
+Versions 1-2. v2 adds a strict record limit and lock renewal (KIP-1206, KIP-1222). A renewal fetches
+no records, so its response is not delayed. A session lists its partitions once (`ShareSession`);
+responses include only partitions with something new. The last request of a session (epoch -1)
+releases the member's acquired records.
 Source: ShareFetchRequest.json in apache/kafka; KIP-932.
 """
 
@@ -16,16 +16,16 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.share import (
-    NOT_NAMED,
+    NO_LEADER_HINT,
     Leader,
     Outcomes,
     acknowledge,
     batches_of,
     by_topic,
     check_member,
+    current_leaders,
     endpoints,
     error_fields,
-    leaders_instead,
     lock_timeout_ms,
     partitions_of,
     share_enabled,
@@ -57,7 +57,7 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 
 async def _answer_later(response: Any, wait_ms: int, context: RequestContext) -> Any:
-    """A client that gets no session would ask again at once."""
+    """Delay the response, because a client that gets no session retries immediately."""
     await context.wait(FetchWaiter(1), max(wait_ms, 0))
     return response
 
@@ -72,7 +72,7 @@ def _check_renewal(request: Any) -> None:
 
 
 def _session(request: Any, context: RequestContext) -> ShareSession:
-    """The session that the request opens, goes on with, or ends."""
+    """The session that the request opens, continues or closes."""
     sessions = context.services.shares.sessions
     who = request.group_id, request.member_id
     epoch = request.share_session_epoch
@@ -81,7 +81,7 @@ def _session(request: Any, context: RequestContext) -> ShareSession:
     named = partitions_of(request.topics)
     if epoch == INITIAL_EPOCH:
         if batches_of(request.topics):
-            raise KafkaError(ErrorCode.invalid_request, "nothing is there to be acknowledged yet")
+            raise KafkaError(ErrorCode.invalid_request, "a new session cannot acknowledge records")
         return context.services.shares.open_session(*who, context.client, named)
     session = sessions.continue_session(*who, epoch)
     session.update(named, partitions_of(request.forgotten_topics_data))
@@ -126,7 +126,7 @@ def _response(
     found = {row.partition: row for row in rows}
     for partition in outcomes:
         found.setdefault(partition, SharedRecords(partition))
-    leaders = leaders_instead(
+    leaders = current_leaders(
         {p: row.error or outcomes.get(p) for p, row in found.items()}, context
     )
     return m.ShareFetchResponse(
@@ -136,7 +136,8 @@ def _response(
             m.ShareFetchableTopicResponse(
                 topic_id=topic_id,
                 partitions=tuple(
-                    _row(found[p], outcomes.get(p), leaders.get(p, NOT_NAMED)) for p in partitions
+                    _row(found[p], outcomes.get(p), leaders.get(p, NO_LEADER_HINT))
+                    for p in partitions
                 ),
             )
             for topic_id, partitions in by_topic(found).items()

@@ -1,7 +1,7 @@
-"""ShareGroupHeartbeat (API key 76): be a member of a share group, and hear what to share.
+"""ShareGroupHeartbeat (API key 76): maintain share group membership and get the assignment.
 
-Version 1. Members bring their own ids. A member hears what to consume in the first answer; Kafka's
-brokers give it nothing until the group's states are made, a heartbeat later.
+Version 1. Members generate their own ids. The first response carries the assignment; Kafka sends it
+one heartbeat later, once the group's share states are initialized.
 Source: ShareGroupHeartbeatRequest.json in apache/kafka; KIP-932.
 """
 

@@ -1,7 +1,7 @@
-"""SyncGroup (API key 14): the leader brings the assignment, every member gets its part.
+"""SyncGroup (API key 14): the leader sends the assignment, and every member gets its part.
 
-Versions 0-5. v3 adds static members (KIP-345), v4 is flexible, v5 names the protocol on both
-sides so that a member that missed a change of it is told.
+Versions 0-5. v3 adds static members (KIP-345), v4 is flexible. v5 adds the protocol to request and
+response, so that a member notices a protocol change it missed.
 Source: SyncGroupRequest.json in apache/kafka.
 """
 

@@ -1,9 +1,8 @@
-"""TxnOffsetCommit (API key 28): offsets that count if a producer's transaction is committed.
+"""TxnOffsetCommit (API key 28): commit offsets as part of a transaction.
 
-Versions 0-5. v2 adds leader epochs and knows COORDINATOR_LOAD_IN_PROGRESS, v3 is flexible and says
-for which member it commits (KIP-447), so that a member which lost its partitions is fenced; v4
-knows TRANSACTION_ABORTABLE; from v5 on the offsets are made part of the transaction, which before
-needed an AddOffsetsToTxn (KIP-890).
+Versions 0-5. v2 adds leader epochs and COORDINATOR_LOAD_IN_PROGRESS. v3 is flexible and identifies
+the member (KIP-447), so that a member that lost its partitions is fenced. v4 adds
+TRANSACTION_ABORTABLE. v5 adds the offsets to the transaction without AddOffsetsToTxn (KIP-890).
 The transaction's coordinator is asked first, then the group's.
 Source: TxnOffsetCommitRequest.json and `KafkaApis.handleTxnOffsetCommitRequest` in apache/kafka.
 """
@@ -78,7 +77,8 @@ def _rows(request: Any, context: RequestContext) -> Iterator[CommitRow]:
 async def _admit(request: Any, context: RequestContext) -> ErrorCode:
     """Whether the offsets are part of the producer's transaction, whose coordinator may be remote.
 
-    A marker can overtake its answer. Nothing would end offsets written after that, so it is asked again.
+    If a marker overtakes the coordinator's response, verify again: offsets written after the marker
+    would stay pending forever.
     """
     if not request.group_id:
         return ErrorCode.invalid_group_id

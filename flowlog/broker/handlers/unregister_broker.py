@@ -1,6 +1,6 @@
-"""UnregisterBroker (API key 64): forget a broker that is gone for good.
+"""UnregisterBroker (API key 64): remove the registration of a decommissioned broker.
 
-Version 0. One that is alive would register again a moment later, so it is refused.
+Version 0. Rejected for a live broker, which would register again at once.
 Source: UnregisterBrokerRequest.json in apache/kafka; KIP-631.
 """
 

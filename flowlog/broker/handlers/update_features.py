@@ -1,7 +1,7 @@
 """UpdateFeatures (API key 57): raise or lower the cluster's features.
 
-Versions 0-2. v1 names the way (up, safely down, unsafely down) and can only check; v2 answers with
-one error for the whole request. v0 says "allow downgrade" instead.
+Versions 0-2. v1 replaces v0's "allow downgrade" flag with an upgrade type (upgrade, safe or unsafe
+downgrade) and adds `validate_only`. v2 returns one error for the whole request.
 Source: UpdateFeaturesRequest.json in apache/kafka; KIP-584, KIP-1022.
 """
 

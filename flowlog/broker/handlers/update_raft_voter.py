@@ -1,4 +1,4 @@
-"""UpdateRaftVoter (API key 82): a voter says where it listens now.
+"""UpdateRaftVoter (API key 82): a voter reports its current endpoints.
 
 Version 0. Between nodes only, to the leader. Source: UpdateRaftVoterRequest.json in apache/kafka; KIP-853.
 """

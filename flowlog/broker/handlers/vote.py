@@ -1,4 +1,4 @@
-"""Vote (API key 52): a node of the metadata quorum wants to lead, or asks whether it could.
+"""Vote (API key 52): a metadata quorum voter requests a vote or a pre-vote.
 
 Versions 0-2; v2 has pre-votes. Between nodes only. Source: VoteRequest.json in apache/kafka; KIP-996.
 """

@@ -1,6 +1,6 @@
-"""WriteShareGroupState (API key 85): lay updates over the states of share partitions.
+"""WriteShareGroupState (API key 85): apply updates to the states of share partitions.
 
-Versions 0-1. v1 adds how many records are done with, for the group's lag.
+Versions 0-1. v1 adds the delivery complete count, used for the group's lag.
 Source: WriteShareGroupStateRequest.json in apache/kafka; KIP-932.
 """
 
@@ -11,7 +11,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.handlers.common.share import answered
+from flowlog.broker.handlers.common.share import run_per_partition
 from flowlog.broker.share_partitions.persister import (
     SharePartitionKey,
     ShareStateUpdate,
@@ -27,7 +27,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.write_share_group_state
     states = context.services.share_states
 
-    async def ask(key: SharePartitionKey, row: Any) -> None:
+    async def operation(key: SharePartitionKey, row: Any) -> None:
         await states.write(
             key,
             ShareStateUpdate(
@@ -42,7 +42,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
             ),
         )
 
-    topics = await answered(request, ask, _row, _error)
+    topics = await run_per_partition(request, operation, _row, _error)
     return m.WriteShareGroupStateResponse(
         results=tuple(
             m.WriteStateResult(topic_id=topic_id, partitions=rows) for topic_id, rows in topics

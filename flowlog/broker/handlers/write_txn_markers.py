@@ -1,7 +1,7 @@
-"""WriteTxnMarkers (API key 27): how transactions ended, told to the partitions led here.
+"""WriteTxnMarkers (API key 27): write commit or abort markers to partitions this broker leads.
 
-Versions 1-2, both flexible; v2 says which transaction version the coordinator ended it by
-(KIP-890). Coordinators on other brokers send it, and tools to end a transaction that hangs.
+Versions 1-2, both flexible; v2 adds the transaction version (KIP-890). Sent by coordinators on
+other brokers, and by tools that end a hanging transaction.
 Source: WriteTxnMarkersRequest.json and `KafkaApis.handleWriteTxnMarkersRequest` in apache/kafka.
 """
 

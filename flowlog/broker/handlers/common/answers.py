@@ -1,4 +1,4 @@
-"""Answers that may come later: rendered now, or when they are there."""
+"""Shared helpers for responses: deferred results, error messages and authorized operations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ R = TypeVar("R")
 
 
 def answer_when_ready(answer: R | Awaitable[R], render: Callable[[R], Any]) -> Any | Awaitable[Any]:
-    """The response for an answer; an awaitable of it if the answer has to be waited for."""
+    """Render a result as a response; return an awaitable if the result is still pending."""
     if isinstance(answer, Awaitable):
         return _render_later(answer, render)
     return render(answer)
@@ -30,7 +30,7 @@ _TEXTS: Final = {
 
 
 def message_for(error: ErrorCode) -> str | None:
-    """None: there was no error."""
+    """The message for an error code; None for success."""
     if error is ErrorCode.none:
         return None
     text: str = _TEXTS.get(error) or error.name.replace("_", " ")
@@ -38,7 +38,7 @@ def message_for(error: ErrorCode) -> str | None:
 
 
 def fenced_as_of(version: int, error: ErrorCode, *, since: int) -> ErrorCode:
-    """PRODUCER_FENCED is known since a version of each API; before it is INVALID_PRODUCER_EPOCH."""
+    """Map PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for API versions before `since`."""
     if error is ErrorCode.producer_fenced and version < since:
         return ErrorCode.invalid_producer_epoch
     return error

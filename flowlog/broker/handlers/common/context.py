@@ -1,4 +1,4 @@
-"""What a handler is given besides the request: who asks, and the services of this broker."""
+"""A handler's context: the client and the broker's services."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ class Api:
     max_version: int
     min_served_version: int
     is_for_nodes: bool
-    """Other nodes of the cluster ask for it; a broker alone has none."""
+    """An inter-node API, which a standalone broker has no use for."""
     read: Callable[..., Any]
-    """From version and body; Fetch and Produce also take how many array elements there may be."""
+    """Takes version and body; Fetch and Produce also take a limit on array elements."""
     handle: Callable[[Any, Any], Any | Awaitable[Any]]
     write: Callable[[int, Any], Body]
 
@@ -95,15 +95,15 @@ class Services:
     fetch_max_wait_ms: int
     request_memory: RequestMemory
     cluster: Cluster | None = None
-    """None: this broker is a cluster of its own."""
+    """None on a standalone broker."""
     is_joining: bool = False
-    """Other nodes are answered already, clients are not: coordinators are not there yet."""
+    """The broker serves other nodes but not clients, because its coordinators are not ready."""
     transaction_gate: TransactionGate | None = None
     """None: transactions are not served."""
     long_request_thread: anyio.CapacityLimiter = field(
         default_factory=lambda: anyio.CapacityLimiter(1)
     )
-    """One thread for all: more would keep the event loop from its turns."""
+    """One shared thread: more would starve the event loop."""
     api_turns: Mapping[int, ApiTurns] = field(default_factory=lambda: defaultdict(ApiTurns))
     """By API key. Produce and Fetch have none."""
     slow_readers: int = 0
@@ -111,17 +111,17 @@ class Services:
 
     @property
     def read_max_bytes(self) -> int:
-        """How much of a response is read from a log file at once, and so in memory until it is sent.
+        """How many bytes of a response are read from a log file into memory at once.
 
-        The rest stays in the file. Less while many clients read slowly: a large piece costs the
-        broker a fifth less processor time than small ones, but it must not do so for thousands.
+        The limit drops while many clients read slowly. Large chunks save a fifth of the CPU time,
+        but take too much memory with thousands of clients.
         """
         return READ_BYTES if self.slow_readers < SLOW_READERS_MAX else READ_BYTES_SHORT
 
 
 @dataclass(slots=True)
 class Client:
-    """One connection's other side, and the address by which it reached us."""
+    """A connection's peer, and the local address it connected to."""
 
     host: str
     port: int
@@ -129,9 +129,9 @@ class Client:
     local_port: int
     software: str = "unknown"
     fetched: dict[Partition, int] = field(default_factory=dict)
-    """Where it last read in each partition; the complement of that once the batch was checked."""
+    """The last fetch offset in each partition; its complement once that batch was checked."""
     waiter: FetchWaiter | None = None
-    """Of the request in hand, if it waits for records."""
+    """Set while the current request waits for records."""
     is_gone: bool = False
 
     def leave(self) -> None:
@@ -143,18 +143,18 @@ class Client:
 
 @dataclass(slots=True, frozen=True)
 class RequestContext:
-    """One request's surroundings; the next request of the same kind may have the same object."""
+    """The context of a request; may be reused for the next request of the same kind."""
 
     services: Services
     client: Client
     version: int
     client_id: str | None
     is_from_node: bool = False
-    """Another broker asks, for itself or for its client."""
+    """Sent by another broker, for itself or on behalf of a client."""
 
     @property
     def cluster(self) -> Cluster:
-        """The cluster. Raises KafkaError where this broker is alone."""
+        """The cluster. Raises KafkaError on a standalone broker."""
         if self.services.cluster is None:
             raise KafkaError(ErrorCode.not_controller)
         return self.services.cluster
@@ -165,7 +165,7 @@ class RequestContext:
         return f"/{self.client.host}"
 
     async def wait(self, waiter: FetchWaiter, timeout_ms: int) -> None:
-        """Wait for records; no longer than the client stays, nor than the broker allows."""
+        """Wait for records, at most until the client disconnects or the broker's limit passes."""
         self.client.waiter = waiter
         try:
             await waiter.wait(min(timeout_ms, self.services.fetch_max_wait_ms))
@@ -173,17 +173,17 @@ class RequestContext:
             self.client.waiter = None
 
     def address_of(self, node_id: int) -> tuple[str, int] | None:
-        """The host and port for clients of a broker; None for one that does not serve."""
+        """A broker's host and port for clients; None if it is unknown or fenced."""
         if node_id == self.services.node_id:
             return self.broker_address()
         broker = self.services.metadata.brokers.get(node_id)
         return None if broker is None or broker.is_fenced else (broker.host, broker.port)
 
     def broker_addresses(self) -> list[tuple[int, str, int, str | None]]:
-        """Node id, host, port and rack of every broker that serves, or of this one alone.
+        """Node id, host, port and rack of every live broker, or else of this broker.
 
-        Never none: after a crash of all brokers each is fenced for a moment, and librdkafka may
-        not come back once it was told of no broker.
+        Never empty: after all brokers crash, each is briefly fenced, and librdkafka may not recover
+        from an empty broker list.
         """
         services = self.services
         found = []
@@ -196,9 +196,9 @@ class RequestContext:
 
     @property
     def controller_id(self) -> int:
-        """Whom clients ask for changes: this broker, which passes them on; -1 while nobody leads.
+        """This broker's id, since it forwards admin requests; -1 if the quorum has no leader.
 
-        Not who leads: if that one dies, some clients would wait for it.
+        Not the active controller's id: if that node died, some clients would keep waiting for it.
         """
         cluster, me = self.services.cluster, self.services.node_id
         return me if cluster is None or cluster.quorum.leader_id >= 0 else -1
@@ -206,8 +206,8 @@ class RequestContext:
     def broker_address(self) -> tuple[str, int]:
         """The host and port that this client should use for this broker.
 
-        The advertised listener where one is set; else the address that the client came in by,
-        which is right by itself behind any interface, port 0 included.
+        The advertised listener if set. Otherwise the address that the client connected to, which is
+        correct on any interface and with port 0.
         """
         advertised = self.services.config.advertised
         if advertised is not None:

@@ -1,4 +1,4 @@
-"""A client that asked the wrong broker is told who leads, and needs no Metadata request (KIP-951)."""
+"""Tell a client that reached the wrong broker the leader, saving a Metadata request (KIP-951)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HINTED: Final = (ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch
 def add_leader_hints(
     topics: Iterable[FetchTopicResult | ProduceTopicResult], context: RequestContext
 ) -> list[NodeEndpoint]:
-    """Name the leader in the rows that have such an error; return where those leaders listen."""
+    """Set `current_leader` in rows with a leadership error; return those leaders' endpoints."""
     endpoints = {}
     for topic in topics:
         for row in topic.partitions:

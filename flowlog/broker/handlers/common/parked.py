@@ -18,7 +18,7 @@ R = TypeVar("R")
 
 
 class Parked(Generic[R]):
-    """A handler has it watch partitions and returns it. Its connection calls `answer` when it is due."""
+    """A delayed request that watches partitions. The connection calls `answer` when it is due."""
 
     __slots__ = ("_is_ready", "_on_due", "_partitions", "answer", "deadline_s", "is_due")
 
@@ -32,7 +32,7 @@ class Parked(Generic[R]):
         timeout_ms: int,
         is_ready: Callable[[], bool] = lambda: True,
     ) -> None:
-        """It is due once a partition has news and `is_ready` agrees, or after the timeout."""
+        """It is due when a partition signals and `is_ready` is true, or after the timeout."""
         self.answer = answer
         self.is_due = False
         self._partitions = partitions
@@ -54,7 +54,7 @@ class Parked(Generic[R]):
         self.on_readable(0)
 
     def end_wait(self) -> None:
-        """Be due now, ready or not."""
+        """Mark the request as due, even if it is not ready."""
         self.is_due = True
         for partition in self._partitions:
             partition.unwatch(self)
@@ -86,7 +86,7 @@ class ParkedWaiter:
         self._timer_s = 0.0
 
     def wait(self, parked: Parked[Any], callback: Callable[[], None]) -> None:
-        """The event loop calls back when it is due, so never in the middle of another request."""
+        """Schedule `callback` on the event loop when due, so it never runs inside a request."""
         self._parked = parked
         parked.when_due(partial(self._on_due, callback))
         if self._timer is None or parked.deadline_s < self._timer_s:

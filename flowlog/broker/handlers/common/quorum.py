@@ -17,7 +17,7 @@ def answer_quorum(
     topic_row: type[Any],
     answer: Callable[[Any], Any],
 ) -> Any:
-    """The response, with what `answer` says to each row."""
+    """Build the response by applying `answer` to each partition."""
     cluster = context.services.cluster
     if cluster is None:
         return response(error_code=ErrorCode.cluster_authorization_failed, topics=())

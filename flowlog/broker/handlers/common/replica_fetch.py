@@ -1,7 +1,7 @@
-"""Fetches of other nodes: followers copy partitions, and all nodes read the metadata log.
+"""Fetches from other nodes: followers replicate partitions, and all nodes read the metadata log.
 
-They read up to the log's end and not only what is committed; by asking for an offset a follower says
-that it has everything before. A fetch is parked until something is appended.
+They read up to the log end offset, including uncommitted records. A follower's fetch offset
+confirms that it has all earlier records. A fetch is parked until something is appended.
 Source: ReplicaManager and Partition in apache/kafka, core.
 """
 
@@ -37,12 +37,12 @@ logger = logging.getLogger(__name__)
 
 
 def is_for_metadata(request: FetchRequest) -> bool:
-    """Whether it asks for the metadata log, which has no other topic beside it."""
+    """Whether this fetches the metadata log, which is never combined with other topics."""
     return len(request.topics) == 1 and request.topics[0].topic_id == METADATA_TOPIC_ID
 
 
 async def fetch_metadata(request: FetchRequest, context: RequestContext) -> list[FetchTopicResult]:
-    """Records of the metadata log. Raises KafkaError if this broker is a cluster of its own."""
+    """Records of the metadata log. Raises KafkaError on a standalone broker."""
     cluster, [topic] = context.services.cluster, request.topics
     if cluster is None or len(topic.partitions) != 1:
         raise KafkaError(ErrorCode.invalid_request)
@@ -53,7 +53,7 @@ async def fetch_metadata(request: FetchRequest, context: RequestContext) -> list
 
 
 def leader_endpoint(cluster: Cluster) -> list[NodeEndpoint]:
-    """Where the leader of the metadata listens, if there is one."""
+    """The endpoint of the quorum leader, if there is one."""
     quorum = cluster.quorum
     address = quorum.leader_address
     return [] if address is None else [NodeEndpoint(quorum.leader_id, address.host, address.port)]
@@ -62,21 +62,23 @@ def leader_endpoint(cluster: Cluster) -> list[NodeEndpoint]:
 def fetch_for_follower(
     request: FetchRequest, context: RequestContext, respond: Callable[[list[FetchTopicResult]], R]
 ) -> R | Parked[R]:
-    """Records of partitions that this broker leads, for one that has copies of them."""
-    topics, size_bytes, partitions = _look(request, context)
+    """Serve a follower's fetch from the partitions that this broker leads."""
+    topics, size_bytes, partitions = _read_partitions(request, context)
     if size_bytes >= request.min_bytes or request.max_wait_ms <= 0:
         return respond(topics)
     wait_ms = min(request.max_wait_ms, context.services.fetch_max_wait_ms)
-    parked = Parked(partitions, lambda: respond(_look(request, context)[0]), timeout_ms=wait_ms)
+    parked = Parked(
+        partitions, lambda: respond(_read_partitions(request, context)[0]), timeout_ms=wait_ms
+    )
     for partition in partitions:
         partition.watch_appends(parked)
     return parked
 
 
-def _look(
+def _read_partitions(
     request: FetchRequest, context: RequestContext
 ) -> tuple[list[FetchTopicResult], int, list[Partition]]:
-    """The answer now, how many bytes of records it has, and the partitions that may give more."""
+    """Return the current results, their record bytes, and the partitions to watch for more."""
     topics, partitions, size_bytes = [], [], 0
     throttle = context.cluster.leader_throttle
     for topic in request.topics:
@@ -91,10 +93,10 @@ def _look(
                 )
                 if is_throttled:
                     room_bytes = min(room_bytes, throttle.available_bytes())
-                row = read_copy(partition, wanted, request, context, room_bytes)
+                row = read_for_follower(partition, wanted, request, context, room_bytes)
             except KafkaError as error:
                 row = FetchPartitionResult(wanted.index, error.error_code)
-                size_bytes += request.min_bytes  # It has to be told at once.
+                size_bytes += request.min_bytes  # Return errors without waiting.
             except OSError:  # Storage has logged it.
                 row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
             else:
@@ -111,7 +113,7 @@ def _look(
     return topics, size_bytes, partitions
 
 
-def read_copy(
+def read_for_follower(
     partition: Partition,
     wanted: FetchPartition,
     request: FetchRequest,

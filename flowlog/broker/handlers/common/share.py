@@ -1,4 +1,4 @@
-"""Acknowledgements as ShareFetch and ShareAcknowledge carry them, and what became of them.
+"""Acknowledgements in ShareFetch and ShareAcknowledge, and their outcomes.
 
 Source: `validateAcknowledgementBatches`, `handleAcknowledgements`, `KafkaApis` in apache/kafka.
 """
@@ -28,7 +28,7 @@ Outcomes: TypeAlias = dict[TopicPartition, KafkaError | None]
 
 
 def check_member(request: Any) -> None:
-    """Raises KafkaError INVALID_REQUEST for a group or a member that cannot be."""
+    """Raise KafkaError INVALID_REQUEST for an invalid group id or member id."""
     if request.group_id is None:
         raise KafkaError(ErrorCode.invalid_request, "Invalid group id in the request.")
     if not request.member_id or len(request.member_id) > MEMBER_ID_LENGTH_MAX:
@@ -45,7 +45,7 @@ def partitions_of(topics: Iterable[Any]) -> list[TopicPartition]:
 
 
 def batches_of(topics: Iterable[Any]) -> dict[TopicPartition, Sequence[Any]]:
-    """What the request acknowledges, in its own classes, by partition; no partition without any."""
+    """The request's raw acknowledgement batches, for each partition that has any."""
     return {
         TopicPartition(_topic_id(topic), row.partition_index): row.acknowledgement_batches
         for topic in topics
@@ -57,13 +57,13 @@ def batches_of(topics: Iterable[Any]) -> dict[TopicPartition, Sequence[Any]]:
 async def acknowledge(
     batches: Mapping[TopicPartition, Sequence[Any]], request: Any, context: RequestContext
 ) -> Outcomes:
-    """Carry out what a member says of its records; None for what is durable now."""
+    """Apply a member's acknowledgements. An outcome of None means they are durable."""
     outcomes: Outcomes = {}
 
     async def one(partition: TopicPartition, rows: Sequence[Any]) -> None:
         try:
-            said = _checked(rows, request, context.version)
-            await _acknowledge(partition, said, request, context)
+            acknowledgements = _checked(rows, request, context.version)
+            await _acknowledge(partition, acknowledgements, request, context)
         except KafkaError as error:
             outcomes[partition] = fetch_error(error)
         else:
@@ -98,7 +98,7 @@ async def _acknowledge(
 
 
 def _checked(rows: Sequence[Any], request: Any, version: int) -> list[Acknowledgement]:
-    """The rows as acknowledgements; raises KafkaError INVALID_REQUEST for what makes no sense."""
+    """Convert rows to acknowledgements; raises KafkaError INVALID_REQUEST for invalid ones."""
     type_max = AcknowledgeType.RENEW if version >= RENEW_SINCE else AcknowledgeType.REJECT
     found: list[Acknowledgement] = []
     before = -1
@@ -111,7 +111,7 @@ def _checked(rows: Sequence[Any], request: Any, version: int) -> list[Acknowledg
         if not all(0 <= number <= type_max for number in types):
             raise _invalid(f"acknowledge types are 0 to {type_max}")
         if AcknowledgeType.RENEW in types and not request.is_renew_ack:
-            raise _invalid("the request does not say that it renews")
+            raise _invalid("a RENEW acknowledgement requires isRenewAck")
         found.append(Acknowledgement(first, last, tuple(map(AcknowledgeType, types))))
         before = last
     return found
@@ -127,29 +127,29 @@ def _invalid(message: str) -> KafkaError:
 
 
 def share_enabled(context: RequestContext) -> bool:
-    """False: every request of share groups' members and operators hears UNSUPPORTED_VERSION."""
+    """If False, all member and admin requests for share groups get UNSUPPORTED_VERSION."""
     return level(context.services.metadata, SHARE_VERSION) >= 1
 
 
 def error_fields(error: KafkaError | None) -> dict[str, Any]:
-    """The error of a row, or of the whole."""
+    """The error fields of a partition or of the whole response."""
     if error is None:
         return {"error_code": ErrorCode.none, "error_message": None}
     return {"error_code": error.error_code, "error_message": error.message}
 
 
 class Leader(NamedTuple):
-    """Who leads a partition, for a client that asked another broker (KIP-951)."""
+    """A partition's leader, for a client that reached the wrong broker (KIP-951)."""
 
     node_id: int
     epoch: int
 
 
-NOT_NAMED: Final = Leader(0, 0)
+NO_LEADER_HINT: Final = Leader(0, 0)
 
 
-def leaders_instead(outcomes: Outcomes, context: RequestContext) -> dict[TopicPartition, Leader]:
-    """The leaders of those partitions whose error says that this broker is none."""
+def current_leaders(outcomes: Outcomes, context: RequestContext) -> dict[TopicPartition, Leader]:
+    """The leaders of the partitions that failed with NOT_LEADER_OR_FOLLOWER."""
     found: dict[TopicPartition, Leader] = {}
     for partition, error in outcomes.items():
         if error is not None and error.error_code is ErrorCode.not_leader_or_follower:
@@ -163,7 +163,7 @@ def leaders_instead(outcomes: Outcomes, context: RequestContext) -> dict[TopicPa
 def endpoints(
     leaders: Iterable[Leader], endpoint: Callable[..., Any], context: RequestContext
 ) -> tuple[Any, ...]:
-    """Where they are reached, in the response's own class."""
+    """The leaders' addresses, as instances of the response's `endpoint` class."""
     addresses = {leader.node_id: context.address_of(leader.node_id) for leader in leaders}
     return tuple(
         endpoint(node_id=node_id, host=address[0], port=address[1])
@@ -173,7 +173,7 @@ def endpoints(
 
 
 def lock_timeout_ms(request: Any, context: RequestContext, error: KafkaError | None) -> int:
-    """How long the group's members may keep records; 0 where the request was refused whole."""
+    """The group's acquisition lock timeout; 0 if the whole request failed."""
     if error is not None:
         return 0
     return context.services.shares.settings(request.group_id).limits.lock_duration_ms
@@ -189,26 +189,26 @@ def by_topic(partitions: Iterable[TopicPartition]) -> dict[UUID, list[TopicParti
 R = TypeVar("R")
 
 
-async def answered(
+async def run_per_partition(
     request: Any,
-    ask: Callable[[SharePartitionKey, Any], Awaitable[R]],
+    operation: Callable[[SharePartitionKey, Any], Awaitable[R]],
     render: Callable[[int, R], Any],
     render_error: Callable[[int, ErrorCode, str | None], Any],
 ) -> list[tuple[Any, tuple[Any, ...]]]:
-    """Each topic of the request with the rows of its partitions; a row fails alone.
+    """Run an operation on each partition and return rows by topic. Partitions fail independently.
 
-    All are asked for at once, so that their changes are committed together, each partition's in their
-    order. For a group without a name there are no rows, as in Kafka.
+    The operations run concurrently, so their changes are committed together, in order within each
+    partition. An empty group id yields no rows, as in Kafka.
 
     Args:
-        ask: for one share partition and its part of the request; raises `KafkaError`.
-        render: the row of a partition for what `ask` returned.
+        operation: handles one share partition's part of the request; raises `KafkaError`.
+        render: builds a partition's row from the result of `operation`.
     """
 
     async def answer(topic_id: Any, asked: Any, rows: list[Any], place: int) -> None:
         try:
             key = _key(request.group_id, topic_id, asked.partition)
-            rows[place] = render(asked.partition, await ask(key, asked))
+            rows[place] = render(asked.partition, await operation(key, asked))
         except KafkaError as error:
             message = error.message or message_for(error.error_code)
             rows[place] = render_error(asked.partition, error.error_code, message)

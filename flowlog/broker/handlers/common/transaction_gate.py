@@ -1,7 +1,7 @@
 """Which of a produce request's transactional batches may be appended (KIP-890).
 
-A batch that continues a transaction open in its partition may. For one that starts it there the
-transaction's coordinator is asked first; `TransactionGate` is the port to it.
+A batch that continues a transaction open in its partition needs no check. The first batch is
+verified with the transaction coordinator, through the `TransactionGate` port.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ RETRIABLE: Final = frozenset(
         ErrorCode.not_coordinator,
     }
 )
-_MAGIC: Final = 16  # positions in a batch: of its format,
-_LOW_ATTRIBUTES: Final = 22  # and of the byte that has the transactional bit
+_MAGIC: Final = 16  # position of the magic byte in a batch
+_LOW_ATTRIBUTES: Final = 22  # position of the byte with the transactional bit
 
 TopicPartition = tuple[str, int]
 BatchKey = tuple[str | UUID | None, int]  # a topic as the request names it, and an index
@@ -53,27 +53,27 @@ class TransactionGate(Protocol):
     ) -> Mapping[TopicPartition, ErrorCode]:
         """Whether each partition is part of the producer's ongoing transaction; `none` if it is.
 
-        `is_implicit`: make it part of it, if the transaction may be written to. Where another one
-        is just ending it may wait for that, a little (100 ms in Kafka), before it says
+        With `is_implicit`, add the partitions if the transaction is writable. If the previous
+        transaction is still completing, this may wait briefly (100 ms in Kafka) before returning
         CONCURRENT_TRANSACTIONS. Never raises KafkaError.
         """
         ...
 
 
 def is_transactional(records: memoryview) -> bool:
-    """Whether a batch, of which nothing has been checked yet, says that it is transactional."""
+    """Whether an unvalidated batch has the transactional bit set."""
     return (
         len(records) > _LOW_ATTRIBUTES
         and bool(records[_LOW_ATTRIBUTES] & TRANSACTIONAL_BIT)
-        and records[_MAGIC] == MAGIC  # Else the bit is one of something else.
+        and records[_MAGIC] == MAGIC  # In other formats the bit means something else.
     )
 
 
 def admitted(admissions: Admissions, key: BatchKey) -> Verification:
-    """What to append a transactional batch with.
+    """The verification needed to append a transactional batch.
 
     Raises:
-        KafkaError: the coordinator said no.
+        KafkaError: the coordinator rejected the batch.
     """
     admission = admissions.get(key)
     if admission is None:  # Its partition was not here yet when the coordinator was asked.
@@ -94,7 +94,7 @@ class BatchVerification:
         self._producers: set[tuple[int, int]] = set()
 
     def add(self, key: BatchKey, partition: Partition, records: memoryview) -> None:
-        """Take in one batch."""
+        """Register one batch for verification."""
         if not is_transactional(records):
             return
         try:
@@ -114,7 +114,7 @@ class BatchVerification:
             self._asked[key] = (partition.topic, partition.index), verification
 
     async def ask(self, transactional_id: str) -> Admissions:
-        """Ask the coordinator for all that have to be asked for, in one go."""
+        """Verify all pending partitions in one call to the coordinator."""
         if len(self._producers) > 1:
             what = "transactional records of several producers"
             return dict.fromkeys(
@@ -137,7 +137,7 @@ class BatchVerification:
         return self._admissions
 
     def _admission(self, code: ErrorCode, verification: Verification) -> Admission:
-        """What the producer hears: older ones retry only what a produce could always answer."""
+        """Map the coordinator's error: older producers retry only the original Produce errors."""
         if code is ErrorCode.none:
             return verification
         if code in RETRIABLE:
