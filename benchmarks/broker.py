@@ -15,7 +15,6 @@ from pathlib import Path
 from benchmarks import report
 from benchmarks.loads import LOADS
 from benchmarks.loads.load import FULL, QUICK, Load, Part, Size
-from benchmarks.raw_loads import free_port
 from benchmarks.results import Results
 from benchmarks.servers import (
     BaselineServer,
@@ -26,6 +25,7 @@ from benchmarks.servers import (
     cpu_seconds,
     resident_mb,
 )
+from flowlog.ports import free_port
 
 PROCESS = "the process"
 

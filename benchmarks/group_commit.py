@@ -21,9 +21,10 @@ from pathlib import Path
 from benchmarks import report, slow_disk
 from benchmarks.loads.topics import fresh_topic
 from benchmarks.measured import Measured
-from benchmarks.raw_loads import free_port, produce_singles
+from benchmarks.raw_loads import produce_singles
 from benchmarks.servers import FlowlogServer, KafkaServer, Server, cpu_seconds, resident_mb
 from benchmarks.wire import record_batch
+from flowlog.ports import free_port
 
 ALONE, TOGETHER = 1, 50
 EXTRA_MS = 2

@@ -21,9 +21,9 @@ import confluent_kafka as ck
 
 from benchmarks import report
 from benchmarks.loads.topics import create_topics, expect_records, wait_led
-from benchmarks.raw_loads import free_port
 from benchmarks.results import Results
 from benchmarks.servers import FlowlogServer, KafkaServer, Server, cpu_seconds, resident_mb
+from flowlog.ports import free_port
 
 TOPIC_PARTITIONS: Final = 50
 SEGMENT_BYTES: Final = 2**30

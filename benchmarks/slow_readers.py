@@ -23,8 +23,9 @@ from typing import Self
 from benchmarks import report, wire
 from benchmarks.loads.topics import fresh_topic
 from benchmarks.measured import Measured
-from benchmarks.raw_loads import free_port, produce_batches
+from benchmarks.raw_loads import produce_batches
 from benchmarks.servers import FlowlogServer, KafkaServer, Server, resident_mb
+from flowlog.ports import free_port
 
 READ_BYTES = 65536
 READ_EVERY_S = 0.1

@@ -13,13 +13,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks import report
-from benchmarks.raw_loads import free_port
 from benchmarks.servers import FlowlogServer, KafkaServer, Server, cpu_seconds
 from benchmarks.streams.drain import drain
 from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Framework
 from benchmarks.streams.inputs import Inputs
 from benchmarks.streams.restore import restore
 from benchmarks.streams.results import Results
+from flowlog.ports import free_port
 
 _QUICK_EVENTS = 2_000
 

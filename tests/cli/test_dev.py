@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from flowlog.cli.dev import start_box, watch_folders
-from flowlog.cli.processes.session import DevSession, address_in, broker_failed, free_port
+from flowlog.cli.processes.session import DevSession, address_in, broker_failed
+from flowlog.ports import free_port
 
 Run = Callable[..., tuple[int, str, str]]
 

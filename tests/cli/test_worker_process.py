@@ -15,6 +15,8 @@ from uuid import uuid4
 
 import pytest
 
+from flowlog.ports import free_port
+
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.skipif(sys.platform == "win32", reason="stops by signals"),

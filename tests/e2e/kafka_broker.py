@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from flowlog.errors import FlowlogError
+from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.cluster_process import REPLICATED, ClusterProcess, free_ports
+from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.conformance.connection import ClosedError
 from tests.conformance.running import served_versions
 

@@ -12,8 +12,9 @@ import pytest
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
+from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.cluster_process import REPLICATED, ClusterProcess, free_ports
+from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e

@@ -15,8 +15,9 @@ from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartit
 
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
+from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.cluster_process import ClusterProcess, free_ports
+from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e

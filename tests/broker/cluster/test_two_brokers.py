@@ -20,9 +20,9 @@ from flowlog.broker.controller.reassignment import decide_reassignment
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.server import BrokerServer
+from flowlog.ports import free_ports
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.testing.cluster_process import free_ports
 from flowlog.wire import messages
 from tests.broker.raw_client import API_VERSIONS, RawClient
 

@@ -15,8 +15,9 @@ from typing import Final
 
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
+from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.cluster_process import REPLICATED, ClusterProcess, free_ports
+from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.e2e.exactly_once.rounds import PROPERTIES
 from tests.e2e.kafka_broker import CLUSTER_ID, QUICK_START, KafkaNode
 from tests.e2e.waiting import wait_until
