@@ -33,9 +33,10 @@ PROCESS = "the process"
 def measure(servers: Sequence[Server], loads: Sequence[Load], size: Size, rounds: int) -> Results:
     """Start the servers, run every load on each in turn `rounds` times, stop them."""
     results = Results([server.name for server in servers])
-    for server in servers:
-        _measure_start(server, results)
     try:
+        for name in ("first start until it answers", *["start again until it answers"] * rounds):
+            for server in servers:
+                _measure_start(server, name, results)
         for number in range(rounds):
             for load in loads:
                 # The order turns round by round: neither server is always the first.
@@ -51,12 +52,11 @@ def measure(servers: Sequence[Server], loads: Sequence[Load], size: Size, rounds
     return results
 
 
-def _measure_start(server: Server, results: Results) -> None:
-    for name in ("first start until it answers", "start again until it answers"):
-        server.stop()
-        seconds = server.start()
-        cpu_s = cpu_seconds(*server.pids)
-        results.add(PROCESS, name, "s", server.name, seconds, cpu=cpu_s)
+def _measure_start(server: Server, name: str, results: Results) -> None:
+    server.stop()
+    seconds = server.start()
+    cpu_s = cpu_seconds(*server.pids)
+    results.add(PROCESS, name, "s", server.name, seconds, cpu=cpu_s)
     memory = resident_mb(*server.pids)
     if memory is not None:
         results.add(PROCESS, "memory idle", "MB", server.name, memory)

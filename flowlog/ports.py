@@ -31,7 +31,7 @@ def _reserve(port: int) -> int:
     A server that sets SO_REUSEADDR can still listen on it.
     """
     with socket.create_server((LOOPBACK, port)) as listener:
-        port = listener.getsockname()[1]
+        port = int(listener.getsockname()[1])
         with socket.create_connection((LOOPBACK, port)):
             listener.accept()[0].close()  # The side that closes first goes into TIME_WAIT.
     return port

@@ -23,11 +23,17 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from hashlib import blake2b
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from uuid import UUID
 
+from flowlog.lazy import LazyModule
+
 from .spec import Assignment, GroupSpec, Partition, kept, subscribers
+
+if TYPE_CHECKING:
+    import hashlib
+else:
+    hashlib = LazyModule("hashlib")
 
 
 class Unit(NamedTuple):
@@ -80,7 +86,7 @@ def _assign_pool(
     names = {member_id: group.members[member_id].name.encode() for member_id in members}
 
     def score(member_id: str, unit: Unit) -> bytes:
-        digest = blake2b(names[member_id], digest_size=8)
+        digest = hashlib.blake2b(names[member_id], digest_size=8)
         digest.update(b"\0%d\0" % unit.partition + unit.name.encode())
         return digest.digest()
 

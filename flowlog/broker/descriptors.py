@@ -9,7 +9,7 @@ from __future__ import annotations
 import resource
 from typing import Final, NamedTuple
 
-OPEN_FILES_MAX: Final = 512
+OPEN_FILES_MAX: Final = 4096
 OPEN_FILES_SHARE: Final = 4
 """A quarter of a small limit is for log files."""
 OTHERS: Final = 64

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from uuid import uuid4
 
 import anyio.to_thread
+from msgspec import structs
 
 from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
@@ -313,7 +314,9 @@ class Node:
                 topic = image.topics[partition.topic]
                 old = partition_record(topic, topic.partitions[partition.index])
                 records.append(
-                    replace(old, leader_epoch=epoch, partition_epoch=old.partition_epoch + 1)
+                    structs.replace(
+                        old, leader_epoch=epoch, partition_epoch=old.partition_epoch + 1
+                    )
                 )
         if records:
             self._write(log, image, records)

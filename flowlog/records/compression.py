@@ -10,11 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from struct import Struct
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-import cramjam
+from flowlog.lazy import LazyModule
 
 from .batch import Codec, CorruptBatchError, DecompressedTooLargeError
+
+if TYPE_CHECKING:
+    import cramjam
+else:
+    cramjam = LazyModule("cramjam")
 
 # Magic 184D2204; flags: version 1, independent blocks; block size code 4; checksum of the two.
 LZ4_HEADER: Final = bytes.fromhex("04224d18604082")

@@ -127,6 +127,9 @@ def _scan(data: Buffer, position: int, end: int) -> Scanned:
         if byte < 0x80:
             value_bytes = (byte >> 1) ^ -(byte & 1)
             position += 1
+        elif (high := data[position + 1]) < 0x80:
+            value_bytes = (high << 6 | byte >> 1 & 0x3F) ^ -(byte & 1)
+            position += 2
         else:
             value_bytes, position = read_varint(data, position)
         if value_bytes > 0:

@@ -11,10 +11,11 @@ tag. Property tests compare this with the compiled reader.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Sized
-from dataclasses import dataclass, field
 from struct import Struct, unpack_from
 from typing import Any, Final
 from uuid import UUID
+
+import msgspec
 
 from .endpoints import NodeEndpoint, put_last_tags
 from .primitives import (
@@ -57,8 +58,7 @@ _LEAST_TOPIC_BYTES: Final = 6
 _LEAST_COMPACT_TOPIC_BYTES: Final = 3
 
 
-@dataclass(slots=True)
-class FetchPartition:
+class FetchPartition(msgspec.Struct):
     """One partition to read; fields missing from a version are -1 or `None`."""
 
     index: int
@@ -71,8 +71,7 @@ class FetchPartition:
     high_watermark: int = HIGH_WATERMARK_UNSUPPORTED
 
 
-@dataclass(slots=True)
-class FetchTopic:
+class FetchTopic(msgspec.Struct):
     """Partitions of one topic: by name up to version 12, by id after it; the other is `None`."""
 
     name: str | None
@@ -80,8 +79,7 @@ class FetchTopic:
     partitions: list[FetchPartition]
 
 
-@dataclass(slots=True)
-class ForgottenTopic:
+class ForgottenTopic(msgspec.Struct):
     """Partitions that leave an incremental fetch session."""
 
     name: str | None
@@ -89,8 +87,7 @@ class ForgottenTopic:
     partitions: tuple[int, ...]
 
 
-@dataclass(slots=True)
-class FetchRequest:
+class FetchRequest(msgspec.Struct):
     """A fetch; `replica_id` is -1 for a consumer, `isolation_level` 1 for read committed."""
 
     replica_id: int
@@ -100,8 +97,8 @@ class FetchRequest:
     isolation_level: int
     session_id: int = 0
     session_epoch: int = -1
-    topics: list[FetchTopic] = field(default_factory=list)
-    forgotten_topics: list[ForgottenTopic] = field(default_factory=list)
+    topics: list[FetchTopic] = msgspec.field(default_factory=list)
+    forgotten_topics: list[ForgottenTopic] = msgspec.field(default_factory=list)
     rack_id: str = ""
     cluster_id: str | None = None
     replica_epoch: int = -1
@@ -294,8 +291,7 @@ _snapshot: Final = Struct(">qix").pack
 Records = Buffer | Sequence[Sized] | None
 
 
-@dataclass(slots=True)
-class FetchPartitionResult:
+class FetchPartitionResult(msgspec.Struct):
     """The response for one partition; versions that lack a field leave it out.
 
     Attributes:
@@ -320,8 +316,7 @@ class FetchPartitionResult:
     snapshot_id: tuple[int, int] | None = None
 
 
-@dataclass(slots=True)
-class FetchTopicResult:
+class FetchTopicResult(msgspec.Struct):
     """The response for one topic: its name is written up to version 12, its id after it."""
 
     name: str | None

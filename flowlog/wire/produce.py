@@ -9,11 +9,12 @@ partition's records are a view of the body. Property tests compare this with the
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from struct import Struct
 from typing import Final
 from uuid import UUID
+
+import msgspec
 
 from .endpoints import NodeEndpoint, put_last_tags
 from .primitives import (
@@ -55,8 +56,7 @@ _LEAST_COMPACT_TOPIC_BYTES: Final = 3
 _LEAST_COMPACT_PARTITION_BYTES: Final = 6
 
 
-@dataclass(slots=True)
-class ProduceTopic:
+class ProduceTopic(msgspec.Struct):
     """Records for one topic: by name up to version 12, by id after it; the other is `None`.
 
     `partitions` holds partition index and encoded batches, in the request's order.
@@ -67,8 +67,7 @@ class ProduceTopic:
     partitions: list[tuple[int, memoryview | None]]
 
 
-@dataclass(slots=True)
-class ProduceRequest:
+class ProduceRequest(msgspec.Struct):
     """`acks` is 0 (no response), 1 (the leader has it) or -1 (all in-sync replicas have it)."""
 
     transactional_id: str | None
@@ -184,8 +183,7 @@ _NO_COMPACT_ERRORS: Final = b"\1\0\0"  # the same, and no tags
 _leader: Final = Struct(">iix").pack
 
 
-@dataclass(slots=True)
-class ProducePartitionResult:
+class ProducePartitionResult(msgspec.Struct):
     """The response for one partition.
 
     `record_errors` holds index within the batch and a message; `current_leader` leader id and
@@ -202,8 +200,7 @@ class ProducePartitionResult:
     current_leader: tuple[int, int] | None = None
 
 
-@dataclass(slots=True)
-class ProduceTopicResult:
+class ProduceTopicResult(msgspec.Struct):
     """The response for one topic: its name is written up to version 12, its id after it."""
 
     name: str | None

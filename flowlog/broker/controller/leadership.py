@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeVar
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
+from msgspec import structs
 
 from .image import (
     ELR_VERSION,
@@ -433,4 +434,6 @@ def decide_directory(
             lambda node: node != node_id and can_lead(image, node),
             rules_of(image, topic.name),
         )
-    return replace(record or PartitionChangeRecord(index, topic_id), directories=directories)
+    return structs.replace(
+        record or PartitionChangeRecord(index, topic_id), directories=directories
+    )

@@ -9,7 +9,7 @@ Source: `MetadataRecordSerde` and the schemas beside it in apache/kafka, metadat
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from struct import Struct
 from typing import Any, Final, NamedTuple, get_type_hints
 from uuid import UUID
@@ -146,12 +146,12 @@ class RecordCodec:
         self._plain: list[tuple[str, FieldType, int]] = []
         self._tagged: dict[int, tuple[str, FieldType, Tagged]] = {}
         hints = get_type_hints(record, include_extras=True)
-        for field in fields(record):
-            field_type, *more = hints[field.name].__metadata__
+        for name, hint in hints.items():
+            field_type, *more = hint.__metadata__
             if more and isinstance(more[0], Tagged):
-                self._tagged[more[0].tag] = field.name, field_type, more[0]
+                self._tagged[more[0].tag] = name, field_type, more[0]
             else:
-                self._plain.append((field.name, field_type, more[0].version if more else 0))
+                self._plain.append((name, field_type, more[0].version if more else 0))
 
     def encode(self, record: Any) -> tuple[int, bytes]:
         """Return the record's version and its encoded fields."""

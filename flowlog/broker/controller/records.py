@@ -9,9 +9,10 @@ apache/kafka.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Annotated, Final, NamedTuple
 from uuid import UUID
+
+import msgspec
 
 from flowlog.errors import StorageError
 from flowlog.wire.primitives import MALFORMED, expect_end, put_uvarint, read_uvarint
@@ -75,13 +76,11 @@ Endpoints = Annotated[
 Features = Annotated[tuple[FeatureRange, ...], array(struct(FeatureRange, STRING, INT16, INT16))]
 
 
-@dataclass(frozen=True, slots=True)
-class MetadataRecord:
+class MetadataRecord(msgspec.Struct, frozen=True):
     """One change of the cluster's metadata."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RegisterBrokerRecord(MetadataRecord):
+class RegisterBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
     """A broker came up, and is fenced until it has caught up."""
 
     broker_id: Int32
@@ -97,24 +96,21 @@ class RegisterBrokerRecord(MetadataRecord):
     cordoned_log_dirs: Annotated[tuple[UUID, ...] | None, UUIDS, Tagged(1, since=4)] = None
 
 
-@dataclass(frozen=True, slots=True)
-class UnregisterBrokerRecord(MetadataRecord):
+class UnregisterBrokerRecord(MetadataRecord, frozen=True):
     """A broker is gone for good."""
 
     broker_id: Int32
     broker_epoch: Int64
 
 
-@dataclass(frozen=True, slots=True)
-class TopicRecord(MetadataRecord):
+class TopicRecord(MetadataRecord, frozen=True):
     """A topic exists; its partitions follow in the same batch."""
 
     name: String
     topic_id: Uuid
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionRecord(MetadataRecord):
+class PartitionRecord(MetadataRecord, frozen=True, kw_only=True):
     """A partition, whole: a later record replaces an earlier one."""
 
     partition_id: Int32
@@ -133,8 +129,7 @@ class PartitionRecord(MetadataRecord):
     last_known_elr: Annotated[tuple[int, ...] | None, INT32S, Tagged(2, since=2)] = None
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigRecord(MetadataRecord):
+class ConfigRecord(MetadataRecord, frozen=True):
     """A setting of a resource; a value of None takes the setting back to its default.
 
     `resource_type` is Kafka's number: 2 topic, 4 broker (an empty name is every broker's default),
@@ -147,8 +142,7 @@ class ConfigRecord(MetadataRecord):
     value: NullableString
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionChangeRecord(MetadataRecord):
+class PartitionChangeRecord(MetadataRecord, frozen=True):
     """A change to a partition; a field of None is unchanged."""
 
     partition_id: Int32
@@ -165,31 +159,27 @@ class PartitionChangeRecord(MetadataRecord):
     directories: Annotated[tuple[UUID, ...] | None, UUIDS, Tagged(8, since=1)] = None
 
 
-@dataclass(frozen=True, slots=True)
-class FenceBrokerRecord(MetadataRecord):
+class FenceBrokerRecord(MetadataRecord, frozen=True):
     """A broker is fenced. Old logs only: now it is a BrokerRegistrationChangeRecord."""
 
     broker_id: Int32
     broker_epoch: Int64
 
 
-@dataclass(frozen=True, slots=True)
-class UnfenceBrokerRecord(MetadataRecord):
+class UnfenceBrokerRecord(MetadataRecord, frozen=True):
     """A broker is not fenced any more. Old logs only, too."""
 
     broker_id: Int32
     broker_epoch: Int64
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveTopicRecord(MetadataRecord):
+class RemoveTopicRecord(MetadataRecord, frozen=True):
     """The topic, its partitions and its configuration are gone."""
 
     topic_id: Uuid
 
 
-@dataclass(frozen=True, slots=True)
-class DelegationTokenRecord(MetadataRecord):
+class DelegationTokenRecord(MetadataRecord, frozen=True):
     """A delegation token, without its secret."""
 
     owner: String
@@ -201,8 +191,7 @@ class DelegationTokenRecord(MetadataRecord):
     token_id: String
 
 
-@dataclass(frozen=True, slots=True)
-class UserScramCredentialRecord(MetadataRecord):
+class UserScramCredentialRecord(MetadataRecord, frozen=True):
     """A user's SCRAM credential: mechanism 1 is SCRAM-SHA-256, 2 is SCRAM-SHA-512."""
 
     name: String
@@ -213,8 +202,7 @@ class UserScramCredentialRecord(MetadataRecord):
     iterations: Int32
 
 
-@dataclass(frozen=True, slots=True)
-class FeatureLevelRecord(MetadataRecord):
+class FeatureLevelRecord(MetadataRecord, frozen=True):
     """A feature of the cluster is finalized at this level; 0 is off."""
 
     name: String
@@ -225,8 +213,7 @@ def _entity_part(kind: str, name: str | None) -> tuple[str, str | None]:
     return kind, name
 
 
-@dataclass(frozen=True, slots=True)
-class ClientQuotaRecord(MetadataRecord):
+class ClientQuotaRecord(MetadataRecord, frozen=True):
     """A limit of an entity, set or removed.
 
     `entity` has (kind, name) pairs; a name of None is the default of its kind.
@@ -240,8 +227,7 @@ class ClientQuotaRecord(MetadataRecord):
     remove: Bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class ProducerIdsRecord(MetadataRecord):
+class ProducerIdsRecord(MetadataRecord, frozen=True):
     """Producer ids below `next_producer_id` are allocated, the last block to this broker."""
 
     broker_id: Int32
@@ -249,8 +235,7 @@ class ProducerIdsRecord(MetadataRecord):
     next_producer_id: Int64
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerRegistrationChangeRecord(MetadataRecord):
+class BrokerRegistrationChangeRecord(MetadataRecord, frozen=True):
     """A change to a broker's registration; a field of None is unchanged."""
 
     broker_id: Int32
@@ -263,8 +248,7 @@ class BrokerRegistrationChangeRecord(MetadataRecord):
     cordoned_log_dirs: Annotated[tuple[UUID, ...] | None, UUIDS, Tagged(3, since=3)] = None
 
 
-@dataclass(frozen=True, slots=True)
-class AccessControlEntryRecord(MetadataRecord):
+class AccessControlEntryRecord(MetadataRecord, frozen=True):
     """An ACL entry, with enums numbered as in Kafka's protocol."""
 
     id: Uuid
@@ -277,61 +261,52 @@ class AccessControlEntryRecord(MetadataRecord):
     permission_type: Int8
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveAccessControlEntryRecord(MetadataRecord):
+class RemoveAccessControlEntryRecord(MetadataRecord, frozen=True):
     """The entry with this id is gone."""
 
     id: Uuid
 
 
-@dataclass(frozen=True, slots=True)
-class NoOpRecord(MetadataRecord):
+class NoOpRecord(MetadataRecord, frozen=True):
     """Changes nothing; shows that the controller is alive."""
 
 
-@dataclass(frozen=True, slots=True)
-class ZkMigrationStateRecord(MetadataRecord):
+class ZkMigrationStateRecord(MetadataRecord, frozen=True):
     """The state of a cluster's migration from ZooKeeper."""
 
     state: Int8
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveUserScramCredentialRecord(MetadataRecord):
+class RemoveUserScramCredentialRecord(MetadataRecord, frozen=True):
     """The user has no password of this mechanism any more."""
 
     name: String
     mechanism: Int8
 
 
-@dataclass(frozen=True, slots=True)
-class BeginTransactionRecord(MetadataRecord):
+class BeginTransactionRecord(MetadataRecord, frozen=True):
     """The following records take effect atomically, at the EndTransactionRecord."""
 
     name: Annotated[str | None, NULLABLE_STRING, Tagged(0)] = None
 
 
-@dataclass(frozen=True, slots=True)
-class EndTransactionRecord(MetadataRecord):
+class EndTransactionRecord(MetadataRecord, frozen=True):
     """Commits the records since the BeginTransactionRecord."""
 
 
-@dataclass(frozen=True, slots=True)
-class AbortTransactionRecord(MetadataRecord):
+class AbortTransactionRecord(MetadataRecord, frozen=True):
     """Discards the records since the BeginTransactionRecord."""
 
     reason: Annotated[str | None, NULLABLE_STRING, Tagged(0)] = None
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveDelegationTokenRecord(MetadataRecord):
+class RemoveDelegationTokenRecord(MetadataRecord, frozen=True):
     """The token is gone."""
 
     token_id: String
 
 
-@dataclass(frozen=True, slots=True)
-class RegisterControllerRecord(MetadataRecord):
+class RegisterControllerRecord(MetadataRecord, frozen=True):
     """A controller came up."""
 
     controller_id: Int32
@@ -341,8 +316,7 @@ class RegisterControllerRecord(MetadataRecord):
     features: Features
 
 
-@dataclass(frozen=True, slots=True)
-class ClearElrRecord(MetadataRecord):
+class ClearElrRecord(MetadataRecord, frozen=True):
     """No replica of the topic is eligible to lead outside the ISR; an empty name is every topic."""
 
     topic_name: String

@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
+
+from msgspec import structs
 
 from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file
 from flowlog.broker.storage.files.names import METADATA_SNAPSHOT
@@ -116,7 +118,7 @@ def difference(image: MetadataImage, later: MetadataImage) -> list[MetadataRecor
     ]
     kept = {(one.resource_type, one.resource_name, one.name) for one in later.configs()}
     records += [
-        replace(one, value=None)
+        structs.replace(one, value=None)
         for one in image.configs()
         if (one.resource_type, one.resource_name, one.name) not in kept
     ]

@@ -6,15 +6,15 @@ ones before it decided; the group itself changes when the runtime replays the re
 
 from __future__ import annotations
 
-import hashlib
 import logging
 from collections.abc import Iterable, Mapping
-from typing import Generic, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.shard_runtime.machine import Decision, Now
 from flowlog.errors import KafkaError
+from flowlog.lazy import LazyModule
 
 from .context import Topics
 from .group import Rebalance
@@ -31,6 +31,11 @@ from .records.modern import (
     TargetRecord,
 )
 from .records.types import GroupsRecord
+
+if TYPE_CHECKING:
+    import hashlib
+else:
+    hashlib = LazyModule("hashlib")
 
 logger = logging.getLogger("flowlog.broker.groups")
 

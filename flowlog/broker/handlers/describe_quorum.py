@@ -7,16 +7,18 @@ Source: DescribeQuorumRequest.json in apache/kafka; KIP-595, KIP-836, KIP-853.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.metadata_log import TOPIC
 from flowlog.broker.handlers.common.context import RequestContext
-from flowlog.broker.raft.quorum import ReplicaProgress
 from flowlog.broker.storage.files.text_formats import decode_topic_id
 from flowlog.wire import messages
+
+if TYPE_CHECKING:
+    from flowlog.broker.raft.quorum import ReplicaProgress
 
 API_KEY: Final = 55
 VERSIONS: Final = (0, 2)
@@ -77,14 +79,19 @@ def _partition(topic: str, index: int, context: RequestContext) -> Any:
             observers=tuple(_replica(row) for row in rows if not row.is_voter),
         )
     end_offset, now_ms = services.metadata.offset, services.clock.now_ms()
-    directory_id = _directory(services.directory_id)
-    alone = ReplicaProgress(services.node_id, True, end_offset, now_ms, now_ms, directory_id)
+    alone = m.ReplicaState(
+        replica_id=services.node_id,
+        replica_directory_id=_directory(services.directory_id),
+        log_end_offset=end_offset,
+        last_fetch_timestamp=now_ms,
+        last_caught_up_timestamp=now_ms,
+    )
     return m.PartitionData(
         partition_index=index,
         leader_id=services.node_id,
         leader_epoch=services.controller.leader_epoch,
         high_watermark=end_offset,
-        current_voters=(_replica(alone),),
+        current_voters=(alone,),
     )
 
 

@@ -5,24 +5,26 @@ from followers (KIP-392), v12 divergence (KIP-595), v13 topic ids, v16 leader hi
 the other versions from 15 on concern followers.
 Byte limits are soft: the first batch of the first partition that has data comes whole (KIP-74).
 A session names its partitions once and is answered with what changed (`FetchSession`).
-A client that asks again for what it was just given may be unable to read it, and some say nothing
-of that: the batch is checked then, and a bad one answered with an error.
+Some clients silently refetch a batch that they cannot decode. So a batch that is fetched twice is
+checked, and a corrupt one gets an error.
 Source: FetchRequest.json in apache/kafka.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple, cast
 
+import msgspec
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.broker.handlers.common.context import Body, RequestContext
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
+from flowlog.broker.handlers.common.parked import ParkedFetch
 from flowlog.broker.handlers.common.replica_fetch import (
     fetch_for_follower,
     fetch_metadata,
@@ -30,7 +32,7 @@ from flowlog.broker.handlers.common.replica_fetch import (
     leader_endpoint,
 )
 from flowlog.broker.replication.fetch_sessions import NO_SESSION, FetchSession
-from flowlog.broker.replication.partition import READ_COMMITTED, FetchWaiter, Partition
+from flowlog.broker.replication.partition import READ_COMMITTED, Partition
 from flowlog.broker.storage.log_reader import NO_LIMIT
 from flowlog.broker.storage.segment.lookup import RangeCheck
 from flowlog.broker.storage.stored_records import StoredRecords
@@ -57,13 +59,13 @@ LEADER_HINTS_SINCE: Final = 16
 CHECK_MAX_BYTES: Final = 256 * 1024
 """More than this is checked in a thread before it is served: a millisecond or two of small batches."""
 READ_ALWAYS_BYTES: Final = 16 * 1024
-"""So little of a partition is read at once, however much the response holds already."""
+"""Up to this much of a partition is read into memory, however large the response is."""
 
 read_request = read_fetch_request
 
 
-class Given(NamedTuple):
-    """Records for the client: what was asked for, and the row that has them."""
+class Served(NamedTuple):
+    """One partition's records in a response, with their fetch offset and row."""
 
     partition: Partition
     offset: int
@@ -71,21 +73,20 @@ class Given(NamedTuple):
     row: FetchPartitionResult
 
 
-@dataclass(slots=True)
-class Fetched:
-    """What one look at the partitions gave."""
+class Fetched(msgspec.Struct):
+    """The result of reading the partitions once."""
 
     error_code: int = 0
     session_id: int = NO_SESSION
-    topics: list[FetchTopicResult] = field(default_factory=list)
-    partitions: list[Partition] = field(default_factory=list)
+    topics: list[FetchTopicResult] = msgspec.field(default_factory=list)
+    partitions: list[Partition] = msgspec.field(default_factory=list)
     size_bytes: int = 0
     is_urgent: bool = False  # an error or a divergence: no use in waiting for records
-    to_check: list[tuple[Partition, RangeCheck]] = field(default_factory=list)
+    to_check: list[tuple[Partition, RangeCheck]] = msgspec.field(default_factory=list)
     """What was left out because its checksums take too long to verify on the event loop."""
-    given: list[Given] = field(default_factory=list)
+    served: list[Served] = msgspec.field(default_factory=list)
     endpoints: Sequence[NodeEndpoint] = ()
-    """Where the leaders listen that the rows name."""
+    """The endpoints of the leaders that the rows name."""
 
 
 def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitable[Fetched]:
@@ -99,10 +100,10 @@ def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitabl
         return Fetched(error_code=error.error_code)
     if session is not None:
         request.topics = session.topics()
-    fetched = _look(request, context, check_max_bytes=CHECK_MAX_BYTES)
+    fetched = _read_partitions(request, context, check_max_bytes=CHECK_MAX_BYTES)
     if fetched.to_check:
         return _check_first(request, context, fetched, session)
-    return _answer(request, context, fetched, session)
+    return _respond_or_park(request, context, fetched, session)
 
 
 async def _metadata_for_node(request: FetchRequest, context: RequestContext) -> Fetched:
@@ -119,30 +120,25 @@ async def _check_first(
     fetched: Fetched,
     session: FetchSession | None,
 ) -> Fetched:
-    """Have checksums verified in a thread, and look again."""
+    """Verify checksums in a thread, and read again."""
     for partition, check in fetched.to_check:
-        with suppress(KafkaError, OSError):  # The next look says so in its row.
+        with suppress(KafkaError, OSError):  # The next read reports it.
             await partition.log.reader.run_check(check)
-    answer = _answer(request, context, _look(request, context), session)
+    answer = _respond_or_park(request, context, _read_partitions(request, context), session)
     return answer if isinstance(answer, Fetched) else await answer
 
 
-def _answer(
+def _respond_or_park(
     request: FetchRequest,
     context: RequestContext,
     fetched: Fetched,
     session: FetchSession | None,
 ) -> Fetched | Awaitable[Fetched]:
     if _is_enough(fetched, request):
-        return _told(fetched, session, context)
-    # Watch before anything else is served: a produce in between must wake this fetch.
-    waiter = FetchWaiter(
-        request.min_bytes - fetched.size_bytes,
-        reads_committed=request.isolation_level == READ_COMMITTED,
-    )
-    for partition in fetched.partitions:
-        partition.watch(waiter)
-    return _wait(request, context, fetched, waiter, session)
+        return _respond(fetched, session, context)
+    if fetched.served:  # Too few bytes. They may be a repeated batch, which is checked in a thread.
+        return _respond_later(_park(request, context, fetched, lambda read: read), session, context)
+    return _park(request, context, fetched, partial(_respond_with_new, session, context))
 
 
 def write_response(version: int, fetched: Fetched) -> Body:
@@ -156,30 +152,30 @@ def write_response(version: int, fetched: Fetched) -> Body:
     return cast(Body, body)
 
 
-def _told(
+def _respond(
     fetched: Fetched, session: FetchSession | None, context: RequestContext
 ) -> Fetched | Awaitable[Fetched]:
-    """What of it the client is to be told."""
+    """Build the response. A batch that the client fetches for the second time is checked first."""
     last = context.client.fetched
     again = []
-    for given in fetched.given:
-        before = last.get(given.partition)
-        if before == given.offset:
-            again.append(given)
-        elif before != ~given.offset:
-            last[given.partition] = given.offset
+    for served in fetched.served:
+        before = last.get(served.partition)
+        if before == served.offset:
+            again.append(served)
+        elif before != ~served.offset:
+            last[served.partition] = served.offset
     if again:
-        return _check_again(again, fetched, session, context)
+        return _check_repeated(again, fetched, session, context)
     return _changes(fetched, session)
 
 
-async def _check_again(
-    again: list[Given],
+async def _check_repeated(
+    again: list[Served],
     fetched: Fetched,
     session: FetchSession | None,
     context: RequestContext,
 ) -> Fetched:
-    """Answer with an error where a client does not get on because it cannot."""
+    """Decode the repeated batches, and return an error for those that are corrupt."""
     for partition, offset, records, row in again:
         try:
             if isinstance(records, StoredRecords):
@@ -210,26 +206,45 @@ def _is_enough(fetched: Fetched, request: FetchRequest) -> bool:
     )
 
 
-async def _wait(
+def _park(
     request: FetchRequest,
     context: RequestContext,
     fetched: Fetched,
-    waiter: FetchWaiter,
-    session: FetchSession | None,
+    respond: Callable[[Fetched], Fetched],
+) -> ParkedFetch[Fetched]:
+    """Read again once enough bytes have arrived, or after the client's longest wait."""
+    client = context.client
+
+    def answer() -> Fetched:
+        client.waiter = None
+        return Fetched() if client.is_gone else respond(_read_partitions(request, context))
+
+    wait_ms = min(request.max_wait_ms, context.services.fetch_max_wait_ms)
+    client.waiter = parked = ParkedFetch(fetched.partitions, answer, timeout_ms=wait_ms)
+    parked.watch(
+        request.min_bytes - fetched.size_bytes,
+        reads_committed=request.isolation_level == READ_COMMITTED,
+    )
+    return parked
+
+
+def _respond_with_new(
+    session: FetchSession | None, context: RequestContext, fetched: Fetched
 ) -> Fetched:
-    """Park until enough bytes have come in, at the latest for the client's longest wait."""
-    try:
-        await context.wait(waiter, request.max_wait_ms)
-    finally:
-        for partition in fetched.partitions:
-            partition.unwatch(waiter)
-    if context.client.is_gone:
-        return Fetched()
-    told = _told(_look(request, context), session, context)
-    return told if isinstance(told, Fetched) else await told
+    """`_respond` for records that arrived during the wait, and so are not repeated."""
+    for served in fetched.served:
+        context.client.fetched[served.partition] = served.offset
+    return _changes(fetched, session)
 
 
-def _look(
+async def _respond_later(
+    parked: Awaitable[Fetched], session: FetchSession | None, context: RequestContext
+) -> Fetched:
+    response = _respond(await parked, session, context)
+    return response if isinstance(response, Fetched) else await response
+
+
+def _read_partitions(
     request: FetchRequest, context: RequestContext, *, check_max_bytes: int = NO_LIMIT
 ) -> Fetched:
     """Read what is there now, within the byte limits.
@@ -344,7 +359,7 @@ def _read(
     if request.isolation_level == READ_COMMITTED:
         row.aborted_transactions = partition.aborted_transactions(wanted.fetch_offset, records)
     if records:
-        fetched.given.append(Given(partition, wanted.fetch_offset, records, row))
+        fetched.served.append(Served(partition, wanted.fetch_offset, records, row))
         fetched.size_bytes += len(records)
 
 

@@ -114,14 +114,14 @@ async def _handle_transactional(
     request: ProduceRequest, transactional_id: str, context: RequestContext
 ) -> Results | None:
     """As `handle`, after the coordinator said which batches are part of the transaction."""
-    admitting = BatchVerification(context.services.transaction_gate, context.version)
+    verifier = BatchVerification(context.services.transaction_gate, context.version)
     for topic in request.topics:
         for index, records in topic.partitions:
             with suppress(KafkaError):  # Its append will tell.
                 partition = _find(topic, index, request, context)
                 if records is not None:
-                    admitting.add((topic.name or topic.topic_id, index), partition, records)
-    admissions = await admitting.ask(transactional_id)
+                    verifier.add((topic.name or topic.topic_id, index), partition, records)
+    admissions = await verifier.ask(transactional_id)
     uncommitted: list[Appended] = []
     deferred: list[Deferred] = []
     results = [

@@ -14,8 +14,7 @@ from typing import Final
 import anyio
 import msgspec
 
-from flowlog.broker.storage.compaction.job import CleanedGroup, CleaningJob
-from flowlog.broker.storage.compaction.worker import JobEnd
+from flowlog.broker.storage.compaction.job import CleanedGroup, CleaningJob, JobEnd
 from flowlog.errors import FlowlogError
 
 WORKER: Final = "flowlog.broker.storage.compaction.worker"

@@ -11,15 +11,15 @@ import signal
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-import cramjam
 from anyio import to_thread
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.storage.files.environment import StorageEnvironment
 from flowlog.broker.storage.files.file_system import Buffer
 from flowlog.errors import KafkaError
+from flowlog.lazy import LazyModule
 from flowlog.records import compression
 from flowlog.records.batch import (
     NO_TIMESTAMP,
@@ -34,6 +34,11 @@ from flowlog.records.rewriting import conform
 
 from .log_config import LogConfig
 
+if TYPE_CHECKING:
+    import cramjam
+else:
+    cramjam = LazyModule("cramjam")
+
 CHUNK_BYTES: Final = 64 * 1024
 WINDOW_MAX_BYTES: Final = 8 * 1024 * 1024
 """The zstd window that RFC 8878 asks every decoder to support, enough for levels up to 19."""
@@ -43,11 +48,6 @@ WIDE_WINDOW_CONTENT_MAX_BYTES: Final = 16 * 1024 * 1024
 Chunks = Generator[bytes | bytearray, None, None]
 
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
-_EXPAND_INTO: Final = {
-    Codec.GZIP: cramjam.gzip.decompress_into,
-    Codec.LZ4: cramjam.lz4.decompress_into,
-    Codec.ZSTD: cramjam.zstd.decompress_into,
-}
 
 
 def expanded(codec: Codec, data: memoryview, *, max_bytes: int) -> Chunks:
@@ -109,7 +109,7 @@ def _write_expanded(
     # The reader may close the pipe early, and SIGPIPE kills a process that does not ignore it.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGPIPE})
     try:
-        _EXPAND_INTO[codec](data, pipe)
+        getattr(cramjam, codec.name.lower()).decompress_into(data, pipe)
     except cramjam.DecompressionError as error:
         errors.append(CorruptBatchError(f"{codec.name.lower()}: {error}"))
 

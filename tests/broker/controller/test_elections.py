@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import fields
 from uuid import UUID
 
 from hypothesis import HealthCheck, settings
@@ -16,6 +15,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
+from msgspec import structs
 
 from flowlog.broker.controller.brokers import Heartbeat, decide_heartbeat, fence
 from flowlog.broker.controller.image import (
@@ -100,7 +100,7 @@ class Elections(RuleBasedStateMachine):
                     "eligible_leader_replicas": "elr",
                     "leader_recovery_state": "recovery_state",
                 }
-                for field in fields(record)[2:]:
+                for field in structs.fields(record)[2:]:
                     value = getattr(record, field.name)
                     if value is not None and field.name != "leader":
                         assert value != getattr(now, names.get(field.name, field.name)), record

@@ -8,6 +8,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from flowlog.broker.controller.image import (
     DELETED_NAMES_MAX,
@@ -80,7 +81,9 @@ topic_records = st.one_of(
     st.builds(TopicRecord, names, ids),
     st.builds(RemoveTopicRecord, ids),
     st.builds(
-        lambda topic_id, index: replace(partition(index), topic_id=topic_id), ids, st.integers(0, 2)
+        lambda topic_id, index: structs.replace(partition(index), topic_id=topic_id),
+        ids,
+        st.integers(0, 2),
     ),
     st.builds(
         ConfigRecord,

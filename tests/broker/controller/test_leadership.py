@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from uuid import UUID, uuid4
 
 import pytest
 from kio.schema.errors import ErrorCode
+from msgspec import structs
 
 from flowlog.broker.controller.brokers import (
     Heartbeat,
@@ -211,7 +211,9 @@ def test_many_partitions_go_back_to_their_first_replicas_step_by_step() -> None:
     lost = PartitionRecord(
         partition_id=0, topic_id=TOPIC, replicas=(2, 1), isr=(2, 1), leader=1, leader_epoch=0
     )
-    apply(image, [replace(lost, partition_id=index) for index in range(PREFERRED_AT_ONCE + 3)])
+    apply(
+        image, [structs.replace(lost, partition_id=index) for index in range(PREFERRED_AT_ONCE + 3)]
+    )
     steps = []
     while records := prefer_first_replicas(image):
         apply(image, records)

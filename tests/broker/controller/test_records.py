@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from dataclasses import fields
 from typing import Any, get_type_hints
 from uuid import UUID
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from flowlog.broker.controller.record_fields import INT8, Tagged, array
 from flowlog.broker.controller.records import (
@@ -132,7 +132,7 @@ def _values(hint: Any) -> st.SearchStrategy[Any]:
 def _records(record: type[MetadataRecord]) -> st.SearchStrategy[MetadataRecord]:
     hints, plain = get_type_hints(record, include_extras=True), get_type_hints(record)
     values = {}
-    for field in fields(record):
+    for field in structs.fields(record):
         strategy = _values(plain[field.name])
         tags = [one for one in hints[field.name].__metadata__ if isinstance(one, Tagged)]
         if tags and tags[0].absent is not None and field.default is None:

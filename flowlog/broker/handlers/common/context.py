@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from flowlog.broker.controller.producer_ids import ProducerIds
     from flowlog.broker.groups.coordinator import GroupCoordinator
     from flowlog.broker.replication.fetch_sessions import FetchSessions
-    from flowlog.broker.replication.partition import FetchWaiter, Partition
+    from flowlog.broker.replication.partition import FetchWaiter, Partition, Watcher
     from flowlog.broker.replication.partitions import Partitions
     from flowlog.broker.request_memory import RequestMemory
     from flowlog.broker.share_partitions.partitions import SharePartitions
@@ -130,7 +130,7 @@ class Client:
     software: str = "unknown"
     fetched: dict[Partition, int] = field(default_factory=dict)
     """The last fetch offset in each partition; its complement once that batch was checked."""
-    waiter: FetchWaiter | None = None
+    waiter: Watcher | None = None
     """Set while the current request waits for records."""
     is_gone: bool = False
 
@@ -139,6 +139,7 @@ class Client:
         self.is_gone = True
         if self.waiter is not None:
             self.waiter.wake()
+            self.waiter = None
 
 
 @dataclass(slots=True, frozen=True)

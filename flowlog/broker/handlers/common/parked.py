@@ -74,6 +74,27 @@ class Parked(Generic[R]):
         return self.answer()
 
 
+class ParkedFetch(Parked[R]):
+    """A consumer's fetch: due once enough bytes are readable, or a partition has moved."""
+
+    __slots__ = ("_missing_bytes", "reads_committed")
+
+    def watch(self, missing_bytes: int, *, reads_committed: bool) -> None:
+        """With `reads_committed`, only records below the last stable offset count."""
+        self._missing_bytes = missing_bytes
+        self.reads_committed = reads_committed
+        for partition in self._partitions:
+            partition.watch(self)
+
+    def on_readable(self, size_bytes: int) -> None:
+        self._missing_bytes -= size_bytes
+        if self._missing_bytes <= 0:
+            self.end_wait()
+
+    def wake(self) -> None:
+        self.end_wait()
+
+
 class ParkedWaiter:
     """Waits for one parked request after the other. They share a timer, because few time out."""
 

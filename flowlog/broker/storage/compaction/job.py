@@ -64,3 +64,10 @@ class CleanedGroup(msgspec.Struct, frozen=True):
     aborted_count: int
     cleaned_end_offset: int
     """Up to here (exclusive) each key has one value, once this group is swapped in."""
+
+
+class JobEnd(msgspec.Struct, frozen=True):
+    """Sent after the last group of a job; `error` is empty on success."""
+
+    error: str = ""
+    is_end: bool = True

@@ -19,17 +19,10 @@ from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.records.batch import CorruptBatchError, DecompressedTooLargeError
 
 from .cleaning import clean
-from .job import CleaningJob
+from .job import CleaningJob, JobEnd
 
 NICENESS: Final = 5
 LONGEST_SLEEP_S: Final = 1.0
-
-
-class JobEnd(msgspec.Struct, frozen=True):
-    """Sent after the last group of a job; `error` is empty on success."""
-
-    error: str = ""
-    is_end: bool = True
 
 
 class ParentGoneError(Exception):
