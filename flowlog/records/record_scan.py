@@ -69,6 +69,9 @@ def check_first_records(data: Buffer, position: int, count: int) -> int:
         if size < 0x80:
             size = (size >> 1) ^ -(size & 1)
             position += 1
+        elif position + 1 < len(data) and (high := data[position + 1]) < 0x80:
+            size = (high << 6 | size >> 1 & 0x3F) ^ -(size & 1)
+            position += 2
         else:
             size, position = read_varint(data, position)
         if size <= 0:

@@ -236,7 +236,7 @@ def write_produce_response(
     return out
 
 
-@lru_cache(maxsize=128)
+@lru_cache(maxsize=512)
 def _topic_start(version: int, name: str | None, topic_id: UUID | None, row_count: int) -> bytes:
     """The bytes before a topic's rows."""
     out = bytearray()

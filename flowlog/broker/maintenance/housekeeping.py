@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 from collections.abc import Awaitable, Callable, Set
 from functools import partial
@@ -25,6 +26,7 @@ FLUSH_CHECK_MS: Final = 1000
 NOTE_INTERVAL_MS: Final = 1000
 FILES_CHECKED_AT_ONCE: Final = 200
 MEMORY_CHECK_MS: Final = 1000
+DELETED_LOGS_MAX: Final = 200
 
 
 class Housekeeping:
@@ -45,6 +47,7 @@ class Housekeeping:
         self._request_memory = request_memory
         self._clock = clock
         self._unchecked: list[PartitionLog] = []
+        self._deleted_count = 0
         self._is_ahead: bool | None = None
         """Whether the clock jumped ahead and is not trusted yet; None before the first check."""
 
@@ -70,6 +73,7 @@ class Housekeeping:
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_by_time)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_sealed)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_request_memory)
+            tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_deleted_logs)
             if idle_ms > 0:
                 tasks.start_soon(self._every, max(idle_ms // 10, 100), self._close_idle)
 
@@ -166,6 +170,14 @@ class Housekeeping:
             now_ms = self._clock.monotonic_ms()
             for connection in tuple(self._connections):
                 connection.close_if_slow_to_send(now_ms)
+
+    async def _free_deleted_logs(self) -> None:
+        """A log and its reader form a reference cycle, and the collector rarely runs by itself."""
+        deleted_count = self._node.directory.deleted_count
+        if deleted_count - self._deleted_count > DELETED_LOGS_MAX:
+            self._deleted_count = deleted_count
+            self._unchecked.clear()
+            gc.collect()
 
     async def _close_idle(self) -> None:
         idle_ms = self._node.config.integer("connections.max.idle.ms")

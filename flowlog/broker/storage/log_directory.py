@@ -8,7 +8,7 @@ import os
 import shlex
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -311,7 +311,7 @@ class LogDirectory:
         return self._adopt(log)
 
     def _make_directory(self, path: str, identity: PartitionMetadata) -> None:
-        if not self.files.exists(path):
+        with suppress(FileExistsError):
             self.files.make_dir(path)
         write_file(self.files, f"{path}/{PARTITION_METADATA}", encode_partition_metadata(identity))
         key = identity.topic_id, identity.partition
@@ -323,10 +323,13 @@ class LogDirectory:
 
     def _adopt(self, log: PartitionLog) -> PartitionLog:
         key = log.topic_id, log.partition
-        log.before_truncation = partial(self._note_cut, key)
-        log.before_removal = partial(self._written.forget, log)
+        log.before_truncation = self._before_truncation
+        log.before_removal = self._written.forget
         self._logs[key] = log
         return log
+
+    def _before_truncation(self, log: PartitionLog) -> None:
+        self._note_cut((log.topic_id, log.partition))
 
     def _note_cut(self, key: df.LogKey) -> None:
         """Rewrite checkpoints whose offsets for this log are too high. Raises StorageError."""

@@ -69,6 +69,7 @@ class LogManager:
         self.cluster_id = first.cluster_id
         self.directory_id = first.directory_id
         self.reserved = first.reserved
+        self.deleted_count = 0
 
     def _note_created(self, directory: LogDirectory, key: df.LogKey) -> None:
         if (log := directory.get(*key)) is not None:
@@ -269,6 +270,7 @@ class LogManager:
         for directory in self._directories:
             if directory.has(topic_id, partition):
                 directory.delete(topic_id, partition)
+                self.deleted_count += 1
         self._places.lost.pop((topic_id, partition), None)
 
     def strays(self) -> dict[df.LogKey, StrayLog]:

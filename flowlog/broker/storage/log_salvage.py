@@ -54,7 +54,7 @@ def remove_damage(log: PartitionLog) -> list[DamagedRange]:
     if log.segments.active.damaged:
         log.roll()
     log.flush()
-    log.before_truncation()  # Above the recovery point a gap counts as a loss.
+    log.before_truncation(log)  # Above the recovery point a gap counts as a loss.
     try:
         for segment in list(log.segments):
             if segment.damaged:

@@ -122,9 +122,9 @@ class PartitionLog:
         """For replication: read at start, written with the other checkpoints."""
         self.cleaned_to = 0
         """Exclusive: what lies below was compacted; kept in `cleaner-offset-checkpoint`."""
-        self.before_truncation: Callable[[], None] = _nothing
+        self.before_truncation: Callable[[PartitionLog], None] = _nothing
         """Set by the log directory: makes recovery point and log start durable before a cut."""
-        self.before_removal: Callable[[], None] = _nothing
+        self.before_removal: Callable[[PartitionLog], None] = _nothing
         """Set by the log directory: called before the log's files are removed or truncated."""
         self.is_closed = False
         """Closed or deleted: further use raises instead of touching the files."""
@@ -554,7 +554,7 @@ class PartitionLog:
         assert self.recovery_point <= offset, (self, self.recovery_point, offset)
         segment = self.segments.active
         self.flusher.lower(offset)
-        self.before_removal()
+        self.before_removal(self)
         try:
             batch = find_batch(segment, offset)
             assert batch is not None, (self, offset)
@@ -598,8 +598,8 @@ class PartitionLog:
         self.flusher.lower(end_offset)
         self.cleaned_to = min(self.cleaned_to, end_offset)
         self.log_start_offset = log_start_offset
-        self.before_removal()
-        self.before_truncation()
+        self.before_removal(self)
+        self.before_truncation(self)
 
     def _after_cut(self, end_offset: int) -> None:
         """Update derived state to the log's new end, and sync it."""
@@ -672,7 +672,7 @@ class PartitionLog:
         if count == len(self.segments):
             self.roll()
         self.delete_records_before(self.segments[count].base_offset)
-        self.before_removal()
+        self.before_removal(self)
         removed = self.segments.remove_first(count)
         self.flusher.note_removed(removed)
         for segment in removed:
@@ -795,5 +795,5 @@ def _facts(segment: LogSegment) -> SegmentFacts:
     )
 
 
-def _nothing() -> None:
+def _nothing(_: PartitionLog) -> None:
     """The default callback, for a log without a log directory."""

@@ -59,7 +59,7 @@ def swap_in(log: PartitionLog, group: CleanedGroup) -> bool:
 
 def _swap(log: PartitionLog, old: list[LogSegment], group: CleanedGroup) -> LogSegment:
     """Swap the files and return the new segment."""
-    log.before_removal()
+    log.before_removal(log)
     files = log.environment.files
     path = old[0].path
     files.rename(path(LOG) + CLEANED, path(LOG) + SWAP)

@@ -160,7 +160,7 @@ class LogErrors:
     def __init__(self, log_name: str, health: DirectoryHealth) -> None:
         self._log_name = log_name
         self._health = health
-        self._reported: set[str] = set()
+        self._reported: tuple[str, ...] = ()
 
     def translate(self, action: str, error: Exception) -> Exception:
         """The error to raise for one of DISK_ERRORS: StorageError, or KafkaError for bad bytes."""
@@ -168,7 +168,7 @@ class LogErrors:
             return self._health.storage_error(f"{action} {self._log_name}", error)
         damage = str(error)
         if damage not in self._reported and len(self._reported) < DAMAGES_REPORTED_MAX:
-            self._reported.add(damage)
+            self._reported += (damage,)
             logger.error("storage.damage: %s %s: %s", action, self._log_name, damage)
         return KafkaError(ErrorCode.corrupt_message, f"{action} {self._log_name}: {damage}")
 

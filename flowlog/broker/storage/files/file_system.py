@@ -156,7 +156,8 @@ def write_file(files: FileSystem, path: str, data: bytes) -> None:
     """Create a file or overwrite it; durable only once it and its directory are synced."""
     file = files.open(path, create=True)
     try:
-        file.truncate(0)
+        if file.size_bytes():  # After a truncation, ext4 starts writing to the disk on close.
+            file.truncate(0)
         file.pwrite(data, 0)
     finally:
         file.close()
