@@ -72,9 +72,10 @@ class LogPlaces:
 
     def _read_new(self) -> bytes:
         try:
-            return read_file(self._files, f"{self._path}{df.NEW_SUFFIX}")
+            data = read_file(self._files, f"{self._path}{df.NEW_SUFFIX}")
         except FileNotFoundError:
             return b""
+        return data[: data.rfind(b"\n") + 1]  # The next entry overwrites a torn one.
 
     # Starting
 
@@ -201,8 +202,10 @@ class LogPlaces:
     def add(self, log: PartitionLog, directory_id: str, *, is_durable: bool = False) -> None:
         """Record that a log got its folder, or that flushed data is about to be truncated.
 
+        An entry that replaces another is always synced: the old one would make this log a stray.
         If the disk is full, the next checkpoint records it.
         """
+        is_durable = is_durable or self.place_of((log.topic_id, log.partition)) is not None
         words = (
             encode_topic_id(log.topic_id),
             log.partition,
@@ -257,7 +260,7 @@ class LogPlaces:
         self._places = self._begun
         if self._begun_new:
             self._new = self._new[self._begun_new :]
-            write_file(self._files, f"{self._path}{df.NEW_SUFFIX}", self._new)
+            replace_file(self._files, f"{self._path}{df.NEW_SUFFIX}", self._new)
 
 
 def report_missing_folder(files: FileSystem, name: str, directory: str, key: df.LogKey) -> None:
@@ -290,7 +293,8 @@ def _decode_lines(data: bytes, *, boot_id: str | None = None) -> Places:
     places: Places = {}
     for line in data.decode("ascii", "replace").split("\n")[:-1]:
         with suppress(ValueError):
-            topic_id, partition, directory_id, *rest = line.split(" ")
+            # A power cut leaves zeros in place of lost bytes: what precedes them is torn.
+            topic_id, partition, directory_id, *rest = line.rpartition("\0")[2].split(" ")
             if boot_id is not None and (not boot_id or rest[:1] != [boot_id]):
                 continue
             decode_topic_id(directory_id)
