@@ -136,18 +136,19 @@ def decide_registration(
     records: list[MetadataRecord] = []
     if not is_same:
         is_unclean = before is None or wish.previous_epoch != before.epoch
-        is_emptied = before is not None and not set(before.directories) & set(wish.directories)
+        is_emptied = before is None or not set(before.directories) & set(wish.directories)
         records += leave_all(image, wish.node_id, is_unclean=is_unclean, is_emptied=is_emptied)
-    epoch = before.epoch if before is not None and is_same else image.offset
+    amended = before if is_same else None
     records.append(
         RegisterBrokerRecord(
             broker_id=wish.node_id,
             incarnation_id=wish.incarnation_id,
-            broker_epoch=epoch,
+            broker_epoch=amended.epoch if amended else image.offset,
             end_points=wish.endpoints,
             features=wish.features,
             rack=wish.rack,
-            fenced=True,
+            fenced=amended is None or amended.is_fenced,
+            in_controlled_shutdown=amended is not None and amended.is_in_controlled_shutdown,
             log_dirs=tuple(sorted(wish.directories)),
         )
     )
@@ -186,6 +187,8 @@ def _check_registration(image: MetadataImage, wish: Registration) -> None:
 def decide_unregistration(image: MetadataImage, *, node_id: int) -> list[MetadataRecord]:
     """The records that unregister a broker. Its replicas stay listed until reassigned.
 
+    It is no longer an eligible leader, so elections stop waiting for it.
+
     Raises:
         KafkaError: BROKER_ID_NOT_REGISTERED, or INVALID_REQUEST: it is alive.
     """
@@ -194,7 +197,10 @@ def decide_unregistration(image: MetadataImage, *, node_id: int) -> list[Metadat
         raise KafkaError(ErrorCode.broker_id_not_registered, f"no broker {node_id}")
     if not broker.is_fenced:
         raise KafkaError(ErrorCode.invalid_request, f"broker {node_id} is alive: stop it first")
-    return [*leave_all(image, node_id), UnregisterBrokerRecord(node_id, broker.epoch)]
+    return [
+        *leave_all(image, node_id, is_unclean=True),
+        UnregisterBrokerRecord(node_id, broker.epoch),
+    ]
 
 
 def decide_heartbeat(

@@ -245,7 +245,11 @@ def leave_all(
 
     lost = (node_id,) if is_unclean else ()
     for topic, partition in _with(image, node_id):
-        if node_id not in partition.isr and not (is_unclean and node_id in partition.elr):
+        if not (
+            node_id in partition.isr
+            or (is_unclean and node_id in partition.elr)
+            or (is_emptied and node_id in partition.last_known_elr)
+        ):
             continue
         isr = [node for node in partition.isr if node != node_id]
         known = partition
@@ -338,13 +342,15 @@ def lead_with_longest(
     if not here or (len(here) < len(found.last_known_elr) and not has_waited):
         return None
     leader = max(here, key=ends.__getitem__)
+    # Until the leader can commit, the others stay candidates, in case it crashes again.
+    commits_alone = rules_of(image, image.topics_by_id[topic_id].name).min_isr == 1
     return PartitionChangeRecord(
         index,
         topic_id,
         isr=(leader,),
         leader=leader,
         leader_recovery_state=_if_new(RECOVERING, found.recovery_state),
-        last_known_elr=(),
+        last_known_elr=() if commits_alone else tuple(node for node in here if node != leader),
     )
 
 

@@ -140,7 +140,7 @@ def test_after_a_crash_of_all_the_longest_log_leads() -> None:
     assert record is not None
     apply(image, [record])
     partition = image.topics["t"].partitions[0]
-    assert (partition.leader, partition.isr, partition.last_known_elr) == (2, (2,), ())
+    assert (partition.leader, partition.isr, partition.last_known_elr) == (2, (2,), (3,))
     assert headless(image) == []
 
 
@@ -313,3 +313,11 @@ def test_a_replica_on_a_disk_that_its_broker_does_not_have_is_not_in_sync() -> N
     partition = image.topics["t"].partitions[0]
     assert (partition.leader, partition.isr) == (2, (2, 3))
     assert partition.directories[0] == UUID(int=1 << 90)
+
+
+def test_a_late_duplicate_of_a_registration_does_not_fence_its_broker() -> None:
+    """It would keep its partitions, and nobody would watch its heartbeats."""
+    image = cluster()
+    again = wish(1, incarnation_id=image.brokers[1].incarnation_id)
+    apply(image, decide_registration(image, again, is_live=True))
+    assert not image.brokers[1].is_fenced
