@@ -151,16 +151,19 @@ class Quorum:
         group_commit: GroupCommit,
         clock: Clock,
         remember_voters: Callable[[str], None] = lambda _: None,
+        bootstrap: Sequence[Address] = (),
     ) -> None:
         """`voters` is the static list, used until the log has a voters record.
 
         After `snapshot_bytes` of new records, a snapshot replaces older ones. `remember_voters` is
-        called with the voters from the log, formatted as a static list.
+        called with the voters from the log, formatted as a static list. `bootstrap`: more nodes to
+        ask for the leader, in case the voters have moved.
         """
         self.node_id = node_id = me.node_id
         self.address: Address | None = None
         """Where this node is reached, once it listens."""
         self._fixed = dict(voters)
+        self._bootstrap = bootstrap
         self._named: dict[int, Address] = {}
         """Leader addresses as reported by other nodes; the voter set may be stale."""
         self._remember_voters = remember_voters
@@ -326,6 +329,8 @@ class Quorum:
                 await self._apply(follower)
         finally:
             self._tasks = None
+            self.machine.resign(self._now_ms())  # Ends the writes that wait for their commit.
+            self._note_change()
             self._peers.close()
             self._fetching.close()
 
@@ -371,6 +376,7 @@ class Quorum:
 
     def _write_leader_change(self) -> None:
         """Write the epoch's first record; committing it commits those of all earlier epochs."""
+        self.machine.epoch_start_offset = self.log.log_end_offset  # It sees only flushed records.
         voters = tuple(self.machine.voters)
         change = LeaderChange(self.node_id, voters, voters)
         self._write(control_batch([change], timestamp_ms=self._clock.now_ms()))
@@ -482,7 +488,8 @@ class Quorum:
     def _others(self) -> list[Address]:
         """Nodes that may know who leads; the list in the log may have old addresses."""
         known = chain(self.addresses.items(), self._fixed.items(), self._named.items())
-        return [address for node_id, address in known if node_id != self.node_id]
+        others = [address for node_id, address in known if node_id != self.node_id]
+        return [*others, *self._bootstrap]
 
     async def _fetch(self, peer: Peer) -> bool:
         """Fetch once; return whether to fetch again immediately."""
@@ -702,8 +709,13 @@ class Quorum:
             raise KafkaError(ErrorCode.not_controller)
         epoch, now_ms = self.machine.epoch, self._clock.now_ms()
         values = [Record(None, encode_record(record), timestamp_ms=now_ms) for record in records]
-        end_offset = self._write(build_batch(values))
-        await self._flush()
+        try:
+            end_offset = self._write(build_batch(values))
+            await self._flush()
+        except StorageError:
+            if not self.machine.is_alone:
+                self.resign()  # A controller that cannot write would elect no partition leaders.
+            raise
         # Under a later leader other records may have these offsets.
         while self.applied < end_offset or self.machine.epoch != epoch:
             if self.machine.epoch != epoch or not self.machine.is_leader:
