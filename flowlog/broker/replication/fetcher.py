@@ -279,5 +279,9 @@ class ReplicaFetcher:
         row = response.topics[0].partitions[0]
         if row.error_code:
             raise KafkaError(ErrorCode(row.error_code))
+        if followed.leader_epoch != partition.current_leader_epoch or (
+            self._partitions.followed.get((followed.topic_id, followed.index)) is not followed
+        ):
+            raise KafkaError(ErrorCode.fenced_leader_epoch)  # The log may have moved on since.
         offset: int = row.offset
         return offset

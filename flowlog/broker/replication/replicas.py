@@ -149,10 +149,10 @@ class Replicas:
             return self.proposed
         wanted = {self._me}
         for node, follower in self._followers.items():
+            if follower.end_offset < leader_end and now_ms - follower.caught_up_ms > lag_max_ms:
+                continue
             if node in self.isr:
-                is_behind = follower.end_offset < leader_end
-                if not is_behind or now_ms - follower.caught_up_ms <= lag_max_ms:
-                    wanted.add(node)
+                wanted.add(node)
             elif follower.end_offset >= self.epoch_start and may_join(node, follower.broker_epoch):
                 if follower.end_offset >= high_watermark:
                     wanted.add(node)

@@ -392,3 +392,24 @@ async def test_a_partition_that_fills_a_response_is_asked_for_last(
     leader = ScriptedLeader([{0: {"records": records(0, 1)}}, {1: {"records": records(0, 1)}}])
     await copy_until_done(partitions, leader)
     assert [[row[0] for row in rows] for rows in leader.asked] == [[0, 1], [1, 0], [0, 1]]
+
+
+@pytest.mark.parametrize("latest", [0, 90])
+async def test_a_late_offset_from_a_deposed_leader_truncates_nothing(
+    partitions: Partitions, latest: int
+) -> None:
+    """Meanwhile the follower has acknowledged records to the next leader."""
+    followed = partitions.followed[CLICKS, 0]
+    leader = ScriptedLeader([{0: {"error_code": ErrorCode.offset_out_of_range}}])
+    leader.offsets = {LATEST: latest, EARLIEST: 80}
+    answer = leader.call
+
+    async def call(api_key: int, *args: Any, **options: Any) -> Any:
+        if api_key == 2 and followed.leader == 1:
+            followed.leader, followed.leader_epoch = 3, 4
+            followed.log.append_as_follower(records(0, 3, epoch=4), now_ms=1)
+        return await answer(api_key, *args, **options)
+
+    leader.call = call  # type: ignore[method-assign]
+    await copy_until_done(partitions, leader)
+    assert (followed.log.log_start_offset, followed.log.log_end_offset) == (0, 3)

@@ -149,3 +149,14 @@ def test_a_replica_that_falls_silent_before_it_joins_is_not_waited_for() -> None
     replicas = one_fetch_behind()
     assert replicas.propose(45, 25, 1_000, lag_max_ms=30, may_join=anybody) is None
     assert replicas.committed_end(45) == 45
+
+
+def test_a_stalled_follower_does_not_rejoin_because_the_high_watermark_stalls_too() -> None:
+    """Below the minimum ISR nothing commits. It would leave and join for as long as it is stalled."""
+    replicas = Replicas(1, replace(THREE, isr=(1, 2)), 0, 0)
+    replicas.on_fetch(2, 3, 3, 1)
+    assert replicas.propose(5, 3, 40, lag_max_ms=30, may_join=anybody) == {1}
+    replicas.follow(replace(THREE, isr=(1,), partition_epoch=1), 41)
+    assert replicas.propose(5, 3, 42, lag_max_ms=30, may_join=anybody) is None
+    replicas.on_fetch(2, 5, 5, 43)
+    assert replicas.propose(5, 3, 44, lag_max_ms=30, may_join=anybody) == {1, 2}
