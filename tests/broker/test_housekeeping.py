@@ -147,7 +147,9 @@ async def test_retention_does_not_believe_a_jump_of_the_clock_right_after_the_st
     log = SimpleNamespace(apply_retention=apply_retention, expire_producers=lambda now_ms: 0)
     node: Any = SimpleNamespace(
         config=BrokerConfig.from_properties({"log.retention.check.interval.ms": "1"}),
-        partitions=[SimpleNamespace(log=log, high_watermark=0)],
+        partitions=SimpleNamespace(
+            local_replicas=lambda: [SimpleNamespace(log=log, high_watermark=0)]
+        ),
         expiry=ExpiryTime(),
         directory=SimpleNamespace(note_clock_ahead=lambda **times: None),
         reserve=SimpleNamespace(keep=lambda: None),

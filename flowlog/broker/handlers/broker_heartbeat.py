@@ -42,7 +42,8 @@ async def _beat(request: Any, context: RequestContext) -> HeartbeatAnswer:
         request.broker_id,
         request.broker_epoch,
         request.current_metadata_offset,
-        request.want_fence,
+        # Apache Kafka's brokers report failed directories. Elections do not consider directories.
+        request.want_fence or bool(request.offline_log_dirs),
         request.want_shut_down,
     )
     answer = HeartbeatAnswer(False, True, False)

@@ -110,7 +110,7 @@ class Housekeeping:
 
     async def _apply_retention(self) -> None:
         now_ms = await self._expiry_ms()
-        for partition in tuple(self._node.partitions):
+        for partition in self._node.partitions.local_replicas():
             try:
                 partition.log.apply_retention(now_ms, partition.high_watermark)
             except KafkaError as error:
@@ -141,7 +141,7 @@ class Housekeeping:
 
     async def _flush_by_time(self) -> None:
         now_ms = self._clock.now_ms()
-        for partition in tuple(self._node.partitions):
+        for partition in self._node.partitions.local_replicas():
             if partition.log.flusher.take_turn(now_ms):
                 try:
                     await self._node.group_commit.flush(partition.log)
@@ -155,7 +155,7 @@ class Housekeeping:
         One log after the other: a segment may be a gigabyte, and clients need the disk too.
         """
         was_flushed = False
-        for partition in tuple(self._node.partitions):
+        for partition in self._node.partitions.local_replicas():
             if partition.log.flusher.has_sealed:
                 try:
                     await self._node.group_commit.flush_sealed(partition.log)

@@ -16,6 +16,7 @@ from anyio.lowlevel import checkpoint
 
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import Partition
+from flowlog.broker.replication.partitions import Followed
 from flowlog.broker.storage.compaction.plan import DirtyRange, find_dirty, is_due, plan_cleaning
 from flowlog.broker.storage.compaction.swap import swap_in
 from flowlog.broker.storage.partition_log import PartitionLog
@@ -31,6 +32,12 @@ logger = logging.getLogger(__name__)
 class _Candidate:
     log: PartitionLog
     dirty: DirtyRange
+    generation: int
+
+    @property
+    def is_truncated(self) -> bool:
+        """Whether the log was truncated since it was chosen, as a follower's can be."""
+        return self.log.flusher.generation != self.generation
 
 
 class LogCleaner:
@@ -71,17 +78,17 @@ class LogCleaner:
 
     async def _choose(self, done: set[PartitionLog]) -> _Candidate | None:
         best: _Candidate | None = None
-        for partition in tuple(self._node.partitions):
+        for partition in self._node.partitions.local_replicas():
             log = partition.log
             if log in done or not log.config.is_compacted:
                 continue
             dirty = self._due_range(partition)
             if dirty is not None and (best is None or _need(dirty) > _need(best.dirty)):
-                best = _Candidate(log, dirty)
+                best = _Candidate(log, dirty, log.flusher.generation)
             await checkpoint()  # requests go first
         return best
 
-    def _due_range(self, partition: Partition) -> DirtyRange | None:
+    def _due_range(self, partition: Partition | Followed) -> DirtyRange | None:
         log = partition.log
         try:
             dirty = find_dirty(log, partition.last_stable_offset, self._clock.now_ms())
@@ -101,8 +108,8 @@ class LogCleaner:
         if log.recovery_point < chosen.dirty.first_uncleanable_offset:
             await self._node.group_commit.flush(log)
         await self._node.directory.write_checkpoints()
-        if log.recovery_point < chosen.dirty.first_uncleanable_offset:
-            return  # The log was truncated meanwhile.
+        if chosen.is_truncated:
+            return
         job = plan_cleaning(
             log,
             chosen.dirty,
@@ -114,13 +121,14 @@ class LogCleaner:
         cleaned_to = log.cleaned_to
         async with aclosing(self._process.clean(job)) as groups:
             async for group in groups:
-                if not swap_in(log, group):
+                if not swap_in(log, group, is_stale=chosen.is_truncated):
                     await self._process.kill()  # The rest was planned for segments that are gone.
                     return
                 before_bytes += group.size_before_bytes
                 after_bytes += group.size_bytes
                 cleaned_to = group.cleaned_end_offset
-        log.cleaned_to = cleaned_to
+        if not chosen.is_truncated:
+            log.cleaned_to = cleaned_to
         seconds = max(1, self._clock.monotonic_ms() - started_ms) / 1000
         logger.info(
             "compacted %s up to offset %d: %.1f MB became %.1f MB in %.1f s",

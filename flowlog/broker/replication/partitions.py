@@ -97,6 +97,12 @@ class Followed:
     turn: int = 0
     """Partitions are fetched in this order, so that a backlog of some does not starve the others."""
 
+    @property
+    def last_stable_offset(self) -> int:
+        """The offset (exclusive) below which all transactions are committed or aborted."""
+        first = self.log.first_unstable_offset
+        return self.high_watermark if first is None else min(first, self.high_watermark)
+
     def advance(self, high_watermark: int) -> None:
         """Advance the high watermark over records that this replica already has."""
         self.high_watermark = high_watermark
@@ -173,6 +179,15 @@ class Partitions:
     def __iter__(self) -> Iterator[Partition]:
         for partitions in self._by_topic.values():
             yield from partitions.values()
+
+    def local_replicas(self) -> list[Partition | Followed]:
+        """Leaders and followers. Iterating over `Partitions` gives only the leaders."""
+        return [*self, *self.followed.values()]
+
+    def replicated_logs(self) -> list[PartitionLog]:
+        """The logs of followers, and of leaders that have followers."""
+        led = (one.log for one in self if one.replicas is not None)
+        return [*led, *(one.log for one in self.followed.values())]
 
     def of_topic(self, topic: str) -> Mapping[int, Partition]:
         """The topic's partitions on this broker, by index."""
@@ -463,6 +478,8 @@ class Partitions:
         for partition in dropped.values():
             if self._by_topic.get(partition.topic) is dropped:
                 del self._by_topic[partition.topic]
+            if partition.replicas is not None:
+                partition.resign()  # Its followers will never fetch the rest.
             partition.wake_all()
             self.directories.delete(topic_id, partition.index)
         for key in [key for key in self.followed if key[0] == topic_id]:

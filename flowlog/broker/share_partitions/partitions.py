@@ -42,6 +42,7 @@ async def starting_offset(partition: Partition, reset: ShareReset, now_ms: int) 
 
     Raises:
         KafkaError: CORRUPT_MESSAGE: a batch needed for the lookup cannot be read.
+            OFFSET_NOT_AVAILABLE: a new leader does not know the high watermark yet.
     """
     if reset.kind is ResetKind.EARLIEST:
         return partition.log.log_start_offset
@@ -49,6 +50,7 @@ async def starting_offset(partition: Partition, reset: ShareReset, now_ms: int) 
         found = await partition.log.reader.look_up_timestamp(now_ms - reset.duration_ms)
         if found is not None and found.offset < partition.high_watermark:
             return found.offset
+    partition.check_knows_committed()
     return partition.high_watermark
 
 

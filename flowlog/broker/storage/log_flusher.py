@@ -111,12 +111,12 @@ class LogFlusher:
     __slots__ = (
         "_epochs_version",
         "_extra_paths",
-        "_generation",
         "_is_new",
         "_last_flush_ms",
         "_log",
         "_names_changed",
         "_sealed",
+        "generation",
         "recovery_point",
     )
 
@@ -124,7 +124,7 @@ class LogFlusher:
         self.recovery_point = flushed.recovery_point
         self._log = log
         self._last_flush_ms = 0
-        self._generation = 0
+        self.generation = 0
         self._sealed: list[LogSegment] = []
         self._extra_paths: list[str] = []
         self._epochs_version = flushed.epochs_version
@@ -179,7 +179,7 @@ class LogFlusher:
 
     def lower(self, offset: int) -> None:
         """Lower the recovery point before a truncation, and invalidate running flushes."""
-        self._generation += 1
+        self.generation += 1
         self.recovery_point = min(self.recovery_point, offset)
         self._sealed = [s for s in self._sealed if s.next_offset <= offset]
 
@@ -207,7 +207,7 @@ class LogFlusher:
         active = log.segments.active
         with_active = up_to is None or up_to > active.base_offset
         end_offset = active.next_offset if with_active else active.base_offset
-        job = FlushJob(log.environment.files, end_offset, self._generation)
+        job = FlushJob(log.environment.files, end_offset, self.generation)
         try:
             self._collect(job, active, with_active=with_active)
         except OSError as error:
@@ -244,7 +244,7 @@ class LogFlusher:
         job.release()
         if job.epochs is not None:
             self._epochs_version = max(self._epochs_version, job.epochs[2])
-        if job.generation == self._generation:
+        if job.generation == self.generation:
             self.recovery_point = max(self.recovery_point, job.end_offset)
 
     def abandon(self, job: FlushJob) -> None:

@@ -17,9 +17,15 @@ from flowlog.broker.admin.topics import NewTopic
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.controller.reassignment import decide_reassignment
-from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord
+from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord, RemoveTopicRecord
 from flowlog.broker.handlers.common.context import Services
+from flowlog.broker.maintenance.housekeeping import Housekeeping
+from flowlog.broker.maintenance.log_cleaner import LogCleaner
+from flowlog.broker.node import Node
 from flowlog.broker.server import BrokerServer
+from flowlog.broker.share_partitions.partitions import starting_offset
+from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.errors import KafkaError
 from flowlog.ports import free_ports
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
@@ -28,8 +34,8 @@ from tests.broker.raw_client import API_VERSIONS, RawClient
 
 pytestmark = pytest.mark.anyio
 
-PRODUCE, FETCH = 0, 1
-BATCH = build_batch([Record(None, b"v" * 1000, (), 1)])
+PRODUCE, FETCH, BROKER_HEARTBEAT = 0, 1, 63
+BATCH = build_batch([Record(b"k", b"v" * 1000, (), 1)])
 
 
 @dataclass
@@ -39,6 +45,7 @@ class Pair:
     first: Services
     second: Services
     client: RawClient
+    second_node: Node
 
     async def create(self, name: str, *replicas: tuple[int, ...]) -> None:
         await self.first.topics.ensure(NewTopic(name, assignments=tuple(enumerate(replicas))))
@@ -85,10 +92,11 @@ async def pair(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Pair]:
                 "log.dirs": str(tmp_path_factory.mktemp("pair")),
                 "controller.quorum.voters": f"1@127.0.0.1:{ports[0]}",
                 "leader.imbalance.check.interval.seconds": "1",
+                "log.cleaner.enable": "false",
             }
             servers.append(await stack.enter_async_context(BrokerServer(BrokerConfig(settings))))
         async with await RawClient.connect(servers[0].bootstrap) as client:
-            yield Pair(servers[0]._services, servers[1]._services, client)
+            yield Pair(servers[0]._services, servers[1]._services, client, servers[1]._node)
 
 
 @pytest.fixture
@@ -194,3 +202,96 @@ async def test_a_fixed_list_of_voters_is_upgraded_to_one_in_the_log(pair: Pair) 
 async def test_a_login_is_refused_as_by_kafkas_plaintext_listener(pair: Pair, api_key: int) -> None:
     answer = await pair.client.call(api_key, 1, messages.request_class(api_key)())
     assert answer.error_code is ErrorCode.illegal_sasl_state
+
+
+async def follower_log(pair: Pair, name: str, policy: str) -> PartitionLog:
+    """The second broker's replica: three old records of one key, committed, in a sealed segment."""
+    await pair.create(name, (1, 2))
+    await pair.write(ConfigRecord(ResourceType.TOPIC, name, "cleanup.policy", policy))
+    followed = pair.second.partitions.followed[pair.first.metadata.topics[name].topic_id, 0]
+    for offset in range(4):
+        if offset == 3:
+            await until(lambda: followed.log.log_end_offset == 3)
+            followed.log.roll()
+        await pair.send(name, 0)
+        assert await pair.outcomes() == [(ErrorCode.none, offset)]
+    await until(lambda: followed.high_watermark >= 3)
+    await until(lambda: policy in followed.log.config.cleanup_policy)
+    return followed.log
+
+
+async def test_a_follower_flushes_full_segments_and_deletes_expired_ones(pair: Pair) -> None:
+    log, second = await follower_log(pair, "expired", "delete"), pair.second
+    housekeeping = Housekeeping(pair.second_node, set(), second.request_memory, second.clock)
+    await housekeeping._flush_sealed()
+    assert log.recovery_point >= 3
+    await housekeeping._apply_retention()
+    assert log.segments[0].base_offset >= 3
+
+
+async def test_a_follower_compacts_its_log(pair: Pair) -> None:
+    log = await follower_log(pair, "compacted", "compact")
+    cleaner = LogCleaner(pair.second_node, pair.second.clock)
+    await cleaner.clean_all()
+    await cleaner._process.stop()
+    assert [batch.base_offset for batch in log.reader.batches()] == [2, 3]
+
+
+async def test_a_log_that_is_truncated_during_compaction_is_not_replaced(
+    pair: Pair, stalled: set[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = await follower_log(pair, "truncated", "compact")
+    cleaner = LogCleaner(pair.second_node, pair.second.clock)
+    clean = cleaner._process.clean
+
+    async def clean_and_truncate(job: Any) -> AsyncIterator[Any]:
+        [group] = [group async for group in clean(job)]
+        stalled.add(log.name)
+        log.truncate_to(1)  # As after an unclean election.
+        yield group
+
+    monkeypatch.setattr(cleaner._process, "clean", clean_and_truncate)
+    await cleaner.clean_all()
+    assert [batch.base_offset for batch in log.reader.batches()] == [0]
+
+
+async def test_nothing_waits_for_the_followers_of_a_deleted_topic(
+    pair: Pair, stalled: set[str]
+) -> None:
+    """A transaction's marker waits without a timeout."""
+    stalled.add("deleted-0")
+    await pair.create("deleted", (1, 2))
+    partition = pair.first.partitions.find("deleted", 0)
+    partition.append(BATCH, now_ms=1)
+    await pair.write(RemoveTopicRecord(partition.topic_id))
+    with anyio.fail_after(60), pytest.raises(KafkaError):
+        await partition.wait_committed(1)
+
+
+async def test_a_share_group_does_not_start_at_a_new_leaders_stale_high_watermark(
+    pair: Pair, stalled: set[str]
+) -> None:
+    stalled.add("latest-0")
+    await pair.create("latest", (1, 2))
+    partition = pair.first.partitions.find("latest", 0)
+    partition.append(BATCH, now_ms=1)
+    await pair.write(PartitionChangeRecord(0, partition.topic_id, leader=1))
+    latest = pair.first.shares.settings("new").reset
+    with pytest.raises(KafkaError):
+        await starting_offset(partition, latest, 1)
+    stalled.clear()
+    await partition.wait_committed(1)
+    assert await starting_offset(partition, latest, 1) == 1
+
+
+async def test_a_broker_that_reports_a_failed_directory_is_fenced(pair: Pair) -> None:
+    """Apache Kafka's brokers report it and keep running."""
+    brokers = pair.first.metadata.brokers
+    request = messages.broker_heartbeat.BrokerHeartbeatRequest(
+        broker_id=2,
+        broker_epoch=brokers[2].epoch,
+        want_fence=False,
+        offline_log_dirs=brokers[2].directories,
+    )
+    assert (await pair.client.call(BROKER_HEARTBEAT, 2, request)).is_fenced
+    await until(lambda: not brokers[2].is_fenced)  # Its own heartbeats report no failure.

@@ -37,15 +37,17 @@ from flowlog.broker.storage.segment.segment import LogSegment
 logger = logging.getLogger(__name__)
 
 
-def swap_in(log: PartitionLog, group: CleanedGroup) -> bool:
+def swap_in(log: PartitionLog, group: CleanedGroup, *, is_stale: bool = False) -> bool:
     """Replace a group's source segments by the cleaned one; False if they are gone.
+
+    `is_stale`: the log was truncated during the cleaning, so the result is discarded.
 
     Raises:
         StorageError: disk I/O failed; the log directory is offline.
     """
     first = log.segments.index_of(group.replaced[0])
     old = [] if first is None else list(log.segments)[first : first + len(group.replaced)]
-    if log.is_closed or tuple(s.base_offset for s in old) != group.replaced:
+    if is_stale or log.is_closed or tuple(s.base_offset for s in old) != group.replaced:
         _discard(log, group)
         return False
     assert first is not None
