@@ -21,7 +21,7 @@ from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide_restored_topics
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
-from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
@@ -109,6 +109,7 @@ class Node:
         self._last_log_config = LogConfig()
         self.quorum: Quorum | None = None
         """None: this broker alone keeps the metadata."""
+        self._is_joining = bool(config.voters)
         if config.voters:
             self._join(clock)
             return
@@ -183,6 +184,7 @@ class Node:
             # Crashed before truncating..
             log.truncate_fully_and_start_at(snapshots.newest.end_offset)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
+        servers = map(Endpoint.parse, self.config.strings("controller.quorum.bootstrap.servers"))
         self.quorum = Quorum(
             Key(self.node_id, decode_topic_id(directory.directory_id)),
             voters,
@@ -194,6 +196,7 @@ class Node:
             group_commit=self.group_commit,
             clock=clock,
             remember_voters=directory.remember_voters,
+            bootstrap=[Address(one.host, one.port) for one in servers],
         )
         image = MetadataImage()
         image.kraft_version = 0  # Until a record raises it, the configured voters apply.
@@ -215,6 +218,7 @@ class Node:
         """Once metadata is loaded, open the local partitions and set aside stray logs."""
         reconcile_logs(self.controller.image, self.directory)
         self.partitions.open_all()
+        self._is_joining = False
 
     def _load_image(self, log: PartitionMetadataLog) -> MetadataImage:
         """Replay the metadata log, and check that it belongs to this broker.
@@ -394,9 +398,10 @@ class Node:
             refused.code = error.code
             raise refused from error
 
-    def close(self) -> None:
+    def close(self, broker_epoch: int = -1) -> None:
         """Flush everything and mark the folder clean; nothing may be appended any more."""
-        self.directory.close(clean=True)
+        # Until partitions are opened, replicas may have holes that only crash recovery finds.
+        self.directory.close(clean=not self._is_joining, broker_epoch=broker_epoch)
 
     async def register(self, host: str, port: int) -> None:
         """Register this broker and its address in the metadata.

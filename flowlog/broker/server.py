@@ -18,6 +18,7 @@ from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
+import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from flowlog.broker import descriptors
@@ -119,7 +120,7 @@ class BrokerServer:
     async def _start(self, stack: AsyncExitStack) -> None:
         self.config = await find_cluster(self.config, self._files)
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
-        stack.callback(node.close)
+        stack.callback(lambda: node.close(self._cluster.membership.epoch if self._cluster else -1))
         stack.push_async_callback(node.group_commit.close)
         self._tasks: TaskGroup = await stack.enter_async_context(anyio.create_task_group())
         stack.callback(self._tasks.cancel_scope.cancel)
@@ -182,13 +183,13 @@ class BrokerServer:
             host, port = advertised.host, advertised.port or port
         cluster.membership.address = Address(host, port)
         quorum.address = cluster.membership.address  # The port may be ephemeral.
-        self._tasks.start_soon(quorum.run, ImageFollower(node.controller))
+        self._tasks.start_soon(_run_forever, quorum.run, ImageFollower(node.controller))
         logger.info("waiting for a majority of the nodes %s", sorted(quorum.addresses))
         while not quorum.has_caught_up:
             await quorum.wait_changed(1)
         node.open_partitions()
         self._serve_all(node, topics)
-        self._tasks.start_soon(cluster.run)
+        self._tasks.start_soon(_run_forever, cluster.run)
         stack.push_async_callback(cluster.leave)
 
     def _topic_defaults(self) -> TopicDefaults:
@@ -344,7 +345,17 @@ class BrokerServer:
             connection.abort()
         for task in self._requests:
             task.cancel()
-        await asyncio.gather(*self._requests, return_exceptions=True)
+        # AsyncExitStack would make a cancellation raised here its own context, and anyio would
+        # follow that chain forever.
+        with anyio.CancelScope(shield=True):
+            await asyncio.gather(*self._requests, return_exceptions=True)
+
+
+async def _run_forever(run: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
+    """Stop the broker if `run` returns, as a task group does when one of its tasks is cancelled."""
+    await run(*arguments)
+    await anyio.lowlevel.checkpoint()
+    raise RuntimeError(f"{run.__qualname__} has ended: this is a bug in flowlog")
 
 
 def _fetch_max_wait_ms(config: BrokerConfig) -> int:

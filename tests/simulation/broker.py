@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
@@ -168,7 +169,7 @@ class SimulatedBroker:
         self._writing: tuple[int, Answer] | None = None
         self._sessions = BrokerSessions(SESSION_MS)
         self._led_epoch = -1
-        self._balanced_ms = self.clock.monotonic_ms()
+        self.balanced_ms = self.clock.monotonic_ms()
 
     @property
     def machine(self) -> RaftMachine:
@@ -249,12 +250,16 @@ class SimulatedBroker:
             self._sessions.begin(self.image, now_ms)
         self.change(_make_topic)
         for node_id in self._sessions.overdue(self.image, now_ms):
-            self.change(lambda image, gone=node_id: _fence(image, gone))  # type: ignore[misc]
+            self.change(partial(self._fence_if_overdue, node_id))
         if headless(self.image):
             self._search_leaders()
-        elif now_ms - self._balanced_ms > 5_000:
-            self._balanced_ms = now_ms
+        elif now_ms - self.balanced_ms > 5_000:
+            self.balanced_ms = now_ms
             self.change(prefer_first_replicas)
+
+    def _fence_if_overdue(self, node_id: int, image: MetadataImage) -> list[MetadataRecord]:
+        is_overdue = node_id in self._sessions.overdue(image, self.clock.monotonic_ms())
+        return list(fence(image, node_id)) if is_overdue else []
 
     def _search_leaders(self) -> None:
         found = headless(self.image)
@@ -375,6 +380,7 @@ class SimulatedBroker:
             FEATURE_RANGES,
             None,
             self.directory.directory_ids,
+            self.directory.previous_broker_epoch,
         )
 
         def hear(told: tuple[ErrorCode, int]) -> None:
@@ -546,7 +552,3 @@ def _make_topic(image: MetadataImage) -> Sequence[MetadataRecord]:
             for index, replicas in enumerate(REPLICAS)
         ),
     ]
-
-
-def _fence(image: MetadataImage, node_id: int) -> list[MetadataRecord]:
-    return [] if image.brokers[node_id].is_fenced else list(fence(image, node_id))

@@ -63,6 +63,15 @@ class ClusterWorld(World):
             left._root = broker.files._root
             self._files[node_id] = left
 
+    def stop(self, node_id: int) -> None:
+        """A clean shutdown that the controller does not hear of. The machine may be switched off."""
+        broker = self.brokers.get(node_id)
+        if broker is not None and broker.is_open:
+            broker.directory.close(broker_epoch=broker.epoch)
+            self.crash(node_id)
+            if not any(status.is_offline for status in broker.directory.statuses()):
+                self._files[node_id] = self._files[node_id].crash_clone(self.random)
+
     def lose_power(self, node_id: int) -> None:
         """The machine ends, and with it what was not synced."""
         if self._may_lose(node_id):
@@ -260,7 +269,10 @@ class ClusterWorld(World):
                 self.run(self.random.randrange(200))
             self.run(self.random.randrange(2_000))
         self.heal()
-        self.run(20_000)
+        self.run(19_000)
+        for broker in self.brokers.values():  # A preferred election would fail the next write.
+            broker.balanced_ms = broker.clock.monotonic_ms()
+        self.run(1_000)
         before = self.acknowledged
         self.produce()
         self.run(2_000)
@@ -279,7 +291,7 @@ class ClusterWorld(World):
             self.look_at(broker)
 
     def disturb(self) -> None:
-        match self.random.randrange(15):
+        match self.random.randrange(16):
             case 0:
                 self.lose_power(self.random.choice(NODES))
             case 1:
@@ -307,5 +319,8 @@ class ClusterWorld(World):
                 self.fail_disk(self.random.choice(list(self.brokers.values())))
             case 9:
                 self.reassign()
+            case 10:
+                for node_id in self.random.sample(NODES, self.random.randint(1, len(NODES))):
+                    self.stop(node_id)
             case _:
                 super().disturb()

@@ -35,7 +35,7 @@ from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.throttle import Throttle
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.clock import Clock
-from flowlog.errors import KafkaError, StorageError
+from flowlog.errors import FlowlogError, KafkaError, StorageError
 from flowlog.wire import codec, messages
 from flowlog.wire.schema import is_flexible
 
@@ -50,6 +50,7 @@ from .voter_changes import VoterChanges
 ALLOCATE_IDS, ALLOCATE_IDS_VERSION = 67, 0
 ENVELOPE, ENVELOPE_VERSION = 58, 0
 LOOK_S: Final = 0.1
+STORAGE_CHECK_S: Final = 0.5
 PROBE_S: Final = 0.2
 QUIET_MS: Final = 1_500
 """After this long without a heartbeat, probe whether the broker's process has ended."""
@@ -79,6 +80,7 @@ class Cluster:
         self.sessions = BrokerSessions(config.integer("broker.session.timeout.ms"))
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
+        self._partitions = partitions
         self._balance_s: float = config.integer("leader.imbalance.check.interval.seconds")
         if not config.boolean("auto.leader.rebalance.enable"):
             self._balance_s = float("inf")
@@ -93,6 +95,7 @@ class Cluster:
             rack=config.string("broker.rack") or None,
             directories=directories,
             applied_offset=lambda: quorum.applied,
+            previous_epoch=partitions.directories.previous_broker_epoch,
         )
         partitions.incarnation_id = self.membership.incarnation_id
         self.fetcher = ReplicaFetcher(
@@ -148,6 +151,7 @@ class Cluster:
                 tasks.start_soon(self._isr_keeper.run)
                 tasks.start_soon(self.voter_changes.run)
                 tasks.start_soon(self._monitor_brokers)
+                tasks.start_soon(self._stop_on_storage_failure)
         finally:
             for asking in (self._asking, self._heartbeats, self._proposals):
                 asking.close()
@@ -216,6 +220,22 @@ class Cluster:
         await self.controller.change(decide)
 
     # As one of the brokers
+
+    async def _stop_on_storage_failure(self) -> None:
+        """Raise FlowlogError once a replicated log has failed, so that other brokers take over.
+
+        Heartbeats would keep a failed leader in office, and commits waiting for a failed follower.
+        """
+        while True:
+            await anyio.sleep(STORAGE_CHECK_S)
+            for log in (self.quorum.log, *self._partitions.replicated_logs()):
+                if log.failure is not None:
+                    raise FlowlogError(
+                        f"the log of {log.name} in {log.directory} has failed: {log.failure}",
+                        code="STORAGE",
+                        hint="this broker stops so that other replicas take over. Repair or "
+                        "replace the disk, and start it again",
+                    )
 
     async def allocate_producer_ids(self) -> range:
         """Get an unused block of producer ids from the controller. Raises KafkaError."""

@@ -13,6 +13,7 @@
     partition-directories.new            ... of logs made since it was written
     clock-ahead                          beside the metadata log: the time that was trusted when the
                                          clock last went far ahead, and what the clock said then
+    shutdown-epoch                       beside the metadata log, in a cluster: see shutdown_epoch.py
     .kafka_cleanshutdown                 there after a clean stop, gone while serving: topic id,
                                          partition, and what segments there are (`encode_closed`), or
                                          - for a log that was damaged and could not be closed
@@ -71,6 +72,7 @@ DIRECTORY_IDS: Final = "log-directories"
 PLACES: Final = "partition-directories"
 NEW_SUFFIX: Final = ".new"
 CLOCK_AHEAD: Final = "clock-ahead"
+SHUTDOWN_EPOCH: Final = "shutdown-epoch"
 
 START_ANEW: Final = "log.dirs.start.anew"
 

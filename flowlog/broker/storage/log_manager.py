@@ -37,6 +37,7 @@ from .log_config import LogConfig
 from .log_directory import LogDirectory, StrayLog
 from .partition_log import PartitionLog
 from .reserve import Reserve
+from .shutdown_epoch import take_epoch, write_epoch
 
 METADATA_DIRECTORY: Final = 0
 
@@ -69,6 +70,8 @@ class LogManager:
         self.cluster_id = first.cluster_id
         self.directory_id = first.directory_id
         self.reserved = first.reserved
+        self.previous_broker_epoch = take_epoch(self.files, first.path, self.all())
+        """The epoch that `close` was given last time; -1 if records may have been lost since."""
         self.deleted_count = 0
 
     def _note_created(self, directory: LogDirectory, key: df.LogKey) -> None:
@@ -381,12 +384,15 @@ class LogManager:
         health = self._directories[METADATA_DIRECTORY].health
         return health.storage_error("write checkpoints", error)
 
-    def close(self, *, clean: bool = True) -> None:
+    def close(self, *, clean: bool = True, broker_epoch: int = -1) -> None:
         """Close every directory as `LogDirectory.close` does; raises the first error at the end."""
         failed: OSError | None = None
         steps: list[Callable[[], None]] = [partial(d.close, clean=clean) for d in self._directories]
         if clean:  # Flush all first: each directory records the recovery points of all.
             flushes = [directory.flush_to_close for directory in self._directories]
+            if broker_epoch >= 0:
+                write = partial(write_epoch, self.files, self.paths[0], self.all(), broker_epoch)
+                steps.insert(0, write)
             steps = [*flushes, self._write_places, *steps]
         for step in steps:
             try:

@@ -173,6 +173,11 @@ class PartitionLog:
         """Whether records are missing between others, as far as that is known."""
         return any(segment.damaged for segment in self.segments)
 
+    @property
+    def failure(self) -> OSError | None:
+        """Why the log takes no more records until the broker restarts; None if it does."""
+        return self._health.failure
+
     def check_open(self) -> None:
         """Raise KafkaError UNKNOWN_TOPIC_OR_PARTITION if the log was closed or deleted."""
         if self.is_closed:

@@ -45,6 +45,7 @@ KNOWN_FILES: Final = (
     df.PLACES,
     df.PLACES + df.NEW_SUFFIX,
     df.CLOCK_AHEAD,
+    df.SHUTDOWN_EPOCH,
     df.CLEAN_MARKER,
     LOCK,
     RESERVE,
