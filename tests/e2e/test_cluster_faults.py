@@ -5,9 +5,11 @@ Two rounds here; `python -m tests.e2e.kill --cluster --rounds 30` for more, with
 
 from __future__ import annotations
 
+import os
 import random
 import sys
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,15 +18,23 @@ import pytest
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.brokers import KillableCluster
-from tests.e2e.kill.faults import FAULTS, NETWORK, POWER, REASSIGNMENTS
+from tests.e2e.kill.faults import FAULTS, NETWORK, POWER
 from tests.e2e.kill.history import History
 from tests.e2e.kill.load import NewWorker
 from tests.e2e.kill.rounds import kill_again_and_again
 from tests.e2e.kill.scene import PROBES
 from tests.e2e.kill.transactions import TRANSACTORS, Transactor
+from tests.e2e.waiting import wait_until
 
 ON_ANY_MACHINE = sorted(FAULTS.keys() - NETWORK.keys() - POWER.keys() - {"disk-full", "flooded"})
-DEPOSE_A_LEADER = sorted(set(ON_ANY_MACHINE) - REASSIGNMENTS.keys() - {"starved"})
+needs_root = pytest.mark.skipif(
+    sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux"
+)
+DEPOSE_A_LEADER = [
+    *sorted(set(ON_ANY_MACHINE) - {"starved"}),
+    pytest.param("leader-cut", marks=needs_root),
+    pytest.param("controller-cut", marks=needs_root),
+]
 
 
 def broken_by(
@@ -33,12 +43,12 @@ def broken_by(
     *,
     rounds: int = 1,
     acks: str = "all",
-    cluster: ClusterProcess | None = None,
+    module: str = "flowlog",
     workers: Sequence[NewWorker] = (),
 ) -> list[str]:
     seed = random.randrange(10**6)
     print(f"seed {seed}")
-    brokers = KillableCluster(folder, seed, faults=[fault], cluster=cluster)
+    brokers = KillableCluster(folder, seed, faults=[fault], module=module)
     try:
         brokers.start()
         return kill_again_and_again(
@@ -66,9 +76,44 @@ def test_each_fault_takes_records_that_only_their_leader_has_acknowledged(
     tmp_path: Path, fault: str
 ) -> None:
     """The negative control: the fault does harm, and is noticed. At first each broker leads."""
-    cluster = ClusterProcess(tmp_path, module="tests.e2e.kill.late_copies")
-    broken = broken_by(tmp_path, fault, acks="1", cluster=cluster)
+    broken = broken_by(tmp_path, fault, acks="1", module="tests.e2e.kill.late_copies")
     assert any(line.startswith("lost") for line in broken), broken
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "error"),
+    [
+        ("starved", "request_timed_out"),
+        pytest.param("flooded", "closed", marks=needs_root),
+        pytest.param("disk-full", "kafka_storage_error", marks=needs_root),
+        pytest.param("link-cut", "request_timed_out", marks=needs_root),
+        pytest.param("one-way-lost", "request_timed_out", marks=needs_root),
+        pytest.param("slow-link", "request_timed_out", marks=needs_root),
+    ],
+)
+def test_each_fault_fails_a_client_that_does_not_retry(
+    tmp_path: Path, fault: str, error: str
+) -> None:
+    """The negative control for faults that need not depose a leader, and so may lose no record."""
+    limits = {"max.connections": "1000", "replica.lag.time.max.ms": "5000"}
+    brokers = KillableCluster(tmp_path, 0, limits, faults=[fault])
+    scene, errors = brokers.scene, set[str]()
+    try:
+        brokers.start()
+        scene.balance()
+        wait_until(lambda: not scene.write_errors(), what="writing before the fault")
+        with ThreadPoolExecutor(1) as thread:
+            harm = thread.submit(brokers.kill)
+            while error not in errors and wait([harm], timeout=0.2).not_done:
+                errors |= scene.write_errors()
+        harm.result()
+        assert error in errors
+        brokers.start()
+        scene.wait_in_sync()
+        wait_until(lambda: not scene.write_errors(), what="writing after the fault")
+    finally:
+        brokers.stop()
 
 
 @pytest.mark.slow

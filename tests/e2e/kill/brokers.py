@@ -60,8 +60,9 @@ class KillableCluster:
         *,
         faults: Sequence[str] = tuple(KILLS),
         cluster: ClusterProcess | None = None,
+        module: str = "flowlog",
     ) -> None:
-        """`cluster`: of other brokers."""
+        """`cluster`: of other brokers. `module`: what the brokers run, unless they lose power."""
         self._random = random.Random(seed)
         self._faults = itertools.cycle(self._random.sample(faults, len(faults)))
         self._is_harmed = False
@@ -71,7 +72,7 @@ class KillableCluster:
         self._disk = folder / "3" if "disk-full" in faults else None
         count = 4 if REASSIGNMENTS.keys() & faults else 3
         self._network = Network(range(1, count + 1)) if NETWORK.keys() & faults else None
-        module = "tests.e2e.kill.power" if POWER.keys() & faults else "flowlog"
+        module = "tests.e2e.kill.power" if POWER.keys() & faults else module
         self._cluster = cluster or ClusterProcess(
             folder, properties, count=count, network=self._network, module=module
         )

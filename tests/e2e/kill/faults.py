@@ -162,10 +162,10 @@ def leaders_moved(scene: Scene) -> Iterator[None]:
 def reassigned(scene: Scene) -> Iterator[None]:
     """Every partition moves to three of four brokers; those of the coordinators, too."""
     scene.wait_in_sync()
-    nodes = list(scene.cluster.brokers)
-    wanted = {
-        (p.topic, p.partition): tuple(scene.random.sample(nodes, 3)) for p in scene.partitions()
-    }
+    wanted = {}
+    for p in scene.partitions():  # Each topic's first partition moves away from its leader.
+        nodes = [node for node in scene.cluster.brokers if p.partition or node != p.leader]
+        wanted[p.topic, p.partition] = tuple(scene.random.sample(nodes, 3))
     scene.admin(lambda admin: admin.reassign(wanted))
     yield
     scene.wait_for_all(

@@ -49,6 +49,8 @@ class Network:
 
     def close(self) -> None:
         for node in self._nodes:
+            # A namespace takes its links along only later, and the next network needs their names.
+            _run("ip", "link", "del", f"{self._name}v{node}", check=False)
             _run("ip", "netns", "del", f"{self._name}-{node}", check=False)
         _run("ip", "link", "del", self._name, check=False)
 

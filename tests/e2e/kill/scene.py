@@ -133,6 +133,19 @@ class Scene:
                     router.refresh()
                     time.sleep(0.02)
 
+    def write_errors(self) -> set[str]:
+        """The errors of an impatient new client: 300 KB to each partition, 0.5 s, no retry."""
+        errors = set()
+        with closing(Router(self.cluster.bootstrap, DEADLINE_S)) as router:
+            for index in range(PARTITION_COUNT):
+                request = _probe(index, value=bytes(300_000), timeout_s=0.5)
+                try:
+                    response = router.call(Leader(PROBES, index), PRODUCE, PRODUCE_VERSION, request)
+                    errors.add(response.responses[0].partition_responses[0].error_code.name)
+                except ClosedError:
+                    errors.add("closed")
+        return errors - {"none"}
+
     def acknowledges(self, node_id: int, timeout_s: float) -> bool:
         """Whether this broker acknowledges a write to any partition."""
         address = self.cluster.brokers[node_id].bootstrap
@@ -152,13 +165,13 @@ def _leader_acknowledges(router: Router, partition: int, alive: list[str]) -> bo
         return False
 
 
-def _probe(*partitions: int) -> Any:
+def _probe(*partitions: int, value: bytes = b"probe", timeout_s: float = PROBE_TIMEOUT_S) -> Any:
     m = messages.produce
-    batch = build_batch([Record(None, b"probe", timestamp_ms=int(time.time() * 1000))])
+    batch = build_batch([Record(None, value, timestamp_ms=int(time.time() * 1000))])
     rows = tuple(m.PartitionProduceData(index=index, records=batch) for index in partitions)
     return m.ProduceRequest(
         acks=-1,
-        timeout_ms=int(PROBE_TIMEOUT_S * 1000),
+        timeout_ms=int(timeout_s * 1000),
         topic_data=(m.TopicProduceData(name=PROBES, partition_data=rows),),
     )
 
