@@ -641,10 +641,7 @@ class Quorum:
         self._voters.append(end_offset, voters)
         self._apply_voters()
         await self._flush()
-        while self.machine.high_watermark < end_offset:
-            if self.machine.epoch != epoch or not self.machine.is_leader:
-                raise KafkaError(ErrorCode.not_controller)
-            await self.wait_changed(1)
+        await self._wait_in_epoch(epoch, lambda: self.machine.high_watermark >= end_offset)
 
     # Leading
 
@@ -716,8 +713,11 @@ class Quorum:
             if not self.machine.is_alone:
                 self.resign()  # A controller that cannot write would elect no partition leaders.
             raise
-        # Under a later leader other records may have these offsets.
-        while self.applied < end_offset or self.machine.epoch != epoch:
+        await self._wait_in_epoch(epoch, lambda: self.applied >= end_offset)
+
+    async def _wait_in_epoch(self, epoch: int, is_done: Callable[[], bool]) -> None:
+        """Wait for a write. Raises KafkaError in a later epoch, where its offsets may be reused."""
+        while not is_done() or self.machine.epoch != epoch:
             if self.machine.epoch != epoch or not self.machine.is_leader:
                 raise KafkaError(ErrorCode.not_controller)
             await self.wait_changed(1)

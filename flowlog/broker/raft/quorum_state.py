@@ -19,6 +19,7 @@ from flowlog.errors import StorageError
 from .machine import NO_NODE, Key, State
 
 NAME: Final = "quorum-state"
+NO_DIRECTORY: Final = encode_topic_id(UUID(int=0))
 
 
 def encode_state(state: State, kraft_version: int) -> bytes:
@@ -46,9 +47,9 @@ def decode_state(content: bytes) -> State:
     try:
         document = json.loads(content)
         voted_id = int(document["votedId"])
-        directory = document.get("votedDirectoryId")
-        directory_id = decode_topic_id(directory) if directory else None
-        voted = Key(voted_id, directory_id or None) if voted_id != NO_NODE else None
+        directory = document.get("votedDirectoryId") or NO_DIRECTORY
+        directory_id = None if directory == NO_DIRECTORY else decode_topic_id(directory)
+        voted = Key(voted_id, directory_id) if voted_id != NO_NODE else None
         is_new = bool(document.get("isNew", False))
         return State(int(document["leaderEpoch"]), int(document["leaderId"]), voted, is_new)
     except (ValueError, KeyError, TypeError, AttributeError) as error:

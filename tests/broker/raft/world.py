@@ -12,8 +12,10 @@ from __future__ import annotations
 import heapq
 import itertools
 import random
+from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Any
 from uuid import UUID
 
@@ -78,7 +80,7 @@ class MemoryLog:
         return history.latest
 
     def end_offset_for(self, epoch: int) -> Position:
-        count = sum(1 for entry in self.entries if entry[0] <= epoch)
+        count = bisect_right(self.entries, epoch, key=itemgetter(0))
         return Position(self.entries[count - 1][0] if count else 0, count)
 
 
