@@ -354,6 +354,9 @@ class KafkaSender:
                 )
             except BufferError:
                 time.sleep(0.005)
+            except Exception as error:
+                row = key, value, timestamp_ms, headers, None
+                raise self._reason(error, topic, row) from None
             else:
                 return
 
