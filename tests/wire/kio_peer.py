@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import io
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from typing import Any, Final
 
 from kio.serial import entity_reader, entity_writer
@@ -13,6 +14,7 @@ from kio.serial._introspect import classify_field
 from flowlog.wire.schema import Direction, kio_class
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_classify_field: Final = cache(classify_field)
 
 
 def to_kio(message: Any, kio_struct: Any) -> Any:
@@ -39,7 +41,7 @@ def _to_kio_value(value: Any, field: dataclasses.Field[Any]) -> Any:
         return None if value == -1 else _EPOCH + timedelta(milliseconds=value)
     if kind != "struct":
         return value
-    found = classify_field(field)
+    found = _classify_field(field)
     if found.is_array:
         return tuple(to_kio(element, found.type_) for element in value)
     return to_kio(value, found.type_)

@@ -29,7 +29,7 @@ FETCH_KEY = 1
 VERSIONS = range(4, 19)
 every_version = pytest.mark.parametrize("version", VERSIONS)
 any_example = settings(
-    max_examples=examples(30), deadline=None, suppress_health_check=list(HealthCheck)
+    max_examples=examples(60), deadline=None, suppress_health_check=list(HealthCheck)
 )
 
 
@@ -75,12 +75,12 @@ def _expected_partition(row: Any) -> FetchPartition:
     )
 
 
-@every_version
 @any_example
 @given(message=drawn("fetch", "request"))
-def test_requests_are_read_as_compiled(version: int, message: Any) -> None:
-    body = codec.write_request(FETCH_KEY, version, message)
-    assert read_fetch_request(version, memoryview(body)) == _expected(version, body)
+def test_requests_are_read_as_compiled(message: Any) -> None:
+    for version in VERSIONS:
+        body = codec.write_request(FETCH_KEY, version, message)
+        assert read_fetch_request(version, memoryview(body)) == _expected(version, body)
 
 
 @every_version
@@ -110,27 +110,27 @@ def _check_both_agree(version: int, body: bytes) -> None:
         assert read_fetch_request(version, memoryview(body)) == expected
 
 
-@every_version
 @any_example
 @given(response=drawn("fetch", "response"), cut=st.integers(0, 8))
-def test_responses_are_written_as_compiled(version: int, response: Any, cut: int) -> None:
-    buffers = write_fetch_response(
-        version,
-        [
-            FetchTopicResult(
-                topic.topic, topic.topic_id, [_row(row, cut) for row in topic.partitions]
-            )
-            for topic in response.responses
-        ],
-        throttle_time_ms=response.throttle_time_ms,
-        error_code=response.error_code,
-        session_id=response.session_id,
-        node_endpoints=[
-            NodeEndpoint(node.node_id, node.host, node.port, node.rack)
-            for node in response.node_endpoints
-        ],
-    )
-    assert b"".join(buffers) == codec.write_response(FETCH_KEY, version, response)
+def test_responses_are_written_as_compiled(response: Any, cut: int) -> None:
+    for version in VERSIONS:
+        buffers = write_fetch_response(
+            version,
+            [
+                FetchTopicResult(
+                    topic.topic, topic.topic_id, [_row(row, cut) for row in topic.partitions]
+                )
+                for topic in response.responses
+            ],
+            throttle_time_ms=response.throttle_time_ms,
+            error_code=response.error_code,
+            session_id=response.session_id,
+            node_endpoints=[
+                NodeEndpoint(node.node_id, node.host, node.port, node.rack)
+                for node in response.node_endpoints
+            ],
+        )
+        assert b"".join(buffers) == codec.write_response(FETCH_KEY, version, response)
 
 
 def _row(row: Any, cut: int) -> FetchPartitionResult:

@@ -31,24 +31,22 @@ EVERY_VERSION = [(key, version) for key in api_key_map for version in api_versio
 
 
 @pytest.mark.parametrize(("api_key", "version"), EVERY_VERSION)
-@pytest.mark.parametrize("client_id", ["rdkafka", "", None])
-def test_every_versions_header_is_the_one_kio_writes(
-    api_key: int, version: int, client_id: str | None
-) -> None:
+def test_every_versions_header_is_the_one_kio_writes(api_key: int, version: int) -> None:
     kio_header = kio_class(api_key_map[api_key], version, "request").__header_schema__
-    buffer = io.BytesIO()
-    entity_writer(kio_header)(
-        buffer,
-        kio_header(
-            request_api_key=api_key,
-            request_api_version=version,
-            correlation_id=-7,
-            client_id=client_id,
-        ),
-    )
-    expected = RequestHeader(api_key, version, -7, client_id)
-    frame = memoryview(buffer.getvalue() + b"body")
-    assert read_request_header(frame) == (expected, len(buffer.getvalue()))
+    for client_id in "rdkafka", "", None:
+        buffer = io.BytesIO()
+        entity_writer(kio_header)(
+            buffer,
+            kio_header(
+                request_api_key=api_key,
+                request_api_version=version,
+                correlation_id=-7,
+                client_id=client_id,
+            ),
+        )
+        expected = RequestHeader(api_key, version, -7, client_id)
+        frame = memoryview(buffer.getvalue() + b"body")
+        assert read_request_header(frame) == (expected, len(buffer.getvalue()))
     assert kio_header in (HeaderV1, HeaderV2)
     assert is_flexible(api_key, version) is (kio_header is HeaderV2)
 

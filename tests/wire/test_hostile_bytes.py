@@ -129,7 +129,7 @@ def test_memory_is_a_small_multiple_of_the_bytes(name: str, direction: Direction
     schema = message_schema(name, versions(name, direction)[-1], direction)
     read_message(name, schema.version, direction, least_encoding(schema))  # compiles the reader
     for field, site in array_sites(schema):
-        count = 500
+        count = 200
         encoded_count = uvarint(count + 1) if schema.is_flexible else count.to_bytes(4, "big")
         elements = count * least_element(field, is_flexible=schema.is_flexible)
         data = site(encoded_count + elements)

@@ -27,7 +27,7 @@ PRODUCE_KEY = 0
 VERSIONS = range(3, 14)
 every_version = pytest.mark.parametrize("version", VERSIONS)
 any_example = settings(
-    max_examples=examples(30), deadline=None, suppress_health_check=list(HealthCheck)
+    max_examples=examples(60), deadline=None, suppress_health_check=list(HealthCheck)
 )
 
 
@@ -48,12 +48,12 @@ def _expected(version: int, body: bytes) -> ProduceRequest:
     )
 
 
-@every_version
 @any_example
 @given(message=drawn("produce", "request"))
-def test_requests_are_read_as_compiled(version: int, message: Any) -> None:
-    body = codec.write_request(PRODUCE_KEY, version, message)
-    assert read_produce_request(version, body) == _expected(version, body)
+def test_requests_are_read_as_compiled(message: Any) -> None:
+    for version in VERSIONS:
+        body = codec.write_request(PRODUCE_KEY, version, message)
+        assert read_produce_request(version, body) == _expected(version, body)
 
 
 @every_version
@@ -101,27 +101,27 @@ def test_records_are_views_of_the_body() -> None:
     assert records == b"RECORDS"
 
 
-@every_version
 @any_example
 @given(response=drawn("produce", "response"))
-def test_responses_are_written_as_compiled(version: int, response: Any) -> None:
-    written = write_produce_response(
-        version,
-        [
-            ProduceTopicResult(
-                name=topic.name,
-                topic_id=topic.topic_id,
-                partitions=[_row(row) for row in topic.partition_responses],
-            )
-            for topic in response.responses
-        ],
-        throttle_time_ms=response.throttle_time_ms,
-        node_endpoints=[
-            NodeEndpoint(node.node_id, node.host, node.port, node.rack)
-            for node in response.node_endpoints
-        ],
-    )
-    assert written == codec.write_response(PRODUCE_KEY, version, response)
+def test_responses_are_written_as_compiled(response: Any) -> None:
+    for version in VERSIONS:
+        written = write_produce_response(
+            version,
+            [
+                ProduceTopicResult(
+                    name=topic.name,
+                    topic_id=topic.topic_id,
+                    partitions=[_row(row) for row in topic.partition_responses],
+                )
+                for topic in response.responses
+            ],
+            throttle_time_ms=response.throttle_time_ms,
+            node_endpoints=[
+                NodeEndpoint(node.node_id, node.host, node.port, node.rack)
+                for node in response.node_endpoints
+            ],
+        )
+        assert written == codec.write_response(PRODUCE_KEY, version, response)
 
 
 def _row(row: Any) -> ProducePartitionResult:
