@@ -287,8 +287,11 @@ async def test_with_fsync_durability_records_are_acknowledged_and_there() -> Non
         assert offsets == [0, 1, 2, 3, 4]
 
 
-async def test_full_segments_are_flushed_and_their_end_is_noted(tmp_path: Path) -> None:
+async def test_full_segments_are_flushed_and_their_end_is_noted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """So that recovery has to look at the last ones only, whatever happens to the broker."""
+    monkeypatch.setattr("flowlog.broker.maintenance.housekeeping.FLUSH_CHECK_MS", 20)
     async with (
         Broker(data_dir=tmp_path) as broker,
         await RawClient.connect(broker.bootstrap) as client,

@@ -11,7 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.records.batch import Codec, CorruptBatchError, DecompressedTooLargeError
-from flowlog.records.compression import compress, compress_chunks, decompress
+from flowlog.records.compression import (
+    SNAPPY_HEADER,
+    check_snappy_start,
+    compress,
+    compress_chunks,
+    decompress,
+)
 
 CODECS = [c for c in Codec if c is not Codec.NONE]
 
@@ -81,3 +87,14 @@ def test_xerial_blocks_share_one_bound() -> None:
 def test_several_gzip_members_are_one_content() -> None:
     two = compress(Codec.GZIP, b"one") + compress(Codec.GZIP, b"two")
     assert decompress(Codec.GZIP, memoryview(two), max_bytes=6) == b"onetwo"
+
+
+def test_the_start_of_a_short_snappy_block_is_valid() -> None:
+    check_snappy_start(memoryview(compress(Codec.SNAPPY, b"abc")), size_min=1)
+
+
+@pytest.mark.parametrize("length", [0, 6])
+def test_a_snappy_block_length_must_fit(length: int) -> None:
+    data = SNAPPY_HEADER + length.to_bytes(4) + bytes(cramjam.snappy.compress_raw(b"abc"))
+    with pytest.raises(CorruptBatchError, match="block length"):
+        decompress(Codec.SNAPPY, memoryview(data), max_bytes=99)

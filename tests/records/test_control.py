@@ -22,6 +22,7 @@ def test_a_marker_is_read_back(outcome: ControlType) -> None:
     assert (view.is_control, view.is_transactional, view.record_count) == (True, True, 1)
     assert (view.producer_id, view.producer_epoch, view.base_sequence) == (4, 2, -1)
     assert read_end_marker(view) == marker
+    assert bytes(view.records_blob).hex() == f"20000000080000000{outcome:d}0c00000000000c00"
 
 
 def test_control_records_of_other_types_are_no_markers() -> None:

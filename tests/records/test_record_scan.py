@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from flowlog.records.batch import HEADER_BYTES, CorruptBatchError, RecordBatchView
 from flowlog.records.builder import build_batch
-from flowlog.records.record import Record
+from flowlog.records.record import Record, iter_records
 from flowlog.records.record_scan import JOINED_BYTES_MAX, check_first_records, scan_records
 from flowlog.records.varint import append_varint
 from tests.records.malformed import RECORDS
@@ -107,3 +107,23 @@ def test_scanning_stops_at_a_header_that_runs_past_its_record() -> None:
     body = build_batch([Record(None, None, (("name", b"v"),), 0)] * 2)[HEADER_BYTES:]
     with pytest.raises(CorruptBatchError, match="headers do not fit"):
         list(scan_records([body.replace(b"name\x02", b"name\x04", 1)], 2))
+
+
+def test_a_long_record_may_be_cut_inside_any_of_its_lengths() -> None:
+    long = Record(bytes(2 * JOINED_BYTES_MAX), bytes(70), (("n" * 70, bytes(70)), ("m", None)), 5)
+    body = build_batch([long, Record(None, b"v", (), 6)])[HEADER_BYTES:]
+    chunks = [*pieces(body[:-300], 9_999), *pieces(body[-300:], 1)]
+    assert list(scan_records(chunks, 2)) == [(0, 0, True), (1, 1, False)]
+
+
+@pytest.mark.parametrize("size", [8_191, 8_192])
+def test_a_value_length_takes_three_bytes_from_8192_on(size: int) -> None:
+    body = build_batch([Record(None, bytes(size), (), 1)])[HEADER_BYTES:]
+    assert check_first_records(body, 0, 1) == len(body)
+
+
+def test_decoding_rejects_bytes_after_the_last_record() -> None:
+    encoded = bytearray(build_batch([Record(None, b"v", (), 1)] * 2))
+    encoded[HEADER_BYTES - 1] = 1  # the record count
+    with pytest.raises(CorruptBatchError):
+        list(iter_records(RecordBatchView(encoded), max_decompressed_bytes=99))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
@@ -25,6 +26,7 @@ from flowlog.broker.controller.image import (
 from flowlog.broker.controller.leadership import (
     PREFERRED_AT_ONCE,
     IsrRequest,
+    clear_elr,
     decide_directory,
     decide_isr,
     headless,
@@ -321,3 +323,17 @@ def test_a_late_duplicate_of_a_registration_does_not_fence_its_broker() -> None:
     again = wish(1, incarnation_id=image.brokers[1].incarnation_id)
     apply(image, decide_registration(image, again, is_live=True))
     assert not image.brokers[1].is_fenced
+
+
+@pytest.mark.parametrize("field", ["eligible_leader_replicas", "last_known_elr"])
+@pytest.mark.parametrize(
+    ("topic", "leader", "count"), [("t", 1, 1), (None, 1, 1), ("other", 1, 0), ("t", -1, 0)]
+)
+def test_eligible_replicas_are_cleared_only_under_a_leader(
+    field: str, topic: str | None, leader: int, count: int
+) -> None:
+    image = cluster()
+    assert clear_elr(image, topic) == []
+    fields: Any = {field: (2,), "leader": leader}
+    image.apply(PartitionChangeRecord(0, TOPIC, **fields))
+    assert len(clear_elr(image, topic)) == count

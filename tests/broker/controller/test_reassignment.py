@@ -135,3 +135,18 @@ def test_only_a_stopped_broker_can_be_forgotten() -> None:
     assert 3 not in image.brokers
     with pytest.raises(KafkaError):
         decide_unregistration(image, node_id=3)
+
+
+@pytest.mark.parametrize("target", [(2,), (1, 2, 3)])
+def test_a_move_that_only_adds_or_only_removes_can_be_cancelled(target: tuple[int, ...]) -> None:
+    image = cluster(replicas=(1, 2))
+    report(image, 1)
+    move(image, target)
+    move(image, None)
+    assert (set(partition(image).replicas), is_moving(partition(image))) == ({1, 2}, False)
+
+
+@pytest.mark.parametrize(("topic", "index"), [("t", -1), ("t", 1), ("other", 0)])
+def test_an_unknown_partition_cannot_be_moved(topic: str, index: int) -> None:
+    with pytest.raises(KafkaError):
+        decide_reassignment(cluster(), topic, index, (1,))

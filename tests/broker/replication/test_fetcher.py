@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import anyio
@@ -16,7 +16,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import NO_LEADER, MetadataImage
-from flowlog.broker.controller.records import PartitionRecord, TopicRecord
+from flowlog.broker.controller.records import PartitionChangeRecord, PartitionRecord, TopicRecord
 from flowlog.broker.peers import Address, PeerError
 from flowlog.broker.replication import fetcher as fetcher_module
 from flowlog.broker.replication.fetcher import EARLIEST, LATEST, ReplicaFetcher
@@ -25,6 +25,7 @@ from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
+from flowlog.errors import KafkaError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.clock import ManualClock
@@ -221,7 +222,9 @@ async def test_a_copy_outside_of_its_leader_s_log_begins_where_that_does(
         ]
     )
     leader.offsets = {LATEST: latest, EARLIEST: 80}
+    reader = partitions.follower_replica("clicks", None, 0)
     await copy_until_done(partitions, leader)
+    assert partitions.follower_replica("clicks", None, 0) is not reader
     followed = partitions.followed[CLICKS, 0]
     assert (followed.log.log_end_offset, followed.high_watermark) == expected
 
@@ -413,3 +416,41 @@ async def test_a_late_offset_from_a_deposed_leader_truncates_nothing(
     leader.call = call  # type: ignore[method-assign]
     await copy_until_done(partitions, leader)
     assert (followed.log.log_start_offset, followed.log.log_end_offset) == (0, 3)
+
+
+@pytest.mark.parametrize("new_leader", [2, 3], ids=["this broker", "another"])
+@pytest.mark.parametrize("offset", [0, 80])
+async def test_offsets_from_a_former_leader_truncate_nothing(
+    partitions: Partitions, new_leader: int, offset: int
+) -> None:
+    async def elect_and_respond(*_: Any, timeout_s: float) -> Any:
+        change = PartitionChangeRecord(0, CLICKS, leader=new_leader)
+        await partitions.on_metadata(partitions._image.apply(change))
+        return Mock(topics=[Mock(partitions=[Mock(error_code=0, offset=offset)])])
+
+    followed, leader = partitions.followed[CLICKS, 0], ScriptedLeader([])
+    followed.log.append_as_follower(records(0, 3), now_ms=1)
+    async with copying(partitions, leader) as fetcher:
+        with suppress(KafkaError):
+            await fetcher.take(
+                Mock(call=elect_and_respond),
+                followed,
+                told(0, error_code=ErrorCode.offset_out_of_range),
+            )
+    assert followed.log.log_end_offset == 3
+
+
+@pytest.mark.parametrize("is_throttled", [True, False])
+async def test_a_throttled_replica_asks_for_what_is_left_and_counts_what_it_gets(
+    partitions: Partitions, is_throttled: bool
+) -> None:
+    throttle = Mock(applies_to=lambda *_: is_throttled, available_bytes=lambda: 70)
+    leader = ScriptedLeader([{0: {"records": records(0, 1)}}])
+    call = leader.call = AsyncMock(wraps=leader.call)  # type: ignore[method-assign]
+    async with copying(partitions, leader) as fetcher:
+        fetcher._throttle = throttle
+    asked = call.call_args.args[2].topics[0].partitions[0].partition_max_bytes
+    assert asked == (70 if is_throttled else fetcher_module.PARTITION_BYTES)
+    assert [one.args for one in throttle.record.mock_calls] == [
+        (len(records(0, 1)),)
+    ] * is_throttled

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID
 
+import anyio
 import pytest
+import trio.testing
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import MetadataImage, ResourceType
@@ -234,3 +237,57 @@ def test_a_setting_of_all_brokers_reaches_topics_that_this_one_only_follows() ->
     broker.config = LogConfig(retention_ms=-1)
     broker.apply(ConfigRecord(ResourceType.BROKER, "", "log.retention.ms", "-1"))
     assert broker.partitions.followed[CLICKS, 0].log.config.retention_ms == -1
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    "anyio_backend", [("trio", {"clock": trio.testing.MockClock(autojump_threshold=0)})]
+)
+async def test_a_write_stops_waiting_for_followers_when_its_topic_is_deleted() -> None:
+    """A transaction marker waits without a timeout, so its transaction would never end."""
+    broker = Broker(ME, OTHER)
+    partition = broker.partitions.find("clicks", 0)
+    partition.append(BATCH, now_ms=1)
+    broker.apply(RemoveTopicRecord(CLICKS))
+    with anyio.fail_after(60), pytest.raises(KafkaError):
+        await partition.wait_committed(1)
+
+
+@pytest.mark.parametrize(
+    ("record", "is_woken"),
+    [
+        (PartitionChangeRecord(0, CLICKS, isr=(OTHER,)), False),
+        (PartitionChangeRecord(0, CLICKS, leader=OTHER), True),
+        (PartitionChangeRecord(0, CLICKS, leader=ME), True),
+        (PartitionChangeRecord(0, CLICKS, replicas=(OTHER,)), True),
+        (RemoveTopicRecord(CLICKS), True),
+    ],
+)
+def test_consumers_of_a_follower_are_woken_when_its_role_changes(
+    record: MetadataRecord, is_woken: bool
+) -> None:
+    broker, waiter = Broker(OTHER, ME), Mock()
+    broker.partitions.follower_replica("clicks", None, 0).watch(waiter)
+    broker.apply(record)
+    assert waiter.wake.called == is_woken
+
+
+def test_a_lower_minimum_commits_what_was_waiting() -> None:
+    broker = Broker(ME, OTHER, isr=(ME,), min_isr=(min_isr := Mock(return_value=2)))
+    partition = broker.partitions.find("clicks", 0)
+    partition.append(BATCH, now_ms=1)
+    assert not partition.is_committed(1)
+    min_isr.return_value = 1
+    broker.apply(ConfigRecord(ResourceType.TOPIC, "clicks", "min.insync.replicas", "1"))
+    assert partition.is_committed(1)
+
+
+def test_a_replica_without_a_leader_is_kept_but_not_read() -> None:
+    broker = Broker(OTHER, ME)
+    for replicas in (OTHER, ME), (OTHER,):
+        broker.apply(PartitionChangeRecord(0, CLICKS, leader=-1, replicas=replicas))
+        assert broker.has_log
+        with pytest.raises(KafkaError):
+            broker.partitions.follower_replica("clicks", None, 0)
+    broker.apply(RemoveTopicRecord(CLICKS))
+    assert not broker.has_log

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 from kio.schema.errors import ErrorCode
 
@@ -111,3 +113,15 @@ def test_producers_that_ask_and_never_write_do_not_pile_up() -> None:
         batch = TransactionalWriter(producer_id).batch(0)
         verifications.begin(RecordBatchView(batch), is_implicit=False)
     assert len(verifications) == VERIFICATIONS_MAX
+
+
+@pytest.mark.parametrize(
+    "end", [Partition.resign, lambda partition: WRITER.end(partition, committed=True)]
+)
+def test_all_watchers_learn_that_a_transaction_may_have_ended(
+    partition: Partition, end: Callable[[Partition], object]
+) -> None:
+    watchers = [partition.watch_markers(WRITER.producer_id) for _ in range(2)]
+    assert [has_ended() for has_ended in watchers] == [False, False]
+    end(partition)
+    assert [has_ended() for has_ended in watchers] == [True, True]

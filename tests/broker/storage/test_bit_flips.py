@@ -37,11 +37,8 @@ def appended(home: LogHome, rng: random.Random, *, is_clean: bool) -> dict[int, 
     for _ in range(40):
         records = [Record(b"k", rng.randbytes(20), (), NOW_MS) for _ in range(rng.randint(1, 5))]
         log.append_as_leader(build_batch(records), leader_epoch=0, now_ms=NOW_MS)
-    batches: dict[int, bytes] = {}
-    while len(batches) < 40:
-        start = max((view(data).next_offset for data in batches.values()), default=0)
-        for batch in iter_batches(log.reader.read(start, max_bytes=1)):
-            batches[batch.base_offset] = bytes(batch.encoded)
+    batches = {batch.base_offset: bytes(batch.encoded) for batch in log.reader.batches()}
+    assert len(batches) == 40
     if is_clean:
         log.close()
     return batches

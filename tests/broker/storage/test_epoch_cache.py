@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -103,3 +105,20 @@ def test_entries_ascend_whatever_comes_and_survive_their_file(
 def test_a_damaged_checkpoint_is_refused(data: bytes) -> None:
     with pytest.raises(CorruptCheckpointError):
         decode_epochs(data)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        LeaderEpochCache.truncate_from_start,
+        LeaderEpochCache.truncate_from_end,
+        lambda cache, epoch: cache.assign(epoch, 9),
+        lambda cache, _: cache.clear(),
+    ],
+)
+def test_the_version_counts_real_changes(change: Callable[[LeaderEpochCache, int], None]) -> None:
+    """It decides whether a flush writes the checkpoint."""
+    for argument in range(7):
+        cache = LeaderEpochCache(entries := [(1, 2), (3, 4)])
+        change(cache, argument)
+        assert cache.version == 2 + (cache.entries != entries)

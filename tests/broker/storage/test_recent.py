@@ -46,3 +46,14 @@ def test_only_so_many_batches_are_remembered() -> None:
         assert len(recent.ends) < 2 * RECENT_MAX
         assert recent.position_of(recent.start_offset) == recent.start_offset * 100
         assert recent.position_of(i + 1) == (i + 1) * 100
+
+
+def test_the_older_half_is_dropped_when_the_list_is_full() -> None:
+    recent = RecentBatches(0, 0)
+    for end in range(1, 2 * RECENT_MAX + 1):
+        recent.append(end, 10 * end)
+    assert (recent.start_offset, len(recent.ends), recent.position_of(RECENT_MAX)) == (
+        RECENT_MAX,
+        RECENT_MAX,
+        10 * RECENT_MAX,
+    )

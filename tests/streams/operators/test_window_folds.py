@@ -146,3 +146,25 @@ def test_a_failed_first_record_creates_no_window(create: partial[Table]) -> None
     table.commit(20, b"k")
     table.commit(100)
     assert (table.failed.call_count, table.stored(), table.values) == (1, set(), [])
+
+
+def test_closed_windows_leave_memory(create: partial[Table]) -> None:
+    table = create(COUNT)
+    table.commit(20, b"k")
+    table.commit(100)
+    state = vars(table.operator)
+    assert not any(state.get(name) for name in ("_spans", "_windows", "_closed", "_complete"))
+    assert list(table.operator._waiting.items()) == []
+
+
+def test_the_deletion_of_a_suppressed_session_is_emitted_after_a_restart() -> None:
+    kind, fold = SessionWindow(10, 7), replace(COUNT, function=lambda n, _: Tombstone if n else 1)
+    table = Table(kind, every(3), fold)
+    table.commit(20, b"k")
+    table.commit(23)
+    table.commit(24, b"k")
+    table.operator = make_window_table(
+        table.store, INT, fold, kind, emit=every(3), stream_time_ms=24, on_failure=table.failed
+    )
+    table.commit(27)
+    assert table.values == [1, Tombstone]

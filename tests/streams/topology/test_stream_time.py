@@ -8,7 +8,10 @@ from hypothesis import strategies as st
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.topology.stream_time import (
+    BEHIND,
     HEADER,
+    HOLDING,
+    IDLE,
     WRITERS_MAX,
     StreamTime,
     WriterTimes,
@@ -153,3 +156,45 @@ def test_the_time_header_is_removed_and_the_users_headers_are_kept() -> None:
     assert time_in(with_time(None, 3), 5) == (5, None)
     assert time_in(own, 5) == (5, own)
     assert time_in([(HEADER, None)], 5) == (5, [(HEADER, None)])
+
+
+@pytest.mark.parametrize("state", [BEHIND, HOLDING])
+@pytest.mark.parametrize(("time_ms", "restored_ms"), [(0, 100), (101, 101), (107, 104), (108, 108)])
+def test_a_commit_rounds_a_writers_lead_down_to_a_power_of_two(
+    state: int, time_ms: int, restored_ms: int
+) -> None:
+    before, after = WriterTimes(TOPIC, 1), WriterTimes(TOPIC, 1)
+    before.note(pack_mark(0, time_ms, state))
+    after.restore(before.pack(100), 100)
+    assert (after.time_ms, after.are_holding) == (restored_ms, state == HOLDING)
+
+
+@pytest.mark.parametrize("state", [IDLE, HOLDING])
+def test_a_doubt_ends_with_the_first_newer_mark(state: int) -> None:
+    writers = WriterTimes(TOPIC, 1)
+    writers.note(pack_mark(0, 5, state))
+    writers.doubt(0, 3)
+    for offset in 2, 3:
+        assert not writers.are_idle
+        writers.note(pack_mark(0, 5, state), offset)
+    assert writers.are_idle
+    writers.note(pack_mark(0, 5, BEHIND), 4)
+    writers.end_doubts()
+    assert not writers.are_idle
+
+
+@pytest.mark.parametrize(
+    ("now_ms", "time_ms", "waits"), [(0, 5, False), (0, 6, True), (6, 6, False)]
+)
+def test_new_input_makes_a_task_wait_for_its_loop_again(
+    now_ms: int, time_ms: int, waits: bool
+) -> None:
+    time = StreamTime(
+        now_ms, {name: WriterTimes(name, 1) for name in ("in", "loop")}, {"in": ["loop"]}
+    )
+    outside = time.without(["loop"], -1)
+    time.marked("loop", pack_mark(0, 5, IDLE))
+    time.marked("in", pack_mark(0, time_ms, IDLE))
+    assert (time.are_writers_idle, outside.now_ms) == (not waits, time_ms)
+    time.seen(50)
+    assert settled(outside) == 50

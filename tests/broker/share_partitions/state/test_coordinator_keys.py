@@ -30,3 +30,7 @@ def test_it_is_written_as_kafka_writes_it() -> None:
 )
 def test_other_names_are_none(text: str) -> None:
     assert not is_coordinator_key(text)
+
+
+def test_a_group_id_may_contain_colons() -> None:
+    assert is_coordinator_key(f"a:b:c:{'A' * 22}:0")

@@ -78,3 +78,14 @@ def test_a_marker_expires_only_after_its_records_are_gone() -> None:
     [expiring] = clean(0, marker)
     assert clean(JOB.delete_retention_ms - 1, expiring) == [expiring]
     assert clean(JOB.delete_retention_ms, expiring) == []
+
+
+def test_a_tombstone_gets_a_delete_horizon_and_goes_when_it_is_reached() -> None:
+    batch = RecordBatchView(build_batch([Record(b"k", None, (), 1)]))
+    offsets = OffsetMap(0, keys_max=10, max_decompressed_bytes=10_000)
+    offsets.note(batch)
+    offsets.finish()
+    for now_ms, count in (0, 1), (JOB.delete_retention_ms - 1, 1), (JOB.delete_retention_ms, 0):
+        cleaner = BatchCleaner(replace(JOB, now_ms=now_ms), offsets, AbortedData(()))
+        batch = RecordBatchView(cleaner.clean(batch) or b"")
+        assert batch.record_count == count

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pickle
 import uuid
 from dataclasses import dataclass
+from functools import cache
 
 import pytest
 
@@ -96,6 +98,12 @@ def append_transactions(log: PartitionLog, *, epoch: int) -> None:
 
 
 def make_place() -> Place:
+    """A copy of the directory, which is written only once."""
+    return Place(pickle.loads(pickle.dumps(_stopped_files())))
+
+
+@cache
+def _stopped_files() -> MemoryFiles:
     """Segments, indexes with entries, snapshots with producers, two leader epochs, two aborts."""
     files = MemoryFiles()
     directory = LogDirectory.open(ROOT, files=files, defaults=CONFIG, cluster_id=None)
@@ -107,7 +115,7 @@ def make_place() -> Place:
     append_some(log, batches=8, epoch=5, producer_id=8)
     log.checkpointed_high_watermark = log.log_end_offset
     directory.close()
-    return Place(files)
+    return files
 
 
 @pytest.fixture

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from flowlog.broker.storage.inspect.batch_check import TransactionCheck
+from flowlog.broker.storage.inspect.scan import ScannedBatch, scan
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.segment.aborted_transactions import ENTRY
+from tests.broker.storage.conftest import LogHome
+from tests.broker.storage.small_logs import abort
 
 from .conftest import CONFIG, ROOT, TOPIC_ID, Place, append_some
 
@@ -52,3 +56,22 @@ def test_a_transaction_whose_start_was_deleted_is_taken_as_the_index_has_it(plac
     log.checkpointed_high_watermark = log.log_end_offset
     directory.close()
     assert place.findings() == []
+
+
+@pytest.mark.parametrize(
+    ("bases", "is_compacted", "count"),
+    [([0], False, 1), ([0, 1], False, 1), ([1], False, 0), ([0], True, 0)],
+)
+@pytest.mark.parametrize("position", [0, 100], ids=["with a record", "marker alone"])
+def test_an_entry_may_start_earlier_only_if_records_were_removed(
+    memory_home: LogHome, bases: list[int], is_compacted: bool, count: int, position: int
+) -> None:
+    log, check = memory_home.open(log_start_offset=1), TransactionCheck(is_compacted=is_compacted)
+    abort(log)
+    for base_offset in bases:
+        check.start_segment(base_offset)
+    file = log.segments.active.log
+    for batch in scan(file, log.size_bytes, start=position):
+        assert isinstance(batch, ScannedBatch)
+        check.on_batch(file, batch)
+    assert len(list(check.finish_segment("", ENTRY.pack(0, 7, 0, 2, 0)))) == count

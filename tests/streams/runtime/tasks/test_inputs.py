@@ -129,3 +129,19 @@ def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
     both.settle()
     assert both.take(9) == ("orders", [30])
     assert not both.is_settling
+
+
+def test_cleared_inputs_behave_like_new_ones() -> None:
+    both = inputs("a", "b")
+    both.lets_settle = True
+    for time_ms in 9, 1:
+        assert (both.unfinished(), both.is_held, both.is_settling) == (["a", "b"], False, False)
+        both.add("a", [time_ms, 20])
+        for name in "ab":
+            both.note_end(name)
+        for _ in range(2):
+            assert (taken(both), both.unfinished()) == ([], ["a"])
+            both.settle()
+        assert both.take(1) == ("a", [time_ms])
+        assert both.last_ms("a") == time_ms
+        both.clear()

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks import merged_input
+from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
 from flowlog.streams.runtime.tasks.merged_input import PATIENCE_S, MergedInput
 from flowlog.streams.topology.progress import Progress, signature
@@ -184,3 +185,32 @@ def test_clearing_forgets_the_marks_that_were_not_processed() -> None:
     topic.add(log.read())
     topic.clear()
     assert (len(topic), topic.next_offset, topic.until_ms) == (0, 0, -1)
+
+
+def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
+    log, topic = Log(), merged(1)
+    for time_ms in range(9):
+        log.record(0, time_ms)
+    log.mark(0, 6)
+    topic.is_at_end = True
+    topic.add(log.read())
+    for end_ms, limit, last_ms in (0, 9, 0), (3, 9, 2), (9, 2, 4):
+        topic.take_until(end_ms, limit)
+        assert (topic.last_ms, topic.head_ms, topic.ready_count) == (
+            last_ms,
+            last_ms + 1,
+            6 - last_ms,
+        )
+        assert (topic.next_offset, topic.pack_done(), topic.is_at_end) == (last_ms + 1, "", False)
+    assert [topic.widen(2, Concurrency(4, by_key)) for by_key in (True, False)] == [2, 4]
+    assert topic.take(9)[-1].key() is None, "a mark follows the records of its writer"
+
+
+def test_each_mark_of_the_slowest_writer_renews_the_wait() -> None:
+    log, topic = Log(), merged(1)
+    for offset in range(3):
+        log.mark(0, offset)
+        topic.add(log.read(offset))
+        assert topic.note_held(offset * PATIENCE_S, is_held=True) == []
+    assert topic.note_held(3 * PATIENCE_S, is_held=True) == [0]
+    assert topic.worked.last_writers() == []

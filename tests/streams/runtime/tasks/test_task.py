@@ -129,3 +129,57 @@ def test_time_moves_past_an_idle_writer_while_the_task_has_work_to_commit() -> N
         task.note_held(now_s, is_restoring=False)
     assert task.stream_time_ms == 500
     sandbox.close()
+
+
+def test_commit_numbers_grow_across_restarts_even_if_the_clock_does_not() -> None:
+    sandbox, task = counting()
+    sandbox.commit()
+    assert (task.committed_position.commit_number, task.position().commit_number) == (2, 3)
+    for later_ms, number in (0, 3), (50, 50):
+        sandbox.crash()
+        sandbox.advance(later_ms)
+        sandbox.start()
+        assert [task.position().commit_number for task in sandbox.running().values()] == [number]
+
+
+def test_a_table_is_loaded_once_its_end_is_committed() -> None:
+    app = fl.App("app")
+    app.table("names", value=str).to("out")
+    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
+    sandbox.start()
+    [task] = sandbox.running().values()
+    task.add("names", [sandbox.write("names", (b"k", b'"a"', 5, None, None))])
+    task.process()
+    sandbox.commit()
+    assert (task.is_loaded, task.stores["names"].position().changelog_offset) == (False, 1)
+    sandbox.crash()
+    sandbox.start()
+    [task] = sandbox.running().values()
+    task.note_end("names", 1)
+    assert (task.is_loaded, task.is_dirty) == (False, True)
+    task.written()
+    task.note_end("names", 1)
+    assert (task.is_loaded, task.is_dirty) == (True, False)
+
+
+def test_an_oversized_result_follows_the_policy_of_the_step_that_made_it() -> None:
+    app = fl.App("app")
+    sizes = app.topic("sizes", value=int)
+    sizes.to("copy")
+
+    @app.stream(sizes, to="out", on_error="skip")
+    def expand(size: int) -> str:
+        return "x" * size
+
+    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
+    sandbox.start()
+    for value in b"2000000", None, b"1":
+        sandbox.write("sizes", (b"k", value, 5, None, None))
+    sandbox.run()
+    [task] = sandbox.running().values()
+    assert (task.failures.skipped_count, task.failures.dead_letter_count, task.dropped_count) == (
+        1,
+        0,
+        1,
+    )
+    assert len(sandbox.topic("out")[0]) == 1

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
+from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.runtime.tasks.task_set import Assigned, TaskSet
 from flowlog.streams.state.budget import StateMemory
@@ -230,3 +231,99 @@ def parts_of_whole_tasks(here: set[tuple[str, int]]) -> set[tuple[str, int]]:
 
 def all_ids() -> list[TaskId]:
     return [TaskId(TOPICS[topic], number) for topic, number in PARTS]
+
+
+def counting_lines() -> fl.App:
+    app = fl.App("app")
+    app.topic("lines", value=str).count(name="seen")
+    return app
+
+
+def store_at(read: tuple[str, int], state: bytes = b"1") -> MemoryStore:
+    """A store of `seen` that has read the topic with this id up to this offset."""
+    store = MemoryStore()
+    position = StorePosition(5, 70, changelog_id="new", inputs={"lines": read})
+    store.write([(b"ada", pack_value(0, state))], position)
+    return store
+
+
+@pytest.mark.parametrize(
+    ("read", "offset", "runs"),
+    [
+        (("new", 5), 5, True),
+        (("new", 5), 4, False),
+        (("new", 5), -1, False),
+        (("new", 0), -1, True),
+        (("old", 5), 0, True),
+    ],
+)
+def test_offsets_set_by_others_must_not_count_records_twice(
+    read: tuple[str, int], offset: int, runs: bool
+) -> None:
+    tasks = tasks_of(counting_lines(), EndingRestorer(), store_at(read))
+    tasks.assign([Assigned("lines", 0, offset, None)])
+    if runs:
+        [task] = tasks.take_restored()
+        assert (task.next_offsets, task.stream_time_ms) == ({"lines": max(0, offset)}, 70)
+    else:
+        with pytest.raises(StateError) as raised:
+            tasks.take_restored()
+        assert ("offset 4" in str(raised.value)) == (offset == 4)
+
+
+@pytest.mark.parametrize(
+    ("tables", "has_state", "warnings"), [(("seen",), True, 0), ((), True, 1), ((), False, 0)]
+)
+def test_a_table_that_missed_records_is_reported(
+    caplog: pytest.LogCaptureFixture, tables: tuple[str, ...], has_state: bool, warnings: int
+) -> None:
+    tasks = tasks_of(
+        counting_lines(), EndingRestorer(), store_at(("new", 5)) if has_state else None
+    )
+    tasks.assign([Assigned("lines", 0, 4, encode_position(TaskPosition(90, stores=tables)))])
+    [job] = tasks.restoring_jobs()
+    job.restored_count = 3
+    [task] = tasks.take_restored()
+    assert (job.stream_time_ms, task.stream_time_ms, tasks.restored_count) == (90, 90, 3)
+    assert len(caplog.records) == warnings
+
+
+@pytest.mark.parametrize(("state", "error"), [(b'"text"', None), (b"1", StateError("failed"))])
+def test_a_task_does_not_run_on_unusable_state(state: bytes, error: Exception | None) -> None:
+    tasks = tasks_of(counting_lines(), EndingRestorer(), store_at(("new", 5), state))
+    tasks.assign([Assigned("lines", 0, 5, None)])
+    tasks.restoring_jobs()[0].error = error
+    with pytest.raises(StateError):
+        tasks.take_restored()
+    assert not tasks.running
+
+
+@pytest.mark.parametrize("offset", [-1, 0, 1])
+def test_a_source_table_is_reloaded_if_the_group_was_rewound(offset: int) -> None:
+    app, store = fl.App("app"), MemoryStore()
+    app.table("lines", value=str).to("out")
+    store.write([(b"ada", pack_value(0, b"1"))], StorePosition(1, changelog_id="new"))
+    tasks = tasks_of(app, EndingRestorer(), store)
+    tasks.assign([Assigned("lines", 0, offset, None)])
+    [task] = tasks.take_restored()
+    assert store.position() == StorePosition(max(0, offset), changelog_id="new")
+    assert (store.get(b"ada") is not None) == task.is_loaded == (offset == 1)
+
+
+@pytest.mark.parametrize(("partition", "offset"), [(0, 5), (0, 6), (1, 5)])
+def test_a_suspended_task_resumes_only_if_nobody_has_committed_since(
+    partition: int, offset: int
+) -> None:
+    CountedStore.open_count = 0
+    tasks = tasks_of(counting_lines(), EndingRestorer())
+    tasks.assign([Assigned("lines", 0, 5, None)])
+    [task] = tasks.take_restored()
+    task.written()
+    task.add("lines", [Message("lines", 0, 5, (b"k", b"", 0, None, None))])
+    tasks.assign([Assigned("lines", 1, 5, None)])
+    tasks.suspend()
+    assert (tasks.partitions(), task.inputs.waiting("lines")) == ([], 0)
+    for _ in range(2):
+        tasks.assign([Assigned("lines", partition, offset, None)])
+    assert (task in tasks.running.values()) == ((partition, offset) == (0, 5))
+    assert CountedStore.open_count == 1

@@ -1,0 +1,61 @@
+"""A follower's log is flushed, trimmed and compacted like a leader's."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.maintenance.housekeeping import Housekeeping
+from flowlog.broker.maintenance.log_cleaner import LogCleaner
+from flowlog.broker.replication.partitions import Followed
+from flowlog.broker.storage.log_config import LogConfig
+from flowlog.clock import ExpiryTime
+from flowlog.testing.clock import ManualClock
+from tests.broker.replication.test_partitions import CLICKS, ME, OTHER, Broker
+from tests.broker.storage.small_logs import abort
+
+pytestmark = pytest.mark.anyio
+
+
+def following(config: LogConfig) -> tuple[Any, Followed]:
+    """A node, and its follower replica: three sealed segments, each a record and its marker."""
+    broker = Broker(OTHER, ME)
+    followed = broker.partitions.followed[CLICKS, 0]
+    followed.log.config = config
+    for producer_id in range(3):
+        abort(followed.log, producer_id)
+        followed.log.roll()
+    node = Mock(
+        partitions=broker.partitions,
+        directory=broker.directories,
+        expiry=ExpiryTime(),
+        group_commit=AsyncMock(),
+        config=BrokerConfig.from_properties({}),
+    )
+    return node, followed
+
+
+async def test_a_follower_flushes_and_deletes_its_segments() -> None:
+    node, followed = following(LogConfig(flush_ms=1))
+    followed.advance(4)
+    housekeeping = Housekeeping(node, set(), Mock(), ManualClock())
+    await housekeeping._apply_retention()
+    assert [segment.base_offset for segment in followed.log.segments] == [4, 6]
+    await housekeeping._flush_by_time()
+    node.group_commit.flush.assert_awaited_once_with(followed.log)
+    await housekeeping._flush_sealed()
+    node.group_commit.flush_sealed.assert_awaited_once_with(followed.log)
+
+
+@pytest.mark.parametrize(("high_watermark", "stable"), [(3, 2), (6, 6)])
+async def test_a_follower_compacts_up_to_the_last_stable_offset(
+    high_watermark: int, stable: int
+) -> None:
+    node, followed = following(LogConfig(cleanup_policy=frozenset({"compact"})))
+    followed.advance(high_watermark)
+    chosen = await LogCleaner(node, ManualClock())._choose(set())
+    assert chosen is not None
+    assert (chosen.log, chosen.dirty.first_uncleanable_offset) == (followed.log, stable)

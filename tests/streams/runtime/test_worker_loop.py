@@ -1,0 +1,550 @@
+"""The worker's loop, step by step: commits, rollbacks, rebalances, idleness and shutdown."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import ANY, Mock, call
+
+import pytest
+
+import flowlog as fl
+from flowlog.client.errors import ClientError
+from flowlog.client.settings import DEFAULT_BOOTSTRAP
+from flowlog.streams.errors import TableMovingError
+from flowlog.streams.runtime import worker as module
+from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, Polled
+from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
+from flowlog.streams.runtime.kafka.sender import CommitRefusedError
+from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.tasks.task import TaskId
+from flowlog.streams.state.memory import MemoryStore
+from tests.streams.runtime.mocked_worker import MockedWorker
+
+FIRST, SECOND, OTHER = ("in", 0), ("in", 1), ("other", 0)
+Start = Callable[..., MockedWorker]
+both_protocols = pytest.mark.parametrize("is_incremental", [True, False])
+
+
+def counting(**options: Any) -> fl.App:
+    app = fl.App("app", **options)
+    app.topic("in", value=int).count(name="seen")
+    return app
+
+
+def joining() -> fl.App:
+    app = fl.App("app")
+
+    @app.join(app.topic("in", value=int), app.table("other", value=int), to="out")
+    def add(left: int, right: int) -> int:
+        return left + right
+
+    return app
+
+
+@pytest.fixture
+def start(monkeypatch: pytest.MonkeyPatch) -> Start:
+    """Start a worker, and run it until the tasks of these partitions have committed once."""
+
+    def start(app: fl.App, *parts: tuple[str, int], **options: Any) -> MockedWorker:
+        run = MockedWorker(monkeypatch, app, **options).start()
+        if parts:
+            run.assign(*parts)
+            run.step()
+            run.calls()
+        return run
+
+    return start
+
+
+def store_of(run: MockedWorker) -> Any:
+    return run.worker.running()[TaskId(0, 0)].stores["seen"]
+
+
+# Commits
+
+
+def test_a_restored_task_commits_its_owner_before_it_works(start: Start) -> None:
+    run = start(counting())
+    assert run.assign(FIRST) == [FIRST]
+    finished, run.mocks.restorer.finished_jobs = run.mocks.restorer.finished_jobs, list
+    run.step()
+    assert run.worker.unready_reason()
+    assert run.calls("commit", "resume", "look") == ["guard.look"]
+    run.mocks.restorer.finished_jobs = finished
+    run.step({FIRST: 2, SECOND: 1})
+    run.step()
+    assert run.calls("commit", "backlogs") == ["look_for_backlogs", "sender.commit"]
+    run.mocks.reader.resume.assert_called_once_with([FIRST])
+    position = run.position(FIRST)
+    assert (position.producer, position.member, position.topic_id) == ("producer", "member", "id")
+    assert (run.committed[FIRST].offset, run.worker.unready_reason()) == (0, None)
+
+
+def test_changed_tasks_commit_when_the_interval_is_over(start: Start) -> None:
+    run = start(counting(), FIRST, SECOND, commit_interval_ms=250)
+    run.committed.clear()
+    run.step({FIRST: 2})
+    assert run.mocks.reader.poll.call_args == call(module.IDLE_POLL_S, limit=BATCH_RECORDS)
+    run.step(after_s=0.1875)
+    assert run.mocks.reader.poll.call_args.args == (0.0625,)
+    assert (run.committed, store_of(run).get(b"k")) == ({}, None)
+    run.step(after_s=0.0625)
+    assert {part: one.offset for part, one in run.committed.items()} == {FIRST: 2}
+    assert store_of(run).get(b"k").endswith(b"2")
+    run.step(after_s=0.5)
+    assert run.calls("send_to", "commit", "trim") == [
+        "sender.send_to",
+        "sender.commit",
+        "trimmer.maybe_trim",
+    ]
+
+
+def test_many_changed_keys_force_a_commit(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "DIRTY_KEYS_MAX", 2)
+    run = start(counting(), FIRST, SECOND)
+    run.step({FIRST: BATCH_RECORDS}, after_s=0.5)
+    assert (run.calls("commit"), run.mocks.restorer.has_busy_tasks) == ([], True)
+    run.step({SECOND: BATCH_RECORDS})
+    assert run.calls("commit")
+
+
+def test_a_slow_step_commits_and_polls_between_batches(start: Start) -> None:
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def slow(number: int) -> int:
+        run.now_s += 2
+        return number
+
+    run = start(app, FIRST, commit_interval_ms=10**9)
+    run.step({FIRST: BATCH_RECORDS + 100})
+    assert (len(run.sent), run.committed[FIRST].offset) == (100, 0)
+    for done, limit in (100, 1), (101, BATCH_RECORDS):
+        run.step()
+        assert (len(run.sent), run.committed[FIRST].offset) == (done + 1, done)
+        assert run.mocks.reader.poll.call_args == call(0.0, limit=limit)
+    run.stop.set()
+    run.step()
+    assert len(run.sent) == 102
+
+
+@pytest.mark.parametrize("other", ["", "foreign", encode_position(TaskPosition(commit_number=1))])
+def test_stores_are_flushed_with_the_changelog_end_unless_another_owner_committed(
+    start: Start, other: str
+) -> None:
+    run = start(counting(), FIRST)
+    store, flushed = store_of(run), []
+    store.flush = lambda: flushed.append(store.position().changelog_offset)
+    if other:
+        run.mocks.reader.committed = lambda _: [Mock(topic="in", partition=0, metadata=other)]
+    run.step({FIRST: 1}, after_s=module.STORE_FLUSH_S - 1)
+    assert flushed == []
+    run.step({FIRST: 1}, after_s=1)
+    assert flushed == [0 if other else 40]
+
+
+def test_a_failed_commit_rewinds_to_the_last_one(start: Start) -> None:
+    run = start(counting(), FIRST)
+    run.step({FIRST: 2}, after_s=1)
+    run.mocks.sender.commit.side_effect = CommitRefusedError("fenced")
+    run.step({FIRST: 3}, after_s=1)
+    assert run.calls("check", "roll_back", "forget") == [
+        "topics.check",
+        "sender.roll_back",
+        "guard.forget",
+    ]
+    run.mocks.reader.read_again.assert_called_once_with({FIRST: 2})
+    run.mocks.sender.commit.side_effect = run.commit
+    run.step(after_s=1)
+    assert store_of(run).get(b"k").endswith(b"2")
+
+
+def test_a_worker_waits_two_minutes_for_a_moving_table(start: Start) -> None:
+    run = start(counting(), FIRST)
+    run.mocks.sender.commit.side_effect = TableMovingError("moving")
+    run.step({FIRST: 1}, after_s=1)
+    run.step({FIRST: 1}, after_s=120)
+    with pytest.raises(TableMovingError):
+        run.step({FIRST: 1}, after_s=1)
+
+
+@pytest.mark.parametrize(
+    ("is_incremental", "is_revoked", "is_stopping", "gives_up"),
+    [
+        (True, True, False, False),
+        (False, True, False, True),
+        (False, False, False, False),
+        (True, False, True, True),
+    ],
+)
+def test_a_commit_gives_up_only_if_all_tasks_are_leaving(
+    start: Start, is_incremental: bool, is_revoked: bool, is_stopping: bool, gives_up: bool
+) -> None:
+    def commit(offsets: Any, reader: Any, give_up: Callable[[], bool]) -> bool:
+        run.now_s += module.STOP_WAIT_S
+        assert not give_up()
+        run.now_s += 100
+        assert give_up() == gives_up
+        assert not run.worker.is_stuck()
+        return not gives_up
+
+    run = start(counting(), FIRST, SECOND, is_incremental=is_incremental)
+    run.step({FIRST: 1})
+    store = store_of(run)
+    run.mocks.sender.commit.side_effect = commit
+    if is_stopping:
+        run.stop.set()
+    assert run.worker._commit(released=[TaskId(0, 0)] if is_revoked else []) != gives_up
+    assert (store.get(b"k") is None) == (not run.worker.running()) == gives_up
+
+
+# Rebalances
+
+
+@both_protocols
+def test_revoked_tasks_commit_without_an_owner(start: Start, is_incremental: bool) -> None:
+    run = start(counting(), FIRST, SECOND, is_incremental=is_incremental)
+    run.step({FIRST: 2, SECOND: 1}, after_s=0.5)
+    store = store_of(run)
+    run.worker._on_revoked([FIRST])
+    owners = [(run.position(p).producer, run.position(p).member) for p in (FIRST, SECOND)]
+    assert owners == [("", ""), ("producer", "member")]
+    assert store.position().changelog_offset == 40
+    run.mocks.guard.forget.assert_called_once_with([FIRST])
+    assert list(run.worker.running()) == ([TaskId(0, 1)] if is_incremental else [])
+    assert run.worker.state.has(TaskId(0, 0)) != is_incremental
+
+
+@both_protocols
+def test_a_failed_commit_in_a_rebalance_discards_the_work_of_all_tasks(
+    start: Start, is_incremental: bool
+) -> None:
+    run = start(counting(), FIRST, SECOND, is_incremental=is_incremental)
+    run.step({FIRST: 2, SECOND: 1})
+    run.mocks.sender.commit.side_effect = CommitRefusedError("fenced")
+    run.worker._on_revoked([FIRST])
+    run.step()
+    run.step()
+    assert run.calls("roll_back") == ["sender.roll_back"]
+    assert run.mocks.reader.read_again.mock_calls == ([call({SECOND: 0})] if is_incremental else [])
+
+
+def test_lost_partitions_are_not_committed(start: Start) -> None:
+    run = start(counting(), FIRST)
+    run.step({FIRST: 2})
+    run.worker._on_lost()
+    run.step(after_s=1)
+    assert run.calls("commit", "roll_back") == ["sender.roll_back"]
+    run.mocks.guard.forget.assert_called_once_with([FIRST])
+
+
+@pytest.mark.parametrize(
+    ("previous", "ended"), [("dead", ["end_transaction_of"]), ("", []), ("producer", [])]
+)
+def test_the_previous_owners_transaction_is_ended(
+    start: Start, previous: str, ended: list[str]
+) -> None:
+    run = start(counting())
+    run.calls()
+    run.mocks.committed_positions.return_value = {
+        FIRST: TaskPosition(producer=previous),
+        SECOND: TaskPosition(producer="alive"),
+    }
+    run.assign(FIRST)
+    assert run.calls("check", "transaction_of") == ["guard.check", "topics.check", *ended]
+    run.mocks.end_transaction_of.side_effect = CommitRefusedError("no response")
+    with pytest.raises(ClientError):
+        run.assign(SECOND)
+
+
+def test_changed_topics_are_noticed(start: Start) -> None:
+    run = start(counting(), FIRST)
+    run.step({FIRST: 2})
+    assert not run.calls("check", "rejoin")
+    run.mocks.topics.maybe_check = lambda: True
+    run.mocks.reader.poll.return_value = Polled(
+        {FIRST: [Message(*FIRST, 1, (b"k", b"1", 5, None, None))]}
+    )
+    run.worker._step()
+    assert run.calls("check", "rejoin") == ["reader.rejoin", "topics.check"]
+
+
+# Waiting
+
+
+def test_a_partition_is_paused_while_too_many_records_wait(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MANY_MESSAGES", 6)
+    run = start(joining(), FIRST, OTHER)
+    assert run.mocks.GroupReader.call_args.kwargs["tables"] == {"other"}
+    for count, calls in (6, []), (1, ["reader.pause"]), (1, []):
+        run.step({FIRST: count})
+        assert run.calls("pause", "resume") == calls
+    assert run.worker.unready_reason(), "the table is loading"
+    run.step({OTHER: 1})
+    run.step(after_s=0.06)
+    run.step(after_s=0.01)
+    assert run.sent == [], "records wait a moment for rows that were written with them"
+    for held, calls in (3, []), (2, ["reader.resume"]), (6, []), (7, ["reader.pause"]):
+        run.mocks.guard.held_count = Mock(return_value=held)
+        run.step({FIRST: 0}, after_s=0.06)
+        assert run.calls("pause", "resume") == calls
+    assert run.sent == [("out", b"2")] * 8
+
+
+@pytest.mark.parametrize("obstacle", ["", "input", "broker error", "upgrade"])
+def test_a_task_is_idle_after_a_second_without_input(start: Start, obstacle: str) -> None:
+    run = start(counting(), FIRST)
+    run.mocks.reader.last_error_s = run.now_s if obstacle == "broker error" else 0
+    run.mocks.guard.may_idle.return_value = obstacle != "upgrade"
+    run.step({FIRST: int(obstacle == "input")}, after_s=0.75)
+    assert not run.position(FIRST).is_idle
+    run.step(after_s=0.25)
+    assert run.position(FIRST).is_idle == (not obstacle)
+    run.mocks.guard.asked = 7
+    run.step(after_s=0.75)
+    assert run.position(FIRST).is_idle == (obstacle != "upgrade")
+    assert run.position(FIRST).finished == 7
+
+
+def test_windows_close_when_their_task_has_been_idle(start: Start) -> None:
+    app = fl.App("app")
+    app.topic("in", value=int).count(
+        name="seen", window=fl.tumbling("1m"), emit="close", idle_close="5s"
+    ).to("out")
+    run = start(app, FIRST)
+    run.step({FIRST: 2})
+    run.step(after_s=4.75)
+    assert run.sent == []
+    run.step(after_s=0.25)
+    assert run.sent == [("out", ANY)]
+
+
+@pytest.mark.parametrize(("end", "is_recent"), [(None, False), (0, True), (9, False)])
+def test_a_writer_is_recent_if_it_reaches_the_last_known_end(
+    start: Start, end: int | None, is_recent: bool
+) -> None:
+    app = fl.App("app")
+    rekeyed = app.topic("in", value=int).by(str, name="rekeyed")
+    app.join(rekeyed, app.table("other", value=int), name="add")(lambda left, right: left)
+    run = start(app, FIRST)
+    run.mocks.reader.seen_ends = lambda parts: {part: end for part in parts if end is not None}
+    for _ in range(2):
+        run.step(after_s=0.25)
+    [task] = run.worker.running().values()
+    assert task.is_recent == is_recent
+
+
+# Start, health and shutdown
+
+
+@pytest.mark.parametrize("error", [None, KeyError()])
+def test_only_an_orderly_stop_commits_but_any_closes_everything(
+    monkeypatch: pytest.MonkeyPatch, error: Exception | None
+) -> None:
+    def step() -> None:
+        del run.worker._step
+        assert run.calls("start", "check") == [
+            "guard.check",
+            "check_start",
+            "global_reader.start",
+            "standbys.start",
+            "server.start",
+        ]
+        run.assign(FIRST)
+        run.step({FIRST: 2})
+        assert store_of(run) is run.mocks.standbys.take.return_value
+        assert gc.get_threshold() == module.GC_THRESHOLDS
+        run.stop.set()
+        if error:
+            raise error
+
+    app, thresholds = counting(), gc.get_threshold()
+    for name in "collect", "freeze", "unfreeze":  # These are slow in a process full of tests.
+        monkeypatch.setattr(gc, name, Mock())
+    monkeypatch.setattr(app, "set_query_service", set_query_service := Mock())
+    run = MockedWorker(monkeypatch, app, http="host:0", standbys=True, is_incremental=False)
+    run.mocks.server.start.return_value = "host:7"
+    run.mocks.standbys.take.return_value = MemoryStore()
+    run.worker._step = step
+    with pytest.raises(KeyError) if error else nullcontext():
+        run.worker.run(run.stop)
+    assert (run.committed[FIRST].offset, run.position(FIRST).owner) == (0 if error else 2, "host:7")
+    assert run.mocks.sender.roll_back.called == bool(error)
+    closed = "reader standbys restorer sender guard runner global_reader"
+    assert set(run.calls("close", "stop")) == {
+        "server.stop",
+        *(f"{name}.close" for name in closed.split()),
+    }
+    assert set_query_service.mock_calls == [call(run.mocks.tables), call(None)]
+    assert not run.worker.state.has(TaskId(0, 0))
+    assert gc.get_threshold() == thresholds
+
+
+def test_options_choose_the_sender_and_where_reading_starts(start: Start) -> None:
+    assert start(counting()).calls("Sender", "Standbys", "Server") == ["TransactionalSender"]
+    assert start(counting(processing="at_least_once")).calls("Sender") == ["KafkaSender"]
+    assert not start(counting(), FIRST, client_config={"auto.offset.reset": "latest"}).committed
+
+
+@pytest.mark.parametrize(
+    ("members", "is_incremental", "is_ready"),
+    [("a,b", True, True), ("a,a", True, False), ("a,", True, False), ("a,b", False, False)],
+)
+def test_a_worker_without_partitions_is_ready_if_it_is_spare(
+    start: Start, members: str, is_incremental: bool, is_ready: bool
+) -> None:
+    run = start(counting(), is_incremental=is_incremental)
+    run.mocks.reader.is_assigned = False
+    run.mocks.committed_positions.return_value = {
+        ("in", n): TaskPosition(member=member) for n, member in enumerate(members.split(","))
+    }
+    assert (run.worker.unready_reason() is None) == is_ready
+    run.mocks.committed_positions.side_effect = ClientError("down", code="TIMED_OUT")
+    assert run.worker.unready_reason()
+
+
+def test_a_worker_is_stuck_a_minute_after_its_last_step(start: Start) -> None:
+    run = start(counting())
+    for _ in range(2):
+        run.now_s += 60
+        assert run.worker.unready_reason() is None
+        run.now_s += 1
+        assert run.worker.unready_reason()
+        run.step()
+
+
+def test_what_a_worker_reports_about_standbys(start: Start) -> None:
+    worker = start(counting()).worker
+    assert (worker.standby_count(), worker.standby_lag(), worker.standby_of("seen", 0)) == (
+        0,
+        0,
+        None,
+    )
+    assert (worker.now_ms(), worker.known_owner_of(TaskId(0, 0))) == (10**9, ANY)
+    run = start(counting(), standbys=True)
+    run.mocks.standbys.offsets.return_value = {FIRST: 33, SECOND: 45}
+    assert (run.worker.standby_count(), run.worker.standby_lag()) == (2, 7)
+
+
+@pytest.mark.parametrize("event", ["revoked", "lost", "rolled back"])
+def test_a_restarted_task_can_be_paused_again(
+    start: Start, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    monkeypatch.setattr(module, "MANY_MESSAGES", 2)
+    run = start(joining(), FIRST, OTHER)
+    run.step({FIRST: 3})
+    resumed: list[Any] = []
+    run.mocks.reader.resume = resumed.extend
+    if event == "rolled back":
+        run.worker._roll_back(CommitRefusedError("fenced"))
+    else:
+        end = (
+            run.worker._on_lost
+            if event == "lost"
+            else partial(run.worker._on_revoked, [FIRST, OTHER])
+        )
+        for _ in "running", "restoring":
+            end()
+            run.assign(FIRST, OTHER)
+    run.calls()
+    run.step({FIRST: 3})
+    assert (resumed.count(FIRST), run.calls("pause")) == (1, ["reader.pause"])
+
+
+@pytest.mark.parametrize("has_state", [True, False])
+def test_idle_time_counts_from_when_a_task_can_run(start: Start, has_state: bool) -> None:
+    app = counting() if has_state else fl.App("app")
+    if not has_state:
+        app.topic("in", value=int).to("out")
+    run = start(app)
+    run.assign(FIRST)
+    run.step({FIRST: 0}, after_s=1)
+    run.step(after_s=0.25)
+    assert run.position(FIRST).is_idle != has_state
+
+
+def test_tasks_are_told_the_time_five_times_a_second(start: Start) -> None:
+    run = start(counting(), FIRST)
+    note_held = run.worker.running()[TaskId(0, 0)].note_held = Mock()
+    for _ in range(3):
+        run.step(after_s=0.125)
+    assert note_held.mock_calls == [call(run.now_s - 0.125, is_restoring=False)]
+
+
+def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start: Start) -> None:
+    app = fl.App("app")
+    app.table("other", value=int).to("copy")
+    app.topic("in", value=int).to("out")
+    run = start(app, FIRST, OTHER)
+    for task in run.worker.running().values():
+        task.asks_tables = True
+    run.step({FIRST: 1, OTHER: 1}, after_s=1)
+    assert run.sent == [("copy", b"1")]
+    run.mocks.restorer.finished_jobs = list
+    run.assign(("other", 1))
+    run.step()
+    assert len(run.sent) == 1
+    run.worker._on_revoked([("other", 1)])
+    run.step()
+    assert run.sent[1:] == [("out", b"1")]
+
+
+@pytest.mark.parametrize(
+    ("given", "variable", "bootstrap"),
+    [("a:1", "b:1", "a:1"), (None, "b:1", "b:1"), (None, "", DEFAULT_BOOTSTRAP)],
+)
+def test_a_signal_stops_the_worker(
+    monkeypatch: pytest.MonkeyPatch, given: str | None, variable: str, bootstrap: str
+) -> None:
+    mocks = Mock()
+    mocks.threading.configure_mock(current_thread=str, main_thread=str)
+    for name in "Worker", "signal", "threading", "configure_logging":
+        monkeypatch.setattr(module, name, getattr(mocks, name))
+    monkeypatch.setenv("FLOWLOG_BOOTSTRAP", variable)
+    module.run_until_signal(
+        counting(), bootstrap=given, state_dir="state", http=None, state_memory=None
+    )
+    mocks.Worker.assert_called_once_with(
+        ANY, bootstrap=bootstrap, state_dir=Path("state"), http=None, state_memory=None
+    )
+    [stop] = mocks.Worker().run.call_args.args
+    for registered in mocks.signal.signal.mock_calls:
+        registered.args[1]()
+    assert (stop.set.call_count, mocks.configure_logging.called) == (2, False)
+
+
+@pytest.mark.parametrize(
+    ("options", "variable", "folder", "memory"),
+    [
+        ({}, "", "flowlog-state", "512MB"),
+        ({}, "1GB", "flowlog-state", "1GB"),
+        ({"state_dir": Path("own"), "state_memory": "2GB"}, "1GB", "own", "2GB"),
+    ],
+)
+def test_state_options_override_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
+    options: dict[str, Any],
+    variable: str,
+    folder: str,
+    memory: str,
+) -> None:
+    monkeypatch.setenv("FLOWLOG_STATE_MEMORY", variable)
+    monkeypatch.setattr(module, "StateMemory", str)
+    monkeypatch.setattr(module, "rocks_opener", opener := Mock())
+    module.Worker(counting(), bootstrap="a:1", **options)
+    opener.assert_called_once_with(Path(folder), "app", memory)
+
+
+def test_the_version_guard_learns_which_partitions_have_a_task(start: Start) -> None:
+    run = start(counting(), FIRST)
+    run.mocks.guard.admit = Mock(return_value=Polled())
+    run.step()
+    _, has_task = run.mocks.guard.admit.call_args.args
+    assert (has_task(FIRST), has_task(SECOND)) == (True, False)
