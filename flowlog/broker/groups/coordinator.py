@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import TypeVar
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -24,12 +25,7 @@ from flowlog.broker.shard_runtime.machine import (
     CoordinatorMarker,
     Decision,
 )
-from flowlog.broker.shard_runtime.runtime import (
-    Answer,
-    answer_or_error,
-    result_of,
-    write_or_error,
-)
+from flowlog.broker.shard_runtime.runtime import Answer, Decide, answer_or_error, result_of
 from flowlog.broker.shard_runtime.shards import Coordinator, Shards
 from flowlog.broker.share_partitions.persister import SharePersister
 from flowlog.clock import Clock, ExpiryTime
@@ -65,6 +61,8 @@ from .shard import GroupShard
 from .views import ConsumerGroupView, GroupView
 
 logger = logging.getLogger(__name__)
+
+R = TypeVar("R")
 
 
 class GroupCoordinator(Coordinator[GroupShard]):
@@ -150,16 +148,14 @@ class GroupCoordinator(Coordinator[GroupShard]):
             <= config.max_session_timeout_ms
         ):
             return failed(ErrorCode.invalid_session_timeout)
-        return write_or_error(
-            self._shard, request.group_id, lambda shard, now: shard.join(request, now), failed
-        )
+        return self._write(request.group_id, lambda shard, now: shard.join(request, now), failed)
 
     def sync(self, request: Sync) -> Answer[SyncResult]:
         """SyncGroup; parked until the leader's assignment is committed."""
         if not request.group_id:
             return SyncResult(ErrorCode.invalid_group_id)
-        return write_or_error(
-            self._shard, request.group_id, lambda shard, now: shard.sync(request, now), SyncResult
+        return self._write(
+            request.group_id, lambda shard, now: shard.sync(request, now), SyncResult
         )
 
     def heartbeat(
@@ -185,28 +181,24 @@ class GroupCoordinator(Coordinator[GroupShard]):
         """LeaveGroup, each member with its own outcome."""
         if not group_id:
             return LeaveResult(ErrorCode.invalid_group_id)
-        return write_or_error(
-            self._shard,
-            group_id,
-            lambda shard, now: shard.leave(group_id, members, now),
-            LeaveResult,
+        return self._write(
+            group_id, lambda shard, now: shard.leave(group_id, members, now), LeaveResult
         )
 
     def consumer_heartbeat(self, request: ConsumerHeartbeat) -> Answer[HeartbeatResult]:
         """ConsumerGroupHeartbeat, for members that join, stay or leave."""
-        try:
-            shard = self._shard(request.group_id)
-            answer = shard.write(shard.machine.consumer_heartbeat(request, shard.now()))
-        except KafkaError as error:
-            return HeartbeatResult(error.error_code, error.message)
-        return answer_or_error(answer, HeartbeatResult)
+        return answer_or_error(
+            lambda: self._shard(request.group_id).execute(
+                lambda shard, now: shard.consumer_heartbeat(request, now)
+            ),
+            lambda error: HeartbeatResult(error.error_code, error.message),
+        )
 
     # Offsets. The empty group id is valid here, as old clients expect.
 
     def commit_offsets(self, commit: CommitRequest) -> Answer[CommitResult]:
         """OffsetCommit; the rows' partitions are known to exist."""
-        return write_or_error(
-            self._shard,
+        return self._write(
             commit.group_id,
             lambda shard, now: offset_requests.commit(shard, commit, now),
             CommitResult,
@@ -223,18 +215,20 @@ class GroupCoordinator(Coordinator[GroupShard]):
 
         Only committed state is returned, whether or not the client asked for stable offsets.
         """
-        try:
+
+        def read() -> Answer[FetchedOffsets]:
             shard = self._shard(group_id)
             found = offset_requests.fetch(shard.machine, group_id, wanted, member_id, member_epoch)
-            answer = shard.read(found)
-        except KafkaError as error:
-            return FetchedOffsets(error.error_code)
-        return answer_or_error(answer, FetchedOffsets)
+            return shard.read(found)
+
+        return answer_or_error(read, lambda error: FetchedOffsets(error.error_code))
 
     def end_transaction(self, partition: int, marker: CoordinatorMarker) -> Answer[ErrorCode]:
         """WriteTxnMarkers in a `__consumer_offsets` partition: commit or abort pending offsets."""
         decision = offset_requests.end_transaction(marker)
-        return write_or_error(self._shards.get, partition, lambda *_: decision, lambda error: error)
+        return answer_or_error(
+            lambda: self._shards.get(partition).write(decision), lambda error: error.error_code
+        )
 
     def delete_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]]
@@ -242,8 +236,7 @@ class GroupCoordinator(Coordinator[GroupShard]):
         """OffsetDelete of (topic, partition) pairs."""
         if not group_id:
             return CommitResult(ErrorCode.invalid_group_id)
-        return write_or_error(
-            self._shard,
+        return self._write(
             group_id,
             lambda shard, _: offset_requests.delete_offsets(shard, group_id, partitions),
             CommitResult,
@@ -253,14 +246,11 @@ class GroupCoordinator(Coordinator[GroupShard]):
 
     def delete_group(self, group_id: str) -> Answer[ErrorCode]:
         """DeleteGroups, one group."""
-        with suppress(KafkaError):  # `write_or_error` hits the same error and reports it
+        with suppress(KafkaError):  # `_write` hits the same error and reports it
             if self.share.is_share_group(group_id):
                 return self.share.delete_group(group_id)
-        return write_or_error(
-            self._shard,
-            group_id,
-            lambda shard, _: offset_requests.delete_group(shard, group_id),
-            lambda e: e,
+        return self._write(
+            group_id, lambda shard, _: offset_requests.delete_group(shard, group_id), lambda e: e
         )
 
     def describe(self, group_id: str) -> GroupView:
@@ -301,3 +291,11 @@ class GroupCoordinator(Coordinator[GroupShard]):
             shard.check_active()
             rows += (group.listing() for group in shard.machine.groups.values())
         return rows
+
+    def _write(
+        self, group_id: str, decide: Decide[GroupShard, R], failed: Callable[[ErrorCode], R]
+    ) -> Answer[R]:
+        """Execute a request whose response has an error code but no error message."""
+        return answer_or_error(
+            lambda: self._shard(group_id).execute(decide), lambda error: failed(error.error_code)
+        )

@@ -1,8 +1,11 @@
 """`ShardRuntime`: decide, write, replay, answer, for one partition of an internal topic.
 
-The same few lines serve groups and transactions. A machine is only touched between two awaits of
-the event loop, so each shard has one writer without a lock. Where the log commits at once (one
-replica, no fsync required) nothing suspends: the caller has its answer when the call returns.
+Every coordinator decides and writes with `ShardRuntime.execute`, and turns errors into responses
+with `answer_or_error`.
+
+A machine is only touched between two awaits of the event loop, so each shard has one writer without
+a lock. Where the log commits at once (one replica, no fsync required) nothing suspends:
+the caller has its answer when the call returns.
 """
 
 from __future__ import annotations
@@ -117,8 +120,10 @@ def client_error(error: KafkaError | OSError) -> ErrorCode:
 
 logger = logging.getLogger(__name__)
 
-K = TypeVar("K")
 M = TypeVar("M", bound=Machine[Any])
+
+Decide: TypeAlias = Callable[[M, Now], Decision[R, Any]]
+Failed: TypeAlias = Callable[[KafkaError], R]
 
 REPLAY_SLICE: Final = 500  # records replayed between yields to the event loop
 
@@ -217,8 +222,23 @@ class ShardRuntime(Generic[M]):
             raise KafkaError(ErrorCode.coordinator_load_in_progress)
         raise KafkaError(ErrorCode.not_coordinator)
 
+    def execute(self, decide: Decide[M, R], *, reads_state: bool = False) -> Answer[R]:
+        """Decide, write and answer.
+
+        Args:
+            reads_state: a decision without records also waits until earlier writes are committed.
+
+        Raises:
+            KafkaError: from `decide`, or as `write`.
+        """
+        decision = decide(self.machine, self.now())
+        if reads_state and not decision.records:
+            assert not isinstance(decision.response, Reply), "a read is never parked"
+            return self.read(decision.response)
+        return self.write(decision)
+
     def write(self, decision: Decision[R, Any]) -> Answer[R]:
-        """Execute the machine's latest decision; return its response or an awaitable of it.
+        """Write the machine's latest decision; return its response or an awaitable of it.
 
         Raises:
             KafkaError: the records could not be appended; durable state is as before.
@@ -310,35 +330,20 @@ class ShardRuntime(Generic[M]):
             self._on_deadline(deadline_ms)
 
 
-def write_or_error(
-    find_shard: Callable[[K], ShardRuntime[M]],
-    key: K,
-    decide: Callable[[M, Now], Decision[R, Any]],
-    failed: Callable[[ErrorCode], R],
-) -> Answer[R]:
-    """Decide and write; `failed` turns any error code into the response.
-
-    Args:
-        find_shard: the shard that serves the key; raises `KafkaError` when none does here.
-    """
+def answer_or_error(attempt: Callable[[], Answer[R]], failed: Failed[R]) -> Answer[R]:
+    """The answer of `attempt`; if it fails, now or when awaited, `failed` builds the response."""
     try:
-        shard = find_shard(key)
-        answer = shard.write(decide(shard.machine, shard.now()))
+        answer = attempt()
     except KafkaError as error:
-        return failed(error.error_code)
-    return answer_or_error(answer, failed)
-
-
-def answer_or_error(answer: Answer[R], failed: Callable[[ErrorCode], R]) -> Answer[R]:
-    """Return the answer; if awaiting it fails, `failed` builds the response."""
+        return failed(error)
     return _wait_or_fail(answer, failed) if isinstance(answer, Awaitable) else answer
 
 
-async def _wait_or_fail(answer: Awaitable[R], failed: Callable[[ErrorCode], R]) -> R:
+async def _wait_or_fail(answer: Awaitable[R], failed: Failed[R]) -> R:
     try:
         return await answer
     except KafkaError as error:
-        return failed(error.error_code)
+        return failed(error)
 
 
 async def result_of(answer: Answer[R]) -> R:

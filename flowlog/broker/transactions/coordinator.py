@@ -7,16 +7,18 @@ raised.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Any, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from typing import TypeVar
 
 import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import TRANSACTIONS_TOPIC
-from flowlog.broker.shard_runtime.machine import CommitLog, Decision, Now, Reply
+from flowlog.broker.shard_runtime.machine import CommitLog, Decision, Now
 from flowlog.broker.shard_runtime.runtime import (
     Answer,
+    Decide,
     ShardRuntime,
     answer_or_error,
     client_error,
@@ -26,7 +28,7 @@ from flowlog.broker.shard_runtime.shards import Coordinator, Shards
 from flowlog.clock import Clock, ExpiryTime
 from flowlog.errors import KafkaError
 
-from .markers import FindShard, MarkerPort, MarkerSender
+from .markers import MarkerPort, MarkerSender, Outcomes
 from .producer_ids import NoProducerIdError, RefillableIds, RefillingIds
 from .records import TransactionRecord
 from .requests import AddPartitions, End, Ended, Filters, Initialize, Initialized, TransactionView
@@ -35,82 +37,6 @@ from .transaction import EPOCH_BUMP_SINCE, Producer, TopicPartition, Transaction
 from .transitions import request_error
 
 R = TypeVar("R")
-
-Decide: TypeAlias = Callable[[TransactionShard, Now], Decision[R, Any]]
-Failed: TypeAlias = Callable[[ErrorCode], R]
-
-
-class Writer:
-    """Writes decisions, without suspending if they can be committed and answered at once."""
-
-    def __init__(
-        self, find_shard: FindShard, marker_sender: MarkerSender, ids: RefillableIds
-    ) -> None:
-        self._find_shard = find_shard
-        self._marker_sender = marker_sender
-        self._ids = ids
-
-    def write(self, transactional_id: str, decide: Decide[R], failed: Failed[R]) -> Answer[R]:
-        """Decide and write; `failed` turns any error code into the response.
-
-        Waits briefly for a completing transaction, which is faster than making the client retry.
-        """
-        try:
-            shard = self._find_shard(transactional_id)
-            if shard.machine.is_ending(transactional_id):
-                return self._write_later(transactional_id, decide, failed)
-            answer = _carry_out(shard, transactional_id, decide(shard.machine, shard.now()))
-            self._marker_sender.send()
-        except NoProducerIdError:
-            return self._write_later(transactional_id, decide, failed)
-        except KafkaError as error:
-            return failed(error.error_code)
-        return answer_or_error(answer, failed)
-
-    async def _write_later(self, transactional_id: str, decide: Decide[R], failed: Failed[R]) -> R:
-        """Like `write`, but first wait for pending markers or a producer id."""
-        await self._marker_sender.wait_for(transactional_id)
-        try:
-            while True:
-                shard = self._find_shard(transactional_id)
-                try:
-                    decision = decide(shard.machine, shard.now())
-                except NoProducerIdError:
-                    await self._ids.refill()
-                    continue
-                answer = _carry_out(shard, transactional_id, decision)
-                self._marker_sender.send()
-                return await result_of(answer)
-        except (KafkaError, OSError) as error:
-            return failed(client_error(error))
-
-
-def _carry_out(
-    shard: ShardRuntime[TransactionShard], transactional_id: str, decision: Decision[R, Any]
-) -> Answer[R]:
-    """Execute a decision; respond once the state that the response reflects is committed.
-
-    Raises:
-        KafkaError: the records could not be appended; durable state is as before.
-    """
-    if decision.records:
-        return shard.write(decision)
-    assert not isinstance(decision.response, Reply), "nothing is ever parked here"
-    return _confirmed(shard, transactional_id, decision.response)
-
-
-def _confirmed(
-    shard: ShardRuntime[TransactionShard], transactional_id: str, response: R
-) -> Answer[R]:
-    """Confirm that this is still the coordinator before answering a retry or rejecting a request.
-
-    A response from stale state could fence a healthy producer. So the transaction is rewritten
-    unchanged: a deposed coordinator cannot commit that.
-    """
-    if not shard.machine.config.can_be_deposed:
-        return shard.read(response)
-    record = TransactionRecord(transactional_id, shard.machine.transactions.get(transactional_id))
-    return shard.write(Decision(response, (record,)))
 
 
 class TransactionCoordinator(Coordinator[TransactionShard]):
@@ -140,7 +66,6 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         self._marker_sender = MarkerSender(
             self._shard, markers, lambda name: coordinator_epoch(self.partition_for(name))
         )
-        self._writer = Writer(self._shard, self._marker_sender, ids)
         shards = Shards(
             TRANSACTIONS_TOPIC,
             clock=clock,
@@ -176,7 +101,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         error = request_error(request, self.config)
         if error is not ErrorCode.none:
             return Initialized(error)
-        return self._writer.write(
+        return self._write(
             request.transactional_id,
             lambda shard, now: shard.initialize(request, now),
             Initialized,
@@ -184,7 +109,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
 
     def add_partitions(self, request: AddPartitions) -> Answer[ErrorCode]:
         """Add the partitions to the transaction; the first addition begins it."""
-        return self._writer.write(
+        return self._write(
             request.transactional_id,
             lambda shard, now: shard.add_partitions(request, now),
             lambda error: error,
@@ -195,25 +120,26 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         transactional_id: str,
         producer: Producer,
         partitions: Collection[TopicPartition],
-    ) -> Answer[Mapping[TopicPartition, ErrorCode]]:
+    ) -> Answer[Outcomes]:
         """Whether each partition is part of the producer's ongoing transaction."""
-        verified = self._verify_now(transactional_id, producer, partitions)
-        try:
-            shard = self._shard(transactional_id)
-            if any(error is not ErrorCode.none for error in verified.values()):
-                answer = _confirmed(shard, transactional_id, verified)
-            else:
-                answer = shard.read(verified)
-        except KafkaError as error:
-            return dict.fromkeys(partitions, error.error_code) if transactional_id else verified
-        return answer_or_error(answer, lambda error: dict.fromkeys(partitions, error))
+        if not transactional_id:
+            return dict.fromkeys(partitions, ErrorCode.invalid_request)
+
+        def decide(shard: TransactionShard, _: Now) -> Decision[Outcomes, TransactionRecord]:
+            verified = shard.verify(transactional_id, producer, partitions)
+            if all(error is ErrorCode.none for error in verified.values()):
+                return Decision(verified)
+            return shard.confirmed(transactional_id, Decision(verified))
+
+        return answer_or_error(
+            lambda: self._shard(transactional_id).execute(decide, reads_state=True),
+            lambda error: dict.fromkeys(partitions, error.error_code),
+        )
 
     def _verify_now(
         self, transactional_id: str, producer: Producer, partitions: Collection[TopicPartition]
-    ) -> Mapping[TopicPartition, ErrorCode]:
+    ) -> Outcomes:
         """Like `verify`, but against state that may not be committed yet."""
-        if not transactional_id:
-            return dict.fromkeys(partitions, ErrorCode.invalid_request)
         try:
             shard = self._shard(transactional_id).machine
         except KafkaError as error:
@@ -222,7 +148,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
 
     def end(self, request: End) -> Answer[Ended]:
         """EndTxn; responds once the outcome is committed, even if markers are still pending."""
-        return self._writer.write(
+        return self._write(
             request.transactional_id, lambda shard, now: shard.end(request, now), Ended
         )
 
@@ -234,7 +160,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
         producer_epoch: int,
         partitions: Collection[TopicPartition],
         is_implicit: bool,
-    ) -> Mapping[TopicPartition, ErrorCode]:
+    ) -> Outcomes:
         """Whether records may be written to each partition within the producer's transaction.
 
         `is_implicit`: add the partitions to the transaction, as clients of transaction version 2
@@ -286,6 +212,53 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
             views = (TransactionView(*item) for item in shard.machine.transactions.items())
             found += (view for view in views if filters.accepts(view, now_ms))
         return found
+
+    # Internals.
+
+    def _write(
+        self,
+        transactional_id: str,
+        decide: Decide[TransactionShard, R],
+        failed: Callable[[ErrorCode], R],
+    ) -> Answer[R]:
+        """Execute a producer's request, then send the markers of a transaction that it ended.
+
+        Waits briefly for a completing transaction, which is faster than making the client retry.
+        """
+
+        def attempt() -> Answer[R]:
+            shard = self._shard(transactional_id)
+            if not shard.machine.is_ending(transactional_id):
+                with suppress(NoProducerIdError):
+                    return self._write_now(shard, transactional_id, decide)
+            return self._write_later(transactional_id, decide)
+
+        return answer_or_error(attempt, lambda error: failed(error.error_code))
+
+    def _write_now(
+        self,
+        shard: ShardRuntime[TransactionShard],
+        transactional_id: str,
+        decide: Decide[TransactionShard, R],
+    ) -> Answer[R]:
+        answer = shard.execute(
+            lambda machine, now: machine.confirmed(transactional_id, decide(machine, now)),
+            reads_state=True,
+        )
+        self._marker_sender.send()
+        return answer
+
+    async def _write_later(self, transactional_id: str, decide: Decide[TransactionShard, R]) -> R:
+        """First wait for pending markers or a producer id."""
+        await self._marker_sender.wait_for(transactional_id)
+        while True:
+            shard = self._shard(transactional_id)
+            with suppress(NoProducerIdError):
+                return await result_of(self._write_now(shard, transactional_id, decide))
+            try:
+                await self._producer_ids.refill()
+            except (KafkaError, OSError) as error:
+                raise KafkaError(client_error(error)) from error
 
 
 def _first_error(*errors: ErrorCode) -> ErrorCode:

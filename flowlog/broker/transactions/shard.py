@@ -204,6 +204,19 @@ class TransactionShard:
         after = decided.producer_after if decided.bumps_epochs else ()
         return self._written(request.transactional_id, decided, Ended(ErrorCode.none, *after), now)
 
+    def confirmed(
+        self, transactional_id: str, decision: Decision[R, TransactionRecord]
+    ) -> Decision[R, TransactionRecord]:
+        """Make a decision without records (a retry, a rejection) prove that this is the coordinator.
+
+        A response from stale state could fence a healthy producer. So the transaction is rewritten
+        unchanged: a deposed coordinator cannot commit that.
+        """
+        if decision.records or not self.config.can_be_deposed:
+            return decision
+        record = TransactionRecord(transactional_id, self.transactions.get(transactional_id))
+        return Decision(decision.response, (record,))
+
     # Completion.
 
     def complete(

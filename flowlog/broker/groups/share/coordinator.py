@@ -26,7 +26,7 @@ from flowlog.broker.groups.records.share import NamedPartitions
 from flowlog.broker.groups.shard import GroupShard
 from flowlog.broker.groups.views import ShareGroupView
 from flowlog.broker.shard_runtime.machine import Decision
-from flowlog.broker.shard_runtime.runtime import Answer, ShardRuntime, result_of
+from flowlog.broker.shard_runtime.runtime import Answer, ShardRuntime, answer_or_error, result_of
 from flowlog.broker.share_partitions.persister import (
     UNINITIALIZED_START_OFFSET,
     SharePartitionKey,
@@ -101,14 +101,17 @@ class ShareGroupCoordinator:
         Share state for newly subscribed partitions is initialised first, so that the response can
         already assign them.
         """
-        try:
-            check_group_id(request.group_id)
-            shard = self._shard_of(request.group_id)
-            answer = shard.write(shard.machine.share_heartbeat(request, shard.now()))
-            if not isinstance(answer, Awaitable) and not self._needs_states(shard, request):
-                return answer
-        except KafkaError as error:
-            return _failed(error)
+        return answer_or_error(
+            lambda: self._heartbeat(request),
+            lambda error: HeartbeatResult(error.error_code, error.message),
+        )
+
+    def _heartbeat(self, request: ShareHeartbeat) -> Answer[HeartbeatResult]:
+        check_group_id(request.group_id)
+        shard = self._shard_of(request.group_id)
+        answer = shard.execute(lambda machine, now: machine.share_heartbeat(request, now))
+        if not isinstance(answer, Awaitable) and not self._needs_states(shard, request):
+            return answer
         return self._heartbeat_later(shard, request, answer)
 
     def _needs_states(self, shard: Shard, request: ShareHeartbeat) -> bool:
@@ -121,16 +124,14 @@ class ShareGroupCoordinator:
     async def _heartbeat_later(
         self, shard: Shard, request: ShareHeartbeat, answer: Answer[HeartbeatResult]
     ) -> HeartbeatResult:
-        try:
-            first = await result_of(answer)
-            if not self._needs_states(shard, request):
-                return first
-            if not await self._initialize_states(shard, request.group_id):
-                return first
-            again = request._replace(member_epoch=first.member_epoch, topics=None, rack_id=None)
-            second = await result_of(shard.write(shard.machine.share_heartbeat(again, shard.now())))
-        except KafkaError as error:
-            return _failed(error)
+        first = await result_of(answer)
+        if not self._needs_states(shard, request):
+            return first
+        if not await self._initialize_states(shard, request.group_id):
+            return first
+        again = request._replace(member_epoch=first.member_epoch, topics=None, rack_id=None)
+        answer = shard.execute(lambda machine, now: machine.share_heartbeat(again, now))
+        second = await result_of(answer)
         return second._replace(
             assignment=first.assignment if second.assignment is None else second.assignment
         )
@@ -296,17 +297,14 @@ class ShareGroupCoordinator:
         self, shard: Shard, group_id: str, decide: Callable[[ShareDraft], Decision[None, Any]]
     ) -> None:
         shard.check_active()
-        decision = shard.machine.decide_share_states(group_id, decide, shard.now())
-        await result_of(shard.write(decision))
+        await result_of(
+            shard.execute(lambda machine, now: machine.decide_share_states(group_id, decide, now))
+        )
 
 
 def _add(made: dict[UUID, NamedPartitions], topic: Topic, partition: int) -> None:
     before = made.get(topic.topic_id, NamedPartitions(topic.name, frozenset()))
     made[topic.topic_id] = before._replace(partitions=before.partitions | {partition})
-
-
-def _failed(error: KafkaError) -> HeartbeatResult:
-    return HeartbeatResult(error.error_code, error.message)
 
 
 async def gather_results(

@@ -15,14 +15,8 @@ import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import SHARE_STATE_TOPIC
-from flowlog.broker.shard_runtime.machine import (
-    CommitLog,
-    CoordinatorRecord,
-    Decision,
-    LogEntry,
-    Now,
-)
-from flowlog.broker.shard_runtime.runtime import ShardRuntime, result_of
+from flowlog.broker.shard_runtime.machine import CommitLog, CoordinatorRecord, LogEntry
+from flowlog.broker.shard_runtime.runtime import Decide, ShardRuntime, result_of
 from flowlog.broker.shard_runtime.shards import Coordinator, Shards
 from flowlog.broker.share_partitions.persister import (
     SharePartitionKey,
@@ -35,7 +29,7 @@ from flowlog.broker.storage.files.text_formats import decode_topic_id, encode_to
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 
-from .records import SNAPSHOT, StateRecord
+from .records import SNAPSHOT
 from .shard import PartitionExists, ShareStateConfig, ShareStateShard
 
 _KIND_SIZE = 2
@@ -110,8 +104,6 @@ class PrunableLog:
 logger = logging.getLogger(__name__)
 
 R = TypeVar("R")
-
-Decide = Callable[[ShareStateShard, Now], Decision[R, StateRecord]]
 
 
 def coordinator_key(key: SharePartitionKey) -> str:
@@ -222,7 +214,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
     async def initialize(
         self, key: SharePartitionKey, *, state_epoch: int, start_offset: int
     ) -> None:
-        await self._write(
+        await self._execute(
             key,
             lambda shard, now: shard.initialize(
                 key, state_epoch=state_epoch, start_offset=start_offset, now=now
@@ -231,16 +223,15 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
         self._tell(key)
 
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
-        shard = await self._loaded_shard(key)
-        decision = shard.machine.read(key, leader_epoch, shard.now())
-        found = await result_of(shard.write(decision))
-        return found if decision.records else await result_of(shard.read(found))
+        return await self._execute(
+            key, lambda shard, now: shard.read(key, leader_epoch, now), reads_state=True
+        )
 
     async def write(self, key: SharePartitionKey, update: ShareStateUpdate) -> None:
-        await self._write(key, lambda shard, now: shard.write(key, update, now))
+        await self._execute(key, lambda shard, now: shard.write(key, update, now))
 
     async def delete(self, key: SharePartitionKey) -> None:
-        await self._write(key, lambda shard, _: shard.delete(key))
+        await self._execute(key, lambda shard, _: shard.delete(key))
         self._tell(key)
 
     async def summary(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareStateSummary:
@@ -249,9 +240,15 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
 
     # Internals.
 
-    async def _write(self, key: SharePartitionKey, decide: Decide[R]) -> R:
+    async def _execute(
+        self,
+        key: SharePartitionKey,
+        decide: Decide[ShareStateShard, R],
+        *,
+        reads_state: bool = False,
+    ) -> R:
         shard = await self._loaded_shard(key)
-        return await result_of(shard.write(decide(shard.machine, shard.now())))
+        return await result_of(shard.execute(decide, reads_state=reads_state))
 
     async def _loaded_shard(self, key: SharePartitionKey) -> ShardRuntime[ShareStateShard]:
         """Wait for the state's shard to load; does not suspend if it is already loaded."""
