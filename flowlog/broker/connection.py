@@ -28,6 +28,7 @@ from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
+from flowlog.records.batch import Buffer
 from flowlog.wire.framing import (
     FrameReader,
     HeaderReader,
@@ -38,7 +39,7 @@ from flowlog.wire.framing import (
 from flowlog.wire.framing import frame as size_before
 from flowlog.wire.primitives import ProtocolError
 
-from .handlers.common.context import Api, Body, Buffer
+from .handlers.common.context import Api, Body
 
 if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster

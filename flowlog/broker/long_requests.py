@@ -17,8 +17,9 @@ from typing import Any, Final
 import anyio.to_thread
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.handlers.common.context import Api, Body, Buffer, RequestContext
+from flowlog.broker.handlers.common.context import Api, Body, RequestContext
 from flowlog.broker.handlers.offset_fetch import distinct_groups
+from flowlog.records.batch import Buffer
 from flowlog.wire.messages import message_classes
 
 logger = logging.getLogger(__name__)

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from kio.schema.errors import ErrorCode
 
 
+Buffer = bytes | bytearray | memoryview
+
 RecordError = tuple[int, str]
 """A record's zero-based index in its batch, and its error message."""
 
@@ -146,7 +148,7 @@ class RecordBatchView:
     base_sequence: int
     record_count: int
 
-    def __init__(self, buffer: bytes | bytearray | memoryview, position: int = 0) -> None:
+    def __init__(self, buffer: Buffer, position: int = 0) -> None:
         """Raises CorruptBatchError when less than a header is left in the buffer."""
         self.buffer = buffer
         self.position = position
@@ -249,7 +251,7 @@ class RecordBatchView:
             raise CorruptBatchError(f"checksum mismatch in the batch at offset {self.base_offset}")
 
 
-def iter_batches(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatchView]:
+def iter_batches(buffer: Buffer) -> Iterator[RecordBatchView]:
     """Walk over the whole batches in `buffer`; a batch cut short at the end is left out.
 
     Raises:
@@ -273,7 +275,7 @@ def has_records(batches: bytes) -> bool:
     return any(batch.record_count for batch in iter_batches(batches))
 
 
-def end_offset_of(batches: bytes | bytearray | memoryview) -> int:
+def end_offset_of(batches: Buffer) -> int:
     """The offset after the last of one or more whole batches, read from their headers alone."""
     position, last = 0, 0
     while position < len(batches):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from flowlog.lazy import LazyModule
 
-from .batch import Codec, CorruptBatchError, DecompressedTooLargeError
+from .batch import Buffer, Codec, CorruptBatchError, DecompressedTooLargeError
 
 if TYPE_CHECKING:
     import cramjam
@@ -28,7 +28,7 @@ STORED_BIT: Final = 1 << 31
 LZ4_END_MARK: Final = bytes(4)
 
 
-def compress_lz4(data: bytes | bytearray | memoryview) -> bytes:
+def compress_lz4(data: Buffer) -> bytes:
     view = memoryview(data)
     blocks = (view[at : at + LZ4_BLOCK_BYTES] for at in range(0, len(view), LZ4_BLOCK_BYTES))
     return b"".join((LZ4_HEADER, *map(compress_lz4_block, blocks), LZ4_END_MARK))
@@ -50,7 +50,7 @@ EXPANSION_MAX: Final = 22
 """Snappy's maximum expansion ratio: its densest element encodes 64 bytes in 3."""
 
 
-def compress_snappy(data: bytes | bytearray | memoryview) -> bytes:
+def compress_snappy(data: Buffer) -> bytes:
     view = memoryview(data)
     blocks = (view[at : at + SNAPPY_BLOCK_BYTES] for at in range(0, len(view), SNAPPY_BLOCK_BYTES))
     return b"".join((SNAPPY_HEADER, *map(compress_snappy_block, blocks)))
@@ -141,8 +141,6 @@ FIRST_GUESS_MIN_BYTES: Final = 64 * 1024
 GROWTH_FACTOR: Final = 4
 FLUSHED_BYTES: Final = 1024 * 1024
 """The compressor is flushed after this much input, so that the output size is known."""
-
-Buffer = bytes | bytearray | memoryview
 
 
 def compress(codec: Codec, data: Buffer) -> bytes:

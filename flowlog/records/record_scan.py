@@ -14,9 +14,8 @@ from typing import Final
 
 from flowlog.records.varint import VARINT_MAX_BYTES, VARLONG_MAX_BYTES, read_varint
 
-from .batch import CorruptBatchError, RecordBatchView
+from .batch import Buffer, CorruptBatchError, RecordBatchView
 
-Buffer = bytes | bytearray | memoryview
 Scanned = tuple[int, int, bool]
 """A record's timestamp delta, its offset delta, and whether it has a key."""
 

@@ -29,6 +29,7 @@ from .batch import (
     LOG_APPEND_TIME_BIT,
     MAX_TIMESTAMP_POSITION,
     NO_TIMESTAMP,
+    Buffer,
     Codec,
     CorruptBatchError,
     DecompressedTooLargeError,
@@ -36,7 +37,7 @@ from .batch import (
     RecordError,
     RejectedRecordsError,
 )
-from .compression import Buffer, compress_chunks
+from .compression import compress_chunks
 
 LENGTH_POSITION: Final = 8
 RECORD_ERRORS_MAX: Final = 1000

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .batch import CorruptBatchError
+from .batch import Buffer, CorruptBatchError
 
 VARINT_MAX_BYTES: Final = 5
 VARLONG_MAX_BYTES: Final = 10
@@ -25,7 +25,7 @@ def append_varint(out: bytearray, value: int) -> None:
 
 
 def read_varint(
-    buffer: bytes | bytearray | memoryview, position: int, max_bytes: int = VARINT_MAX_BYTES
+    buffer: Buffer, position: int, max_bytes: int = VARINT_MAX_BYTES
 ) -> tuple[int, int]:
     """Read one number; return it and the position after it.
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from flowlog.broker.storage.files.file_system import Buffer, DirEntry, File, FileSystem, Lock
+from flowlog.broker.storage.files.file_system import DirEntry, File, FileSystem, Lock
 from flowlog.broker.storage.files.os_file_system import OsFiles
+from flowlog.records.batch import Buffer
 
 Decide = Callable[[str, str], OSError | None]
 

@@ -13,7 +13,8 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from flowlog.broker.storage.files.file_system import Buffer, DirEntry, File, Lock
+from flowlog.broker.storage.files.file_system import DirEntry, File, Lock
+from flowlog.records.batch import Buffer
 
 Write = tuple[int, bytes | None]
 """(position, data); data None: the file was truncated to `position`."""

@@ -35,10 +35,9 @@ from flowlog.broker.handlers.common.transaction_gate import (
 )
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.verification import Verification
-from flowlog.broker.storage.files.file_system import Buffer
 from flowlog.broker.storage.record_reading import NeedsThreadError
 from flowlog.errors import KafkaError
-from flowlog.records.batch import RejectedRecordsError
+from flowlog.records.batch import Buffer, RejectedRecordsError
 from flowlog.wire.produce import (
     NodeEndpoint,
     ProducePartitionResult,

@@ -19,7 +19,7 @@ from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, AppendResult, PartitionLog
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
-from flowlog.records.batch import RecordBatchView, end_offset_of
+from flowlog.records.batch import Buffer, RecordBatchView, end_offset_of
 from flowlog.records.markers import ControlType, EndTransactionMarker
 
 from .replicas import Replicas
@@ -215,7 +215,7 @@ class Partition:
 
     def append(
         self,
-        batches: bytes | bytearray | memoryview,
+        batches: Buffer,
         *,
         now_ms: int,
         zstd_allowed: bool = True,

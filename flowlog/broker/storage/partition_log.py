@@ -26,7 +26,7 @@ from flowlog.broker.storage.files.environment import (
     LogErrors,
     StorageEnvironment,
 )
-from flowlog.broker.storage.files.file_system import Buffer, replace_file
+from flowlog.broker.storage.files.file_system import replace_file
 from flowlog.broker.storage.files.names import EPOCH_CHECKPOINT
 from flowlog.broker.storage.files.text_formats import PartitionMetadata, encode_epochs
 from flowlog.broker.storage.segment.lookup import find_batch
@@ -34,7 +34,7 @@ from flowlog.broker.storage.segment.segment import LogSegment
 from flowlog.broker.storage.segment.segment_list import SegmentList
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records import rewriting
-from flowlog.records.batch import Codec, CorruptBatchError, RecordBatchView, iter_batches
+from flowlog.records.batch import Buffer, Codec, CorruptBatchError, RecordBatchView, iter_batches
 from flowlog.records.markers import EndTransactionMarker, build_end_marker, read_end_marker
 from flowlog.records.rewriting import recompressed
 from flowlog.records.validation import is_small_compressed, validate_batch

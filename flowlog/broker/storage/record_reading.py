@@ -17,12 +17,12 @@ from anyio import to_thread
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.storage.files.environment import StorageEnvironment
-from flowlog.broker.storage.files.file_system import Buffer
 from flowlog.errors import KafkaError
 from flowlog.lazy import LazyModule
 from flowlog.records import compression
 from flowlog.records.batch import (
     NO_TIMESTAMP,
+    Buffer,
     Codec,
     CorruptBatchError,
     DecompressedTooLargeError,

@@ -14,6 +14,7 @@ from flowlog.broker.api_turns import ApiTurns
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
+from flowlog.records.batch import Buffer
 
 if TYPE_CHECKING:
     from flowlog.broker.admin.configs import ConfigAdmin
@@ -42,7 +43,6 @@ READ_BYTES_SHORT: Final = 64 * 1024
 SLOW_READERS_MAX: Final = 16
 
 
-Buffer = bytes | bytearray | memoryview
 Body = Sequence[Buffer | StoredRecords] | None
 
 

@@ -17,6 +17,7 @@ from flowlog.records.batch import (
     HEADER,
     HEADER_BYTES,
     LENGTH_PREFIX_BYTES,
+    Buffer,
     RecordBatchView,
 )
 from flowlog.records.builder import seal
@@ -25,8 +26,6 @@ from flowlog.records.varint import append_varint
 
 from .job import CleaningJob
 from .offset_map import OffsetMap, Walked, plain_records, walk_chosen, walk_records
-
-Encoded = bytes | bytearray | memoryview
 
 
 class AbortedData:
@@ -56,7 +55,7 @@ class BatchCleaner:
         self._has_data: set[int] = set()
         """Producers whose current transaction has had data batches in this pass."""
 
-    def last_of_segment(self, batch: RecordBatchView) -> Encoded:
+    def last_of_segment(self, batch: RecordBatchView) -> Buffer:
         """The bytes to keep when `clean` dropped the last batch of a new segment.
 
         This keeps segments contiguous. Recovery without checkpoints would mistake a gap for data
@@ -64,7 +63,7 @@ class BatchCleaner:
         """
         return batch.encoded if batch.is_control else _without_records(batch)
 
-    def clean(self, batch: RecordBatchView) -> Encoded | None:
+    def clean(self, batch: RecordBatchView) -> Buffer | None:
         """The cleaned batch's bytes; None if it is dropped.
 
         Raises:
@@ -87,7 +86,7 @@ class BatchCleaner:
             return batch.encoded
         return self._clean_data(batch, survivors)
 
-    def _clean_marker(self, batch: RecordBatchView) -> Encoded | None:
+    def _clean_marker(self, batch: RecordBatchView) -> Buffer | None:
         """Keep a marker while its transaction has records, then until its delete horizon."""
         had_data = batch.producer_id in self._has_data
         self._has_data.discard(batch.producer_id)
@@ -100,7 +99,7 @@ class BatchCleaner:
 
     def _clean_data(
         self, batch: RecordBatchView, survivors: Sequence[int] | None = None
-    ) -> Encoded | None:
+    ) -> Buffer | None:
         """Keep the last record of each key; `survivors` says which ones where it is known."""
         records = plain_records(batch, self._job.max_decompressed_bytes)
         if survivors is not None and batch.record_count == batch.last_offset_delta + 1:
@@ -136,7 +135,7 @@ class BatchCleaner:
             return (batch.producer_id, batch.producer_epoch) in self._job.markers_only
         return batch.has_producer_id and last_offset in self._job.last_offsets
 
-    def _emptied(self, batch: RecordBatchView) -> Encoded | None:
+    def _emptied(self, batch: RecordBatchView) -> Buffer | None:
         """An empty batch with the same header if the batch must be kept, else None."""
         return _without_records(batch) if self._must_stay(batch) else None
 

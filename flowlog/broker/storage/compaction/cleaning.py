@@ -27,9 +27,15 @@ from flowlog.broker.storage.segment.index import (
     OffsetIndex,
     TimeIndex,
 )
-from flowlog.records.batch import HEADER_BYTES, NO_TIMESTAMP, CorruptBatchError, RecordBatchView
+from flowlog.records.batch import (
+    HEADER_BYTES,
+    NO_TIMESTAMP,
+    Buffer,
+    CorruptBatchError,
+    RecordBatchView,
+)
 
-from .batch_cleaning import AbortedData, BatchCleaner, Encoded
+from .batch_cleaning import AbortedData, BatchCleaner
 from .job import CleanedGroup, CleaningJob, SegmentInput
 from .offset_map import OffsetMap
 
@@ -56,7 +62,7 @@ class CleanedSegment:
         self._made: list[str] = []
         self._log: File | None = self._make(LOG)
 
-    def append(self, encoded: bytes | bytearray | memoryview) -> None:
+    def append(self, encoded: Buffer) -> None:
         """Add one whole batch."""
         batch = RecordBatchView(encoded)
         if batch.max_timestamp_ms > self._largest[0]:
@@ -208,7 +214,7 @@ def _clean_group(
     )
     markers: set[int] = set()
 
-    def keep(batch: RecordBatchView, encoded: Encoded) -> None:
+    def keep(batch: RecordBatchView, encoded: Buffer) -> None:
         cleaned.append(encoded)
         pace(len(encoded))
         if batch.is_control:

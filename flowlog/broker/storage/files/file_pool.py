@@ -11,7 +11,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from .file_system import Buffer, File, FileSystem
+from flowlog.records.batch import Buffer
+
+from .file_system import File, FileSystem
 
 OPEN_FILES_MAX: Final = 512
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-Buffer = bytes | bytearray | memoryview
+from flowlog.records.batch import Buffer
 
 TEMPORARY_SUFFIX: Final = ".tmp"
 COPY_CHUNK_BYTES: Final = 1024 * 1024

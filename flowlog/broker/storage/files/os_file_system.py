@@ -12,7 +12,9 @@ from collections.abc import Iterator, Sequence
 from queue import SimpleQueue
 from typing import Final
 
-from .file_system import NO_DESCRIPTORS, Buffer, DirEntry, File, Lock
+from flowlog.records.batch import Buffer
+
+from .file_system import NO_DESCRIPTORS, DirEntry, File, Lock
 
 LARGE_BYTES: Final = 1024 * 1024
 """About a quarter of a millisecond."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from flowlog.broker.storage.files.environment import StorageEnvironment
 from flowlog.broker.storage.files.file_pool import PooledFile
-from flowlog.broker.storage.files.file_system import Buffer, read_file, write_file
+from flowlog.broker.storage.files.file_system import read_file, write_file
 from flowlog.broker.storage.files.names import (
     LOG,
     LOST,
@@ -21,7 +21,7 @@ from flowlog.broker.storage.files.names import (
     TRANSACTION_INDEX,
     file_name,
 )
-from flowlog.records.batch import NO_TIMESTAMP, CorruptBatchError
+from flowlog.records.batch import NO_TIMESTAMP, Buffer, CorruptBatchError
 
 from .aborted_transactions import SegmentTransactions
 from .batch_scan import Located, walk_headers
