@@ -1,7 +1,6 @@
-"""Per-record validation (well-formed records, keys) and recompression, as a topic requires.
+"""What the broker changes in a client's batch: its codec, offset, leader epoch and append time.
 
-Both look inside the batch, which the broker otherwise never does; only topics with
-`compression.type` other than `producer`, or compacted ones, pay for it.
+Only topics with a `compression.type` other than `producer` pay for recompression.
 
 Source: LogValidator in apache/kafka.
 """
@@ -9,7 +8,6 @@ Source: LogValidator in apache/kafka.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
@@ -17,8 +15,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.errors import KafkaError
 from flowlog.records.builder import seal
-from flowlog.records.record_scan import scan_records, timestamp_of
-from flowlog.records.validation import BatchLimits
+from flowlog.records.validation import RecordRules, check_records
 
 from .batch import (
     ATTRIBUTES_POSITION,
@@ -28,35 +25,20 @@ from .batch import (
     LENGTH_PREFIX_BYTES,
     LOG_APPEND_TIME_BIT,
     MAX_TIMESTAMP_POSITION,
-    NO_TIMESTAMP,
     Buffer,
     Codec,
     CorruptBatchError,
     DecompressedTooLargeError,
     RecordBatchView,
-    RecordError,
-    RejectedRecordsError,
 )
 from .compression import compress_chunks
 
 LENGTH_POSITION: Final = 8
-RECORD_ERRORS_MAX: Final = 1000
-"""Limit on record errors in a response; clients treat unlisted records as failed with the batch."""
 _INT16: Final = Struct(">h")
 _INT32: Final = Struct(">i")
 
 Expand = Callable[[], Iterable[Buffer]]
 """Yields the batch's uncompressed records in chunks; can be called repeatedly."""
-
-
-@dataclass(frozen=True, slots=True)
-class RecordRules:
-    """A topic's requirements for the records in a client's batch."""
-
-    limits: BatchLimits
-    needs_keys: bool = False
-    codec: Codec | None = None
-    """None keeps the producer's."""
 
 
 def conform(
@@ -85,35 +67,6 @@ def conform(
             ErrorCode.message_too_large,
             f"with the topic's compression.type the batch has more than max.message.bytes, {max_bytes}",
         ) from None
-
-
-def check_records(
-    batch: RecordBatchView, rules: RecordRules, chunks: Iterable[Buffer], *, now_ms: int
-) -> None:
-    """Check every record. Raises like `conform`, and CorruptBatchError for malformed records."""
-    limits = rules.limits
-    earliest_ms = now_ms - limits.timestamp_before_max_ms
-    latest_ms = now_ms + limits.timestamp_after_max_ms
-    errors: list[RecordError] = []
-    code = ErrorCode.invalid_record
-    for place, scanned in enumerate(scan_records(chunks, batch.record_count)):
-        timestamp_delta, offset_delta, has_key = scanned
-        if offset_delta != place:
-            raise CorruptBatchError(f"record {place} has the offset delta {offset_delta}")
-        if rules.needs_keys and not has_key:
-            message = "a record without key cannot go to a compacted topic"
-        elif limits.checks_timestamps:
-            timestamp_ms = timestamp_of(batch, timestamp_delta)
-            if earliest_ms <= timestamp_ms <= latest_ms or timestamp_ms == NO_TIMESTAMP:
-                continue
-            message = f"timestamp {timestamp_ms} is outside [{earliest_ms}, {latest_ms}]"
-            code = ErrorCode.invalid_timestamp
-        else:
-            continue
-        if len(errors) < RECORD_ERRORS_MAX:
-            errors.append((place, message))
-    if errors:
-        raise RejectedRecordsError(code, errors)
 
 
 def recompressed(

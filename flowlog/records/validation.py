@@ -3,21 +3,28 @@
 The records of a large batch are stored as opaque bytes, because scanning them costs more than all
 other work (see docs/benchmarks.md). Instead, the record count is checked against the size, and the
 first record of an uncompressed batch is parsed: a broken encoder gets the first record wrong too.
-Batches with few records are checked in full. `rewriting.py` scans small compressed batches, and all
-batches of topics that need it. The fetch path checks a batch that a consumer is stuck on.
+Batches with few records are checked in full. `check_records` scans small compressed batches, and all
+batches of topics that need it (compaction, their own codec, a limit on old timestamps).
+The fetch path checks a batch that a consumer is stuck on.
 
 Source: ProduceRequest.validateRecords and LogValidator in apache/kafka.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.errors import KafkaError
-from flowlog.records.record_scan import RECORD_BYTES_MIN, check_first_records
+from flowlog.records.record_scan import (
+    RECORD_BYTES_MIN,
+    check_first_records,
+    scan_records,
+    timestamp_of,
+)
 
 from .batch import (
     BATCH_LENGTH_MIN,
@@ -27,9 +34,12 @@ from .batch import (
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_BIT,
+    Buffer,
     Codec,
     CorruptBatchError,
     RecordBatchView,
+    RecordError,
+    RejectedRecordsError,
 )
 from .compression import check_snappy_start
 
@@ -42,6 +52,8 @@ MAGICS: Final = (b"", b"\x1f\x8b", b"", b"\x04\x22\x4d\x18", b"\x28\xb5\x2f\xfd"
 ZSTD: Final = int(Codec.ZSTD)
 FEW_RECORDS_MAX: Final = 16
 SMALL_BATCH_BYTES_MAX: Final = 16 * 1024
+RECORD_ERRORS_MAX: Final = 1000
+"""Limit on record errors in a response; clients treat unlisted records as failed with the batch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +65,16 @@ class BatchLimits:
     timestamp_after_max_ms: int = 3_600_000
     checks_timestamps: bool = True
     """False for topics that take the append time instead."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordRules:
+    """A topic's requirements for the records in a client's batch."""
+
+    limits: BatchLimits
+    needs_keys: bool = False
+    codec: Codec | None = None
+    """None keeps the producer's."""
 
 
 def validate_batch(
@@ -102,6 +124,40 @@ def is_small_compressed(view: RecordBatchView) -> bool:
         and view.record_count <= FEW_RECORDS_MAX
         and view.batch_length <= SMALL_BATCH_BYTES_MAX
     )
+
+
+def check_records(
+    batch: RecordBatchView, rules: RecordRules, chunks: Iterable[Buffer], *, now_ms: int
+) -> None:
+    """Check every record's format, key and timestamp.
+
+    Raises:
+        RejectedRecordsError: INVALID_RECORD or INVALID_TIMESTAMP, with the offending records.
+        CorruptBatchError: the records are malformed.
+    """
+    limits = rules.limits
+    earliest_ms = now_ms - limits.timestamp_before_max_ms
+    latest_ms = now_ms + limits.timestamp_after_max_ms
+    errors: list[RecordError] = []
+    code = ErrorCode.invalid_record
+    for place, scanned in enumerate(scan_records(chunks, batch.record_count)):
+        timestamp_delta, offset_delta, has_key = scanned
+        if offset_delta != place:
+            raise CorruptBatchError(f"record {place} has the offset delta {offset_delta}")
+        if rules.needs_keys and not has_key:
+            message = "a record without key cannot go to a compacted topic"
+        elif limits.checks_timestamps:
+            timestamp_ms = timestamp_of(batch, timestamp_delta)
+            if earliest_ms <= timestamp_ms <= latest_ms or timestamp_ms == NO_TIMESTAMP:
+                continue
+            message = f"timestamp {timestamp_ms} is outside [{earliest_ms}, {latest_ms}]"
+            code = ErrorCode.invalid_timestamp
+        else:
+            continue
+        if len(errors) < RECORD_ERRORS_MAX:
+            errors.append((place, message))
+    if errors:
+        raise RejectedRecordsError(code, errors)
 
 
 def _validate_extent(view: RecordBatchView, limits: BatchLimits) -> None:

@@ -12,8 +12,8 @@ from flowlog.records.batch import Codec, RecordBatchView, RejectedRecordsError
 from flowlog.records.builder import build_batch
 from flowlog.records.compression import decompress
 from flowlog.records.record import Record, iter_records
-from flowlog.records.rewriting import RecordRules, conform
-from flowlog.records.validation import BatchLimits
+from flowlog.records.rewriting import conform
+from flowlog.records.validation import BatchLimits, RecordRules
 from tests.records.malformed import RECORDS
 
 MIB = 1 << 20

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from flowlog.records.batch import Codec, RecordBatchView
-from flowlog.records.rewriting import RecordRules
-from flowlog.records.validation import BatchLimits
+from flowlog.records.validation import BatchLimits, RecordRules
 
 DAY_MS = 24 * 60 * 60 * 1000
 UNLIMITED = 2**63 - 1

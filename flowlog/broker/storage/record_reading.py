@@ -185,11 +185,11 @@ def _caught(work: Callable[[], T]) -> T | Exception:
 
 
 def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> RecordBatchView:
-    """`conversion.conform` for a small batch.
+    """`rewriting.conform` for a small batch.
 
     Raises:
         NeedsThreadError: the batch is not small.
-        KafkaError: as `conversion.conform`.
+        KafkaError: as `rewriting.conform`.
     """
     try:
         records = _records_inline(batch, config.max_decompressed_bytes)
@@ -201,7 +201,7 @@ def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> Re
 
 
 def conform_in_thread(batches: Buffer, config: LogConfig, now_ms: int) -> Buffer:
-    """`conversion.conform` for a batch of any size, in little memory. Blocking."""
+    """`rewriting.conform` for a batch of any size, in little memory. Blocking."""
     batch = RecordBatchView(batches)
     with ExitStack() as opened:
 
