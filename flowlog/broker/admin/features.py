@@ -1,4 +1,7 @@
-"""Upgrade and downgrade cluster features: an update becomes a record or an error. Pure."""
+"""Upgrade and downgrade cluster features: an update becomes a record or an error.
+
+Everything except `FeatureAdmin` is pure.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""When to roll the active segment: by size, age, index size or relative offsets. Pure."""
+"""When to roll the active segment, and which segments retention deletes.
+
+Pure, except that a segment may load its indexes or first timestamp when `must_roll` asks for them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`.txnindex`: the aborted transactions whose markers lie in one segment, in Kafka's format. Pure.
+"""`.txnindex`: the aborted transactions whose markers lie in one segment, in Kafka's format.
 
 34 bytes an entry: version i16 = 0, producer id i64, first offset i64, last offset i64 (the
 marker's), last stable offset i64 (exclusive: what was decided once the marker was written).
