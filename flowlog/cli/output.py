@@ -73,8 +73,7 @@ def emit_document(
     `summary` is the parts of a line before the tables, for people.
     """
     if options.output in ("json", "jsonl"):
-        indent = 2 if options.output == "json" else None
-        sys.stdout.write(to_json(document, indent=indent) + "\n")
+        sys.stdout.write(to_json(document, indented=options.output == "json") + "\n")
     elif options.output == "csv":
         sys.stdout.write("\n".join(sections))
     else:
@@ -105,7 +104,7 @@ def render(
     """The rows as text that ends in a newline (JSON lines of no rows: nothing)."""
     if form == "json":
         document = [_picked(columns, row) for row in rows]
-        return to_json(document, indent=2) + "\n"
+        return to_json(document, indented=True) + "\n"
     if form == "jsonl":
         return "".join(to_json(_picked(columns, row)) + "\n" for row in rows)
     if form == "csv":

@@ -93,8 +93,7 @@ def get_command(
     chosen = options.current()
     path = f"/v1/tables/{quote(table, safe='')}/{quote(key, safe='')}"
     answer = query_worker(http, path, _query(rows, stale_ok, wait), timeout_s=_timeout_s(wait))
-    indent = 2 if chosen.output == "json" else None
-    print(to_json(answer, indent=indent))
+    print(to_json(answer, indented=chosen.output == "json"))
 
 
 @command.command("scan")
@@ -139,7 +138,7 @@ def scan_command(
     else:
         chosen.note(f"there is more: --after {query['after']}, or --all")
     if chosen.output == "json":
-        print(to_json(entries, indent=2))
+        print(to_json(entries, indented=True))
 
 
 def _query(rows: Mapping[str, str | None], stale_ok: bool, wait: str) -> dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from typing import Final
 
 from flowlog.logs import escaped, shortened
@@ -56,15 +57,26 @@ def cell(value: object) -> str:
     return shortened(escaped(str(value)), CELL_MAX)
 
 
-def to_json(document: object, *, indent: int | None = None) -> str:
+def to_json(document: object, *, indented: bool = False) -> str:
     """JSON that is safe for a terminal: unprintable characters are escaped as \\uXXXX."""
-    text = json.dumps(document, indent=indent, ensure_ascii=False)
-    if text.isprintable():
+    text = _indented_json(document) if indented else json.dumps(document, ensure_ascii=False)
+    if text.replace("\n", "").isprintable():
         return text
     return "".join(
         character if character.isprintable() or character == "\n" else json.dumps(character)[1:-1]
         for character in text
     )
+
+
+def _indented_json(document: object) -> str:
+    """Use orjson unless it would refuse or change a value; see docs/decisions/0018-json.md."""
+    import orjson  # not at the top: `flowlog broker` does not need it
+
+    with suppress(orjson.JSONEncodeError):  # an integer beyond 64 bits, a lone surrogate
+        encoded = orjson.dumps(document, option=orjson.OPT_INDENT_2)
+        if orjson.loads(encoded) == document:  # NaN and infinity become null
+            return encoded.decode()
+    return json.dumps(document, indent=2, ensure_ascii=False)
 
 
 def bytes_as_text(data: bytes | None) -> str:

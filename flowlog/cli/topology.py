@@ -161,7 +161,7 @@ def command(app: str, output: str) -> None:
     document = describe(load_app(app).topology())
     match output:
         case "json":
-            text = to_json(document, indent=2) + "\n"
+            text = to_json(document, indented=True) + "\n"
         case "mermaid":
             text = as_mermaid(document)
         case "dot":

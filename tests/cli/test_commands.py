@@ -45,6 +45,14 @@ def test_help_imports_no_command_and_no_client_library() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+def test_the_broker_does_not_load_orjson() -> None:
+    code = (
+        "import sys, flowlog.broker.main, flowlog.cli.broker, flowlog.cli.main, flowlog.cli.text; "
+        "sys.exit('orjson' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
 def test_version(run: Run) -> None:
     assert run("--version") == (0, f"flowlog {flowlog.__version__}\n", "")
 

@@ -9,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.cli.output import Column, Style, render
-from flowlog.cli.text import bytes_as_text, printable, short_count, short_duration, short_size
+from flowlog.cli.text import (
+    bytes_as_text,
+    printable,
+    short_count,
+    short_duration,
+    short_size,
+    to_json,
+)
 
 COLUMNS = (
     Column("topic"),
@@ -131,3 +138,18 @@ def test_sizes_and_durations() -> None:
 def test_any_bytes_become_printable_text(data: bytes) -> None:
     text = printable(bytes_as_text(data))
     assert all(character.isprintable() or character in "\t\n" for character in text)
+
+
+@pytest.mark.parametrize("indented", [False, True])
+@pytest.mark.parametrize(
+    "value",
+    [2**64 + 1, -(2**63) - 1, float("nan"), float("inf"), "\ud800", "\x1b\x9b\u202e\n", {}, 1.0],
+    ids=ascii,
+)
+def test_json_keeps_every_value_and_escapes_control_characters(
+    value: object, indented: bool
+) -> None:
+    document = {"values": [value]}
+    assert to_json(document, indented=indented) == json.dumps(
+        document, indent=2 if indented else None
+    )
