@@ -1,5 +1,9 @@
 """Decoding records for validation or timestamp lookup: small batches inline, others in a thread.
 
+Records are decoded where `records.validation` requires it, for a timestamp lookup, and when a client
+fetches an offset twice: librdkafka silently refetches a batch that it cannot decode. Decoding fails
+beyond `LogConfig.max_decompressed_bytes`, or earlier with a zstd window above `WINDOW_MAX_BYTES`.
+
 Python runs one thread at a time, so a thread that reads records slows the event loop down; it does
 not stop it. `StorageEnvironment.record_threads` says how many may do so together.
 """

@@ -90,7 +90,8 @@ class GroupReader:
         self.is_assigned = False
         self.membership: Any = None
         """The group metadata as of the last assignment. Commits must use it: an evicted worker has
-        no member id, and the broker accepts commits without one from anybody."""
+        no member id, and the broker accepts commits without one from anybody. With it, the group
+        rejects a commit for partitions that it has reassigned (KIP-1251)."""
         self._member_id = ""
         self.last_error_s = -inf
         """When a broker was last unreachable; the worker's backlog is unknown at such times."""
