@@ -14,7 +14,13 @@ from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Flushed,
+    PendingWrites,
+    pack_value,
+    unpack_value,
+)
 from flowlog.streams.state.store import Store
 
 from .rows import Lookup
@@ -39,7 +45,7 @@ class TableHistory:
         """By key, when each row was replaced and the row; the oldest first."""
         self._oldest: list[tuple[int, bytes]] = []
         """A heap of these times, with their keys."""
-        self._changed: dict[tuple[int, bytes], bytes | None] = {}
+        self._writes = PendingWrites()
         for stored_key, stored in store.scan(b"", None):
             self._add(*unpack_value(stored_key), unpack_value(stored)[1])
 
@@ -54,7 +60,7 @@ class TableHistory:
         except Exception:
             return  # A row that cannot be read must not keep a good one from replacing it.
         self._add(timestamp_ms, key, row)
-        self._changed[timestamp_ms, key] = row
+        self._writes.put(pack_value(timestamp_ms, key), row, timestamp_ms, is_new=True)
 
     def value_at(self, key: bytes | None, timestamp_ms: int) -> Any:
         """The key's value as of a time; None if it had none."""
@@ -74,7 +80,7 @@ class TableHistory:
             del self._rows[key][0]
             if not self._rows[key]:
                 del self._rows[key]
-            self._changed[replaced_ms, key] = None
+            self._writes.delete(pack_value(replaced_ms, key), replaced_ms)
             if replaced_ms > until_ms:
                 if not self.dropped_count:
                     log.warning(
@@ -84,17 +90,11 @@ class TableHistory:
 
     def dirty_count(self) -> int:
         """How many rows the next commit writes."""
-        return len(self._changed)
+        return len(self._writes)
 
     def flush(self) -> Flushed:
         """What changed since the last flush."""
-        flushed = Flushed()
-        for (replaced_ms, key), row in self._changed.items():
-            stored_key = pack_value(replaced_ms, key)
-            flushed.changes.append((stored_key, row and pack_value(replaced_ms, row)))
-            flushed.changelog.append((stored_key, row, replaced_ms))
-        self._changed.clear()
-        return flushed
+        return self._writes.flush()
 
     def written(self) -> None:
         """The store now holds what was flushed."""
