@@ -500,7 +500,7 @@ def test_keys_that_are_in_two_partitions_are_said(
             t.send(lines, "x", key=key, partition=place)
     said = [message for message in caplog.messages if "two partitions" in message]
     assert bool(said) == is_said
-    assert len(said) <= 3, "once a task"
+    assert len(said) <= 1
     assert all("by=" in message for message in said)
 
 

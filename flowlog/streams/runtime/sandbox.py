@@ -18,7 +18,7 @@ from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import tasks_behind
-from flowlog.streams.runtime.tasks.copartitioning import SplitKeyCheck
+from flowlog.streams.runtime.tasks.copartitioning import PlacementCheck
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
 from flowlog.streams.runtime.tasks.task import Task, TaskId
@@ -82,7 +82,6 @@ class Sandbox:
 
     def __init__(self, topology: Topology, *, partitions: int, now_ms: int) -> None:
         self._topology = topology
-        self._split_keys = SplitKeyCheck(topology)
         self._default_partitions = partitions
         self._now_ms = now_ms
         self._logs: dict[str, list[list[Message]]] = {}
@@ -100,6 +99,7 @@ class Sandbox:
         for topic in topology.external_topics:
             self._create(topic.name, topic.partitions or partitions)
         known = {name: len(logs) for name, logs in self._logs.items()}
+        self._placement_check = PlacementCheck(topology, known)
         for name, count in internal_partition_counts(topology, known).items():
             self._create(name, count)
 
@@ -292,7 +292,7 @@ class Sandbox:
             runner=self._runner,
             global_rows=self.global_rows,
             now_ms=self._now_ms,
-            split_keys=self._split_keys,
+            placement_check=self._placement_check,
         )
         self._idleness.note_input(task_id, self._now_ms)
 

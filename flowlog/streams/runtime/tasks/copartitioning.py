@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from binascii import crc32
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError
@@ -22,83 +22,77 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 SAMPLE: Final = 20
 """The number of keys that must match murmur2 to rule out chance."""
 
-
-SAMPLE_OF_BATCH: Final = 2
 FEW: Final = 10
 """The number of keys unique to each of the two partitioners that rules out manual placement."""
 
 KEYS_MAX: Final = 5_000
 KEYS_OF_BATCH: Final = 16
+HASHES_OF_BATCH: Final = 2
 
 
-class SplitKeyCheck:
-    """Warns of a key that two tasks of one worker get, whatever partitioners placed it."""
+class PlacementCheck:
+    """Warns once per topic if its producers put one key into several partitions.
 
-    def __init__(self, topology: Topology) -> None:
-        self._partitions: dict[str, dict[bytes, int]] = {
-            source.topic.name: {}
+    The tasks of a worker share one check.
+    """
+
+    def __init__(self, topology: Topology, partition_counts: Mapping[str, int]) -> None:
+        self._samples = {
+            source.topic.name: KeySample(partition_counts[source.topic.name])
             for sub_topology in topology.sub_topologies
             for source in sub_topology.sources
             if not source.is_repartition and leads_to_state(source.node)
         }
-        """The partitions of sampled keys, by topic."""
 
     def look(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
-        """Look at a few messages of a batch; one warning for each topic."""
-        seen = self._partitions.get(topic)
-        if seen is None:
-            return
-        if len(seen) > KEYS_MAX:
-            seen.clear()
-        for message in messages[:: len(messages) // KEYS_OF_BATCH + 1]:
-            key = message.key()
-            if key is not None and seen.setdefault(key, partition) != partition:
-                log.warning(
-                    "%s has the key %.80r in partitions %d and %d, so tables have it twice. Have all"
-                    " producers use one partitioner (librdkafka: partitioner=murmur2_random), or read"
-                    ' the topic through .repartition(name="...")',
-                    topic,
-                    key.decode(errors="replace"),
-                    seen[key],
-                    partition,
-                )
-                del self._partitions[topic]
-                return
+        """Sample a batch."""
+        sample = self._samples.get(topic)
+        if sample and (problem := sample.find_problem(partition, messages)):
+            del self._samples[topic]
+            log.warning(
+                "%s has %s, so tables have such keys twice. Have all producers use one partitioner"
+                " (librdkafka: partitioner=murmur2_random), or read the topic through by= or"
+                ' .repartition(name="...")',
+                topic,
+                problem,
+            )
 
 
-class PlacementCheck:
-    """Samples the keys of each external topic for mixed partitioners while the task runs."""
+class KeySample:
+    """Some keys of one topic, and where they were found."""
 
-    def __init__(self, partition: int, partition_count: int, topics: Collection[str]) -> None:
-        self._partition = partition
+    def __init__(self, partition_count: int) -> None:
         self._count = partition_count
-        self._only_by: dict[str, tuple[set[bytes], set[bytes]]] = {
-            topic: (set(), set()) for topic in topics
-        }
-        """By topic, keys that are here by murmur2 only, and by CRC-32 only."""
+        self._partitions: dict[bytes, int] = {}
+        self._only_by: tuple[set[bytes], set[bytes]] = set(), set()
+        """Keys whose partition fits only murmur2, and only CRC-32."""
+        self._is_custom = False
 
-    def is_mixed(self, topic: str, messages: Sequence[Any]) -> bool:
-        """Whether this batch reveals two partitioners on the topic; true at most once."""
-        found = self._only_by.get(topic)
-        if found is None:
-            return False
-        for message in messages[:SAMPLE_OF_BATCH]:
-            key = message.key()
-            if key is None:
-                continue
-            by_crc32 = crc32(key) % self._count == self._partition
-            if not by_crc32 and len(found[False]) >= FEW:
-                continue  # nothing new, and murmur2 takes time
-            by_murmur2 = partition_of(key, self._count) == self._partition
-            if not by_murmur2 and not by_crc32:  # a custom partitioner
-                del self._only_by[topic]
-                return False
-            if by_murmur2 != by_crc32:
-                found[by_crc32].add(key)
-        if min(map(len, found)) < FEW:
-            return False
-        del self._only_by[topic]
-        return True
+    def find_problem(self, partition: int, messages: Sequence[Any]) -> str | None:
+        """Add a few keys of a batch; describe the problem if the sample now shows one."""
+        if len(self._partitions) > KEYS_MAX:
+            self._partitions.clear()
+        sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]
+        keys = [key for message in sampled if (key := message.key()) is not None]
+        for key in keys:
+            if (other := self._partitions.setdefault(key, partition)) != partition:
+                text = key.decode(errors="replace")
+                return f"the key {text!r:.80} in partitions {other} and {partition}"
+        # The other partition of a key may belong to another worker.
+        for key in keys[:HASHES_OF_BATCH]:
+            self._note_partitioner(key, partition)
+        if min(map(len, self._only_by)) >= FEW:
+            return "keys in two partitions (some producers use murmur2, some CRC-32)"
+        return None
+
+    def _note_partitioner(self, key: bytes, partition: int) -> None:
+        by_crc32 = crc32(key) % self._count == partition
+        if self._is_custom or len(self._only_by[by_crc32]) >= FEW:
+            return  # nothing new, and murmur2 takes time
+        by_murmur2 = partition_of(key, self._count) == partition
+        self._is_custom = not by_murmur2 and not by_crc32
+        if by_murmur2 != by_crc32:
+            self._only_by[by_crc32].add(key)
 
 
 class CopartitionCheck:

@@ -59,7 +59,7 @@ from flowlog.streams.topology.topology import Repartition, Source, SubTopology, 
 
 from .async_steps import AsyncRunner, Concurrency
 from .building import build_stage
-from .copartitioning import CopartitionCheck, PlacementCheck, SplitKeyCheck
+from .copartitioning import CopartitionCheck, PlacementCheck
 from .failures import Failures
 from .inputs import MANY_MESSAGES, Inputs, InputTopic, TimeOf
 from .merged_input import PATIENCE_S, MergedInput
@@ -120,7 +120,7 @@ class Task:
         now_ms: int,
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
-        split_keys: SplitKeyCheck,
+        placement_check: PlacementCheck,
     ) -> None:
         """Build the task on its stores.
 
@@ -140,8 +140,7 @@ class Task:
         self._next_input = dict(offsets)
         self._own_topics = [s.topic.name for s in sub_topology.sources if s.is_repartition]
         self._copartition_check = self._make_copartition_check(partition_counts)
-        self._placement_check = self._make_placement_check(partition_counts)
-        self._split_keys = split_keys
+        self._placement_check = placement_check
         self.committed_position = position
         self.topics = tuple(topics)
         self.record_count = 0
@@ -236,14 +235,7 @@ class Task:
         self._next_input[topic] = messages[-1].offset() + 1
         if self._copartition_check is not None:
             self._copartition_check.look(topic, messages, own_topics=self._own_topics)
-        self._split_keys.look(topic, self.partition, messages)
-        if self._placement_check is not None and self._placement_check.is_mixed(topic, messages):
-            log.warning(
-                "%s has keys in two partitions at once: some of its producers place them by murmur2,"
-                " some by CRC-32. Tables have such keys twice: fold by something else, with by=, or"
-                " have all producers use murmur2 (librdkafka: partitioner=murmur2_random)",
-                topic,
-            )
+        self._placement_check.look(topic, self.partition, messages)
         self._is_idle = False
         for loop in self._loop_outputs.values():
             loop.is_idle = loop.is_idle and topic in loop.ignored
@@ -744,13 +736,6 @@ class Task:
             return None
         others = [name for name in names if name not in self._own_topics]
         return CopartitionCheck(self.partition, count, others)
-
-    def _make_placement_check(self, partition_counts: Mapping[str, int]) -> PlacementCheck | None:
-        names = [s.topic.name for s in self.sub_topology.sources if not s.is_repartition]
-        count = self.sub_topology.task_count(partition_counts)
-        if not names or count < 2 or not self.stores:
-            return None
-        return PlacementCheck(self.partition, count, names)
 
     def _make_time(self, position: TaskPosition) -> StreamTime | None:
         """The stream time tracker; None if record timestamps show the writers' progress."""

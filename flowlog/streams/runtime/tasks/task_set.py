@@ -38,7 +38,7 @@ from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .async_steps import AsyncRunner
 from .building import columns_not_in, stored_state_serde
-from .copartitioning import SplitKeyCheck
+from .copartitioning import PlacementCheck
 from .task import Task, TaskId
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -113,7 +113,7 @@ class TaskSet:
         self.running: dict[TaskId, Task] = {}
         self._memory = memory or StateMemory()
         self._topology = topology
-        self._split_keys = SplitKeyCheck(topology)
+        self._placement_check = PlacementCheck(topology, partition_counts)
         self._open_store = open_store
         self._restorer = restorer
         self._runner = runner
@@ -476,7 +476,7 @@ class TaskSet:
             global_rows=self._global_rows,
             now_ms=time.time_ns() // 1_000_000,
             memory=self._memory,
-            split_keys=self._split_keys,
+            placement_check=self._placement_check,
         )
         task.inputs.lets_settle = True
         task.announce()

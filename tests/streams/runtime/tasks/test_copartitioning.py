@@ -13,7 +13,7 @@ from flowlog.streams.runtime.tasks.copartitioning import (
     FEW,
     SAMPLE,
     CopartitionCheck,
-    PlacementCheck,
+    KeySample,
 )
 
 KEYLESS = Message("t", 1, 0, (None, b"", 0, None, None))
@@ -27,22 +27,23 @@ def placed(count: int, *, murmur2: bool, crc: bool) -> list[Message]:
 
 
 @pytest.mark.parametrize("crc_first", [False, True])
-def test_a_topic_with_both_partitioners_is_reported_once(crc_first: bool) -> None:
-    check = PlacementCheck(1, 2, ["t"])
+def test_a_topic_with_both_partitioners_is_reported(crc_first: bool) -> None:
+    check = KeySample(2)
     *before, last = [
         *placed(FEW, murmur2=True, crc=True),
         *placed(FEW + 1, murmur2=not crc_first, crc=crc_first),
         *placed(FEW, murmur2=crc_first, crc=not crc_first),
     ]
-    assert not any(check.is_mixed("t", [KEYLESS, message]) for message in before)
-    assert check.is_mixed("t", [last])
-    assert not check.is_mixed("t", [last])
+    assert not any(check.find_problem(1, [KEYLESS, message]) for message in before)
+    assert check.find_problem(1, [last])
 
 
 def test_a_custom_partitioner_is_not_reported() -> None:
-    check = PlacementCheck(1, 2, ["t"])
+    check = KeySample(2)
     for murmur2, crc in [(False, False), (True, False), (False, True)]:
-        assert not any(check.is_mixed("t", [one]) for one in placed(FEW, murmur2=murmur2, crc=crc))
+        assert not any(
+            check.find_problem(1, [one]) for one in placed(FEW, murmur2=murmur2, crc=crc)
+        )
 
 
 def test_joined_topics_with_different_partitioners_fail_after_a_full_sample() -> None:
