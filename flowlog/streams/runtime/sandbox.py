@@ -21,12 +21,17 @@ from flowlog.streams.runtime.tasks.backlogs import tasks_behind
 from flowlog.streams.runtime.tasks.copartitioning import PlacementCheck
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
-from flowlog.streams.runtime.tasks.task import Task, TaskId
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
-from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
+from flowlog.streams.topology.topology import (
+    SubTopology,
+    TaskId,
+    Topology,
+    internal_partition_counts,
+)
 
 CREATE_TIME: Final = 1
 
@@ -124,7 +129,7 @@ class Sandbox:
         counts = {name: len(logs) for name, logs in self._logs.items()}
         behind = tasks_behind(self._topology, counts, self._has_more)
         for task in self._tasks.values():
-            ends = {topic: len(self._logs[topic][task.partition]) for topic in task.progress_topics}
+            ends = {topic: len(self._logs[topic][task.partition]) for topic in task.upstream.topics}
             task.doubt_marks(behind, ends)
 
     def _has_more(self, topic: str, partition: int) -> bool:

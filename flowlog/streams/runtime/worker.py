@@ -61,7 +61,7 @@ from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES
 from flowlog.streams.runtime.tasks.outputs import Sender
 from flowlog.streams.runtime.tasks.pace import Pace
-from flowlog.streams.runtime.tasks.task import Task, TaskId
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import (
     Assigned,
     OpenStore,
@@ -73,7 +73,7 @@ from flowlog.streams.runtime.versions.guard import VersionGuard
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import TableSourceNode
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .runnable import RunnableApp
 
@@ -432,7 +432,7 @@ class Worker:
         needs this thread. Writers of repartition topics should not get too far ahead of each other.
         """
         tasks = list(self._tasks.running.values())
-        hasty = {task_id for task in tasks for task_id in task.writers_ahead()}
+        hasty = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
             tasks = [task for task in tasks if not task.asks_tables or task.inputs.is_loading]
         return [task for task in tasks if task.id not in hasty]
@@ -452,8 +452,8 @@ class Worker:
         is_restoring = bool(self._tasks.restoring_jobs())
         for task in self._tasks.running.values():
             task.note_held(now_s, is_restoring=is_restoring)
-            if task.reports_progress:
-                task.is_recent = self._is_recent(task, now_s)
+            if task.marks.progress_topics:
+                task.marks.is_recent = self._is_recent(task, now_s)
         idle = [
             task
             for task in self._tasks.running.values()

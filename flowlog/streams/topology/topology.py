@@ -16,6 +16,17 @@ from .segment import Segment
 from .topics import Topic
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class TaskId:
+    """Sub-topology and partition."""
+
+    sub_topology: int
+    partition: int
+
+    def __str__(self) -> str:
+        return f"{self.sub_topology}_{self.partition}"
+
+
 @dataclass(frozen=True, slots=True)
 class Stage:
     """A step that gathers rows, and the segment that runs on what it gives (None: nothing).
@@ -150,6 +161,14 @@ class Topology:
             sub_topology
             for sub_topology in self.sub_topologies
             if any(written.topic.name == repartition_topic for written in sub_topology.writes)
+        ]
+
+    def writer_tasks(self, topic: str, partition_counts: Mapping[str, int]) -> list[TaskId]:
+        """The tasks that write a repartition topic, in the order of their numbers in its marks."""
+        return [
+            TaskId(sub_topology.number, partition)
+            for sub_topology in self.writers_of(topic)
+            for partition in range(sub_topology.task_count(partition_counts))
         ]
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:

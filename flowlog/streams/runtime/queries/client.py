@@ -10,9 +10,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.tasks.task import Task, TaskId
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .owners import Owners
 

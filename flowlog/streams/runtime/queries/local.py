@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import NotHereError, StateError, StoreClosedError
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.tasks.task import Task, TaskId
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows

@@ -9,8 +9,7 @@ from typing import Final
 from flowlog.client.cluster import Cluster
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, committed_positions
-from flowlog.streams.runtime.tasks.task import TaskId
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import TaskId, Topology
 
 ASK_EVERY_S: Final = 0.2
 

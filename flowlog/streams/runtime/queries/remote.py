@@ -12,9 +12,8 @@ from typing import Final, Protocol
 import msgspec
 
 from flowlog.streams.errors import NotHereError, StoreClosedError, TableMovingError
-from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.topology import SubTopology
+from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .local import LocalTables, ReadOptions, TaskHost, position_of_store
 from .owners import Owners

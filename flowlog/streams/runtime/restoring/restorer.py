@@ -15,9 +15,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError
 from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topology import TaskId
 
 from .changelog import Restoring
 

@@ -25,11 +25,10 @@ from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import committed_positions
-from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.runtime.tasks.task_set import TopicPart
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import TaskId, Topology
 
 from .changelog import Restoring
 from .restorer import RESTORE_SETTINGS

@@ -17,9 +17,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, last_stable_offsets
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import TaskId, Topology
 
-from .task import Task, TaskId
+from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -52,10 +52,10 @@ def look_for_backlogs(
     running: Mapping[TaskId, Task],
 ) -> None:
     """Tell starting tasks which writers have a backlog that their marks do not show."""
-    tasks = [task for task in running.values() if task.progress_topics]
+    tasks = [task for task in running.values() if task.upstream.topics]
     if not tasks:
         return
-    told = [Partition(topic, task.partition) for task in tasks for topic in task.progress_topics]
+    told = [Partition(topic, task.partition) for task in tasks for topic in task.upstream.topics]
     read = [
         Partition(topic, partition)
         for topic in topology.source_topics()

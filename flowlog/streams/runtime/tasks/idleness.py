@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import TaskId, Topology
 
-from .task import Task, TaskId
+from .task import Task
 
 
 class Idleness:

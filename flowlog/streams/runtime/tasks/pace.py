@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .task import TaskId
+from flowlog.streams.topology.topology import TaskId
 
 FIRST: Final = 100
 MOST: Final = 2_000

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -30,7 +29,6 @@ from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.loops import inputs_behind, loop_inputs, loops_fed
 from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
@@ -41,28 +39,17 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
     expiring_tables,
 )
-from flowlog.streams.topology.progress import EVERYTHING, WRITERS_MAX, Progress, signature
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.stream_time import (
-    AT_END,
-    BEHIND,
-    HOLDING,
-    IDLE,
-    SETTLE_S,
-    SentTime,
-    StreamTime,
-    WriterTimes,
-    pack_mark,
-    time_in,
-)
-from flowlog.streams.topology.topology import Repartition, Source, SubTopology, Topology
+from flowlog.streams.topology.stream_time import SETTLE_S, time_in
+from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 
 from .async_steps import AsyncRunner, Concurrency
 from .building import build_stage
 from .copartitioning import CopartitionCheck, PlacementCheck
 from .failures import Failures
-from .inputs import MANY_MESSAGES, Inputs, InputTopic, TimeOf
-from .merged_input import PATIENCE_S, MergedInput
+from .inputs import Inputs, InputTopic, TimeOf
+from .mark_reader import MarkReader
+from .mark_writer import MarkWriter
 from .outputs import Outputs, Refused
 from .stages import (
     AsyncStage,
@@ -78,27 +65,6 @@ from .stages import (
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 ALL: Final = 2**31
-NEVER_LATE: Final = 2**62
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class TaskId:
-    """Sub-topology and partition."""
-
-    sub_topology: int
-    partition: int
-
-    def __str__(self) -> str:
-        return f"{self.sub_topology}_{self.partition}"
-
-
-@dataclass(slots=True)
-class _LoopOutput:
-    """The time and idleness that a task reports to a feedback topic, without `ignored` inputs."""
-
-    ignored: Collection[str]
-    time: StreamTime
-    is_idle: bool = False
 
 
 class Task:
@@ -148,20 +114,21 @@ class Task:
         self._memory = memory or StateMemory()
         self.cache_entries = self._memory.rows(USUAL_ROW_BYTES)
         self._topology = topology
-        self._partition_counts = partition_counts
         self._topic_ids = topic_ids or {}
         self._global_rows = global_rows
-        self._loop_inputs = tuple(loop_inputs(topology, sub_topology))
-        self._time = self._make_time(position)
-        self._loop_outputs = self._make_loop_outputs(position)
-        self._progress = self._make_progress(position)
-        """The writers' progress, by repartition topic."""
-        self._told = [w for w in sub_topology.writes if topology.reports_progress(w.topic.name)]
-        self._worked_ms = -1
-        self.is_recent = False
-        """Whether the task keeps up with its input without reaching the end; see `Recency`."""
-        self._is_idle = False
-        self._idle_since_s = inf
+        self.upstream = MarkReader(topology, self.id, partition_counts, position)
+        self.inputs = Inputs(
+            [self._input(s, position) for s in sub_topology.sources if s.topic.name in topics]
+        )
+        self.marks = MarkWriter(
+            topology,
+            self.id,
+            partition_counts,
+            position,
+            upstream=self.upstream,
+            inputs=self.inputs,
+            outputs=self.outputs,
+        )
         self._next_settle_s = -inf
         self._finished = 0
         self._end_offsets: dict[str, int] = {}
@@ -172,11 +139,6 @@ class Task:
         self._written_changelogs: set[str] = set()
         self._keyless_topics: set[str] = set()
         self._keyless_steps: set[str] = set()
-        self._sent = {
-            written.topic.name: self._sent_time(written, position)
-            for written in sub_topology.writes
-        }
-        self._marked: dict[str, tuple[int, int, int]] = {}
         self._flushed: dict[str, Flushed] = {}
         self._is_dirty = False
         self.schedules = {
@@ -187,7 +149,6 @@ class Task:
         self._stages: dict[Node, TaskStage] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
-        self._sign_outputs()
         for stage in sub_topology.stages:
             then = partial(self._follow, stage.node)
             self._stages[stage.node] = build_stage(self, stage, then, runner)
@@ -207,10 +168,6 @@ class Task:
             for source in sub_topology.sources
         }
         self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
-        self.inputs = Inputs(
-            [self._input(s, position) for s in sub_topology.sources if s.topic.name in topics]
-        )
-        self._merged = {t.name: t for t in self.inputs.topics if isinstance(t, MergedInput)}
         self.is_loaded = not self.inputs.is_loading
         """Whether its tables can be queried: their initial contents are read and committed."""
 
@@ -236,9 +193,7 @@ class Task:
         if self._copartition_check is not None:
             self._copartition_check.look(topic, messages, own_topics=self._own_topics)
         self._placement_check.look(topic, self.partition, messages)
-        self._is_idle = False
-        for loop in self._loop_outputs.values():
-            loop.is_idle = loop.is_idle and topic in loop.ignored
+        self.marks.note_input(topic)
         self._finished = 0
         self.inputs.add(topic, messages)
 
@@ -256,7 +211,7 @@ class Task:
         self.inputs.note_end(topic)
         self._is_dirty = self._is_dirty or not self.is_loaded
         self._end_offsets[topic] = end_offset
-        self._is_dirty = self._is_dirty or (self._is_at_end and self._is_reported_behind())
+        self._is_dirty = self._is_dirty or self.marks.has_unreported_end
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
         """Process the next messages, at most `limit`; return how many.
@@ -272,11 +227,10 @@ class Task:
             return 0
         topic, messages = taken
         self._is_dirty = True
-        if topic not in self._merged:  # offsets of merged inputs are computed at commit
+        if topic not in self.upstream.merged:  # offsets of merged inputs are computed at commit
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
-        if self._told:
-            self._worked_ms = self.inputs.last_ms(topic)
+        self.marks.note_batch(topic)
         run = self._runs[topic]
         if topic in self._one_by_one:
             for message in messages:
@@ -290,13 +244,7 @@ class Task:
     def note_idle(self) -> None:
         """Tell downstream tasks that this one has been idle for a while."""
         self._skip_markers()
-        if not self._is_idle and self.inputs.is_idle:
-            are_writers_idle = self._time is None or self._time.are_writers_idle
-            self._is_idle = are_writers_idle and self._has_everything
-            self._is_dirty = self._is_dirty or self._is_idle
-            for loop in self._loop_outputs.values():
-                if not loop.is_idle and loop.time.are_writers_idle and self._has_everything:
-                    loop.is_idle = self._is_dirty = True
+        self._is_dirty |= self.marks.note_idle()
 
     def finish(self, asked: int) -> None:
         """If all input is processed, report that in the next commit.
@@ -326,8 +274,8 @@ class Task:
                 time_ms = stage.table.idle_stream_time_ms()
                 if time_ms is not None and time_ms + delay_ms > self.stream_time_ms:
                     self.stream_time_ms = time_ms + delay_ms
-                    if self._time is not None:
-                        self._time.now_ms = self.stream_time_ms
+                    if self.upstream.time is not None:
+                        self.upstream.time.now_ms = self.stream_time_ms
                     self._is_dirty = True
         self._process_stages()
 
@@ -351,7 +299,7 @@ class Task:
 
     def flush(self) -> None:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs."""
-        for name, merged in self._merged.items():
+        for name, merged in self.upstream.merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
         for (node, stage), timed in zip(self._stages_by_node(), self._in_order, strict=True):
@@ -370,7 +318,7 @@ class Task:
                     flushed.changelog.append(read)
                 topic = self.changelog_of(node.name)
                 self.outputs.add_to(topic, self.partition, flushed.changelog)
-        self._write_marks()
+        self.marks.write(self.stream_time_ms, self._is_holding)
 
     def _warn_of_keyless(self, node: Node, topic: str) -> None:
         """Warn once per topic that a table drops keyless records."""
@@ -406,18 +354,22 @@ class Task:
         """The position to store in the commit metadata."""
         return TaskPosition(
             stream_time_ms=self.stream_time_ms,
-            writers={} if self._time is None else self._time.pack(),
-            progress={topic: progress.pack() for topic, progress in self._progress.items()},
-            done={name: done for name, one in self._merged.items() if (done := one.pack_done())},
+            writers={} if self.upstream.time is None else self.upstream.time.pack(),
+            progress={topic: progress.pack() for topic, progress in self.upstream.progress.items()},
+            done={
+                name: done
+                for name, one in self.upstream.merged.items()
+                if (done := one.pack_done())
+            },
             stores=tuple(node.name for node in self.sub_topology.stores),
             forms=self._forms,
             loading=self.inputs.loading,
-            sent={topic: sent.time_ms for topic, sent in self._sent.items()},
+            sent={topic: sent.time_ms for topic, sent in self.marks.sent.items()},
             commit_number=self._commit_number,
             owner=owner,
             producer=producer,
             finished=self._finished,
-            is_idle=self._is_idle,
+            is_idle=self.marks.is_idle,
             member=member,
         )
 
@@ -459,190 +411,42 @@ class Task:
         for store in self.stores.values():
             store.close()
 
-    # Progress marks in repartition topics
-
-    @property
-    def progress_topics(self) -> tuple[str, ...]:
-        """The repartition topics whose writers report their progress to this task."""
-        return tuple({*self._progress, *(self._time.topics if self._time else ())})
+    # Waiting for other tasks
 
     def doubt_marks(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
         """Distrust the marks below `end_offsets` from the `behind` tasks: they have a backlog."""
-        if self.id in behind:  # Its readers wait until it reports idle again.
-            self._marked.clear()
-            self._is_idle = False
-            for loop in self._loop_outputs.values():
-                loop.is_idle = False
-        for topic in self._time.topics if self._time else ():
-            for writer, task_id in enumerate(self._writers(topic)):
-                if self._time and task_id in behind:
-                    self._time.doubt(topic, writer, end_offsets.get(topic, 0))
-        for topic, worked in self._progress.items():
-            known = (
-                [worked] if topic not in self._merged else [worked, self._merged[topic].progress]
-            )
-            for writer, task_id in enumerate(self._writers(topic)):
-                if task_id in behind:
-                    for progress in known:
-                        progress.doubt(writer, end_offsets.get(topic, 0))
-
-    @property
-    def reports_progress(self) -> bool:
-        """Whether this task reports its progress to the readers of repartition topics."""
-        return bool(self._told)
+        if self.id in behind:
+            self.marks.reset()
+        self.upstream.doubt(behind, end_offsets)
 
     def note_held(self, now_s: float, *, is_restoring: bool) -> None:
         """Called periodically: advance time, and time out silent repartition writers.
 
         `is_restoring`: some writers may be waiting for their tables to be restored.
         """
-        if is_restoring or not self.inputs.is_idle or self._idle_since_s == inf:
-            self._idle_since_s = now_s
-        elif self._time is not None and now_s - self._idle_since_s > PATIENCE_S:
-            self._time.end_doubts()
+        self.upstream.check_writers(self.inputs, now_s, is_restoring=is_restoring)
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
             self.settle_time()
-        for merged in self._merged.values():
-            is_held = self.inputs.is_held and not is_restoring
-            missing = merged.note_held(now_s, is_held=is_held)
-            if missing:
-                writers = self._writers(merged.name)
-                log.warning(
-                    "%s: task %s stops waiting for %s, which reported no progress for %d s on %s:"
-                    " is a worker missing or stuck? Joins may find newer rows meanwhile",
-                    self.app,
-                    self.id,
-                    ", ".join(str(writers[n]) if n < len(writers) else "?" for n in missing),
-                    PATIENCE_S,
-                    merged.name,
-                )
 
     def settle_time(self) -> None:
         """See `StreamTime.settle`."""
-        if self._time is not None:
-            for topic, loop in self._loop_outputs.items():
-                self._is_dirty |= loop.time.settle() > self._sent[topic].time_ms
-            self._is_dirty |= self._time.settle() > self.stream_time_ms
-            self.stream_time_ms = self._time.now_ms
+        if self.upstream.time is not None:
+            self._is_dirty |= self.marks.settle()
+            self._is_dirty |= self.upstream.time.settle() > self.stream_time_ms
+            self.stream_time_ms = self.upstream.time.now_ms
 
     def expects_records(self) -> bool:
         """Whether in-flight records may still need the current rows of this task's tables."""
-        return self.is_loaded and self._time is not None and not self._time.are_writers_idle
+        return self.is_loaded and not self.upstream.are_writers_idle
 
-    def writers_ahead(self) -> set[TaskId]:
-        """The writers that should wait for slower ones: too much of their output is held here."""
-        hasty = set()
-        for merged in self._merged.values():
-            if len(merged) - merged.ready_count > MANY_MESSAGES:
-                writers = enumerate(self._writers(merged.name))
-                if len(self._topology.writers_of(merged.name)) == 1:
-                    hasty |= {task_id for n, task_id in writers if merged.progress.is_ahead(n)}
-        return hasty
-
-    def _write_marks(self) -> None:
-        """Report this task's progress to the readers of repartition topics."""
-        for written in self.sub_topology.writes:
-            topic, delay_ms = written.topic.name, written.delay_ms or 0
-            is_direct = not (self._own_topics or written.holders)
-            now_ms = self._sent[topic].time_ms if is_direct else self.stream_time_ms
-            time_ms = max(-1, now_ms - delay_ms)
-            state, worked_ms, told_count = IDLE if self._is_idle else BEHIND, time_ms, 0
-            if loop := self._loop_outputs.get(topic):
-                time_ms = worked_ms = self._sent[topic].time_ms = loop.time.now_ms
-                state = IDLE if loop.is_idle else BEHIND
-            elif written in self._told:
-                told_count = self.record_count  # newly started readers wait for a fresh mark
-                if state == BEHIND and self._is_at_end:
-                    state = AT_END
-                elif state == BEHIND:
-                    worked_ms = self._worked_to_ms() - delay_ms
-            if state == IDLE and written.is_awaited and self._holds_results(written):
-                state = HOLDING
-            if self._marked.get(topic) != (time_ms, state, told_count):
-                self._marked[topic] = time_ms, state, told_count
-                mark = pack_mark(self._writer_number(topic), time_ms, state)
-                for partition in range(self._partition_counts[topic]):
-                    self.outputs.add_to(topic, partition, [(None, mark, max(0, worked_ms))])
-
-    def _holds_results(self, written: Repartition) -> bool:
-        """Whether results for a topic are held until time advances, here or upstream."""
-        if loop := self._loop_outputs.get(written.topic.name):
-            return loop.time.are_writers_holding
-        if self._time is not None and self._time.are_writers_holding:
+    def _is_holding(self, node: Node) -> bool:
+        """Whether a step holds results back until time advances."""
+        stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
+        if isinstance(stage, TimedStage) and stage.table.idle_stream_time_ms() is not None:
             return True
-        for node in written.holders:
-            stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
-            if isinstance(stage, TimedStage) and stage.table.idle_stream_time_ms() is not None:
-                return True
-            schedule = node.schedule if isinstance(node, StoreNode) else None
-            if schedule in self.schedules and not self.schedules[schedule].is_empty:
-                return True
-        return False
-
-    def _worked_to_ms(self) -> int:
-        """The time up to which the input has been processed."""
-        if self._time is not None and (self._loop_inputs or not self._merged):
-            return self.stream_time_ms
-        return self._worked_ms
-
-    @property
-    def _has_everything(self) -> bool:
-        """Whether the writers of this task's repartition topics have sent everything."""
-        return all(progress.time_ms == EVERYTHING for progress in self._progress.values())
-
-    @property
-    def _is_at_end(self) -> bool:
-        """Whether all input is processed and no more is in flight."""
-        if any(topic not in self._progress for topic in self._own_topics):
-            return self._is_idle  # in a loop, this cannot be known sooner
-        return (self.is_recent or self.inputs.is_idle) and self._has_everything
-
-    def _is_reported_behind(self) -> bool:
-        said = (self._marked.get(written.topic.name) for written in self._told)
-        return any(mark is None or mark[1] == BEHIND for mark in said)
-
-    def _apply_mark(self, topic: str, message: Any, now_ms: int) -> int:
-        """Apply a repartition writer's progress mark; return the new stream time."""
-        if topic in self._progress:
-            self._progress[topic].note(message)
-        if self._time is None:
-            return now_ms
-        return self._time.marked(topic, message.value(), message.offset())
-
-    def _writers(self, topic: str) -> list[TaskId]:
-        """The tasks that write a repartition topic, in the order of their numbers in its marks."""
-        return [
-            TaskId(sub_topology.number, partition)
-            for sub_topology in self._topology.writers_of(topic)
-            for partition in range(sub_topology.task_count(self._partition_counts))
-        ]
-
-    def _sign_outputs(self) -> None:
-        """Sign repartition records so that readers can tell their writers apart."""
-        for written in self.sub_topology.writes:
-            topic = written.topic.name
-            if self._topology.is_merged_by_time(topic):
-                beside = self._topology.sub_topology_of(topic).sources
-                most = WRITERS_MAX // sum(source.is_repartition for source in beside)
-                if 1 < len(self._writers(topic)) <= most:
-                    self.outputs.sign(topic, signature(self._writer_number(topic)))
-
-    def _writer_number(self, topic: str) -> int:
-        return self._writers(topic).index(self.id)
-
-    def _sent_time(self, written: Repartition, position: TaskPosition) -> SentTime:
-        topic, grace_ms = written.topic.name, written.grace_ms
-        if grace_ms is None or len(self._writers(topic)) == 1:
-            grace_ms = NEVER_LATE
-        return SentTime(position.sent.get(topic, -1), grace_ms)
-
-    def _make_progress(self, position: TaskPosition) -> dict[str, Progress]:
-        found = {}
-        for name in filter(self._topology.reports_progress, self._own_topics):
-            found[name] = Progress(len(self._writers(name)))
-            found[name].restore(position.progress.get(name, ""))
-        return found
+        schedule = node.schedule if isinstance(node, StoreNode) else None
+        return schedule in self.schedules and not self.schedules[schedule].is_empty
 
     # Wiring
 
@@ -697,12 +501,12 @@ class Task:
         arguments["dropped"] = self._count_dropped
         arguments["keyless"] = self._count_keyless
         arguments["version"] = lambda: (self.stream_time_ms, self._commit_number)
-        arguments["leads"] = self._time is None
-        arguments["moved"] = partial(self._apply_mark, topic)
+        arguments["leads"] = self.upstream.time is None
+        arguments["moved"] = partial(self.upstream.apply, topic)
         arguments["seen"] = lambda latest_ms: max(latest_ms, self.stream_time_ms)
         arguments["time_in"] = lambda headers, now_ms: (now_ms, time_in(headers, now_ms)[1])
-        if self._time is not None:
-            time = self._time
+        if self.upstream.time is not None:
+            time = self.upstream.time
             arguments["seen"] = time.seen
             arguments["time_in"] = time_in
         for parameter, written in bound.sinks.items():
@@ -710,7 +514,7 @@ class Task:
         for parameter, (node, side) in bound.stages.items():
             arguments[parameter] = self._stages[node].inputs[side].append
         for parameter, written in bound.clocks.items():
-            arguments[parameter] = self._sent[written.name]
+            arguments[parameter] = self.marks.sent[written.name]
         for parameter, table in bound.lookups.items():
             if isinstance(table, GlobalTableNode):
                 arguments[parameter] = self._global_rows.reader_of(table)
@@ -737,31 +541,6 @@ class Task:
         others = [name for name in names if name not in self._own_topics]
         return CopartitionCheck(self.partition, count, others)
 
-    def _make_time(self, position: TaskPosition) -> StreamTime | None:
-        """The stream time tracker; None if record timestamps show the writers' progress."""
-        writers = {}
-        for source in self.sub_topology.sources:
-            if source.is_repartition:
-                name = source.topic.name
-                writers[name] = WriterTimes(
-                    name, len(self._writers(name)), moves_time=source.moves_time
-                )
-        if not self._topology.needs_marks(self.sub_topology, self._partition_counts):
-            return None
-        loops = loops_fed(self._topology, self.sub_topology)
-        time = StreamTime(position.stream_time_ms, writers, loops)
-        time.restore(position.writers)
-        return time
-
-    def _make_loop_outputs(self, position: TaskPosition) -> dict[str, _LoopOutput]:
-        found = {}
-        for written in self.sub_topology.writes:
-            ignored = inputs_behind(self._topology, self.sub_topology, written)
-            if ignored and self._time is not None:
-                time = self._time.without(ignored, position.sent.get(written.topic.name, -1))
-                found[written.topic.name] = _LoopOutput(ignored, time)
-        return found
-
     def _async_stages(self) -> list[AsyncStage]:
         return [stage for stage in self._stages.values() if isinstance(stage, AsyncStage)]
 
@@ -776,14 +555,8 @@ class Task:
         name, is_source_table = source.topic.name, isinstance(source.node, TableSourceNode)
         is_table = is_source_table or source.is_looked_up
         if source.is_repartition and self._topology.is_merged_by_time(name):
-            return MergedInput(
-                name,
-                self._progress[name],
-                is_table=is_table,
-                writer_count=len(self._writers(name)),
-                offset=self.committed_offsets.get(name, 0),
-                done=position.done.get(name, ""),
-            )
+            offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
+            return self.upstream.add_merged_input(name, is_table=is_table, offset=offset, done=done)
         is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
         is_loading = is_source_table and (is_new or name in position.loading)
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)

@@ -34,12 +34,12 @@ from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .async_steps import AsyncRunner
 from .building import columns_not_in, stored_state_serde
 from .copartitioning import PlacementCheck
-from .task import Task, TaskId
+from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

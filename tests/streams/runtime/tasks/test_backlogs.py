@@ -12,9 +12,9 @@ import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.sandbox import Sandbox
-from flowlog.streams.runtime.tasks import backlogs, task
+from flowlog.streams.runtime.tasks import backlogs, mark_reader
 from flowlog.streams.runtime.tasks.backlogs import Recency, look_for_backlogs, tasks_behind
-from flowlog.streams.runtime.tasks.task import TaskId
+from flowlog.streams.topology.topology import TaskId
 
 COUNTS = {"orders": 2, "customers": 2, "app-by-customer-repartition": 2}
 
@@ -90,7 +90,7 @@ def test_a_task_is_recent_while_it_gets_to_where_its_topics_ended_a_moment_ago()
 def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(task, "MANY_MESSAGES", 10)
+    monkeypatch.setattr(mark_reader, "MANY_MESSAGES", 10)
     sandbox = Sandbox(joined().topology(), partitions=2, now_ms=0)
     for number in range(20):
         sandbox.write("orders", (None, b'"a"', 1_000 + number, None, None), partition=0)
@@ -98,7 +98,9 @@ def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
     sandbox.start()
 
     def hasty() -> list[set[TaskId]]:
-        return [found for one in sandbox.running().values() if (found := one.writers_ahead())]
+        return [
+            found for one in sandbox.running().values() if (found := one.upstream.writers_ahead())
+        ]
 
     sandbox.work(12)
     sandbox.commit()
@@ -117,9 +119,9 @@ def test_an_idle_task_commits_once_what_ends_its_topics() -> None:
     sandbox.start()
     sandbox.run()
     [reader] = [
-        one for one in sandbox.running().values() if one.progress_topics and not one.partition
+        one for one in sandbox.running().values() if one.upstream.topics and not one.partition
     ]
-    [topic] = reader.progress_topics
+    [topic] = reader.upstream.topics
     end_offset = reader.next_offsets[topic] + 1
     reader.note_end(topic, end_offset)
     reader.note_idle()
@@ -141,7 +143,7 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     reader = sandbox.topology.sub_topology_of("customers").number
     writer = sandbox.topology.sub_topology_of("orders").number
     held = sandbox.running()[TaskId(reader, 1)]
-    held.doubt_marks({TaskId(writer, 0)}, dict.fromkeys(held.progress_topics, 10**6))
+    held.doubt_marks({TaskId(writer, 0)}, dict.fromkeys(held.upstream.topics, 10**6))
     sandbox.run(commit=False)
     assert held.inputs.is_held
     for now_s, is_restoring in [(0.0, False), (31.0, True), (32.0, False), (61.0, False)]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flowlog.streams.runtime.tasks.pace import FIRST, MOMENT_S, MOST, Pace
-from flowlog.streams.runtime.tasks.task import TaskId
+from flowlog.streams.topology.topology import TaskId
 
 TASK = TaskId(0, 0)
 

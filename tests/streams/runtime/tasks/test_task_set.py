@@ -12,12 +12,12 @@ import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.sandbox import Message
-from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.runtime.tasks.task_set import Assigned, TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
+from flowlog.streams.topology.topology import TaskId
 
 
 class EndingRestorer:

@@ -1,0 +1,138 @@
+"""What a task knows of the tasks that write its repartition topics, from their marks.
+
+Marks give the stream time (`topology.stream_time`) and the order of inputs (`topology.progress`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping
+from math import inf
+from typing import Any, Final
+
+from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.topology.loops import loops_fed
+from flowlog.streams.topology.progress import EVERYTHING, Progress
+from flowlog.streams.topology.stream_time import StreamTime, WriterTimes
+from flowlog.streams.topology.topology import TaskId, Topology
+
+from .inputs import MANY_MESSAGES, Inputs
+from .merged_input import PATIENCE_S, MergedInput
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+
+class MarkReader:
+    """The progress of one task's upstream tasks."""
+
+    def __init__(
+        self,
+        topology: Topology,
+        task_id: TaskId,
+        partition_counts: Mapping[str, int],
+        position: TaskPosition,
+    ) -> None:
+        sub_topology = topology.sub_topologies[task_id.sub_topology]
+        sources = {s.topic.name: s for s in sub_topology.sources if s.is_repartition}
+        self._topology = topology
+        self._task_id = task_id
+        self._idle_since_s = inf
+        self.writers = {name: topology.writer_tasks(name, partition_counts) for name in sources}
+        """The upstream tasks, by repartition topic."""
+        self.merged: dict[str, MergedInput] = {}
+        self.progress: dict[str, Progress] = {}
+        for name in filter(topology.reports_progress, sources):
+            self.progress[name] = Progress(len(self.writers[name]))
+            self.progress[name].restore(position.progress.get(name, ""))
+        self.time: StreamTime | None = None
+        """None if the timestamps of records show the writers' progress."""
+        if topology.needs_marks(sub_topology, partition_counts):
+            times = {
+                name: WriterTimes(name, len(self.writers[name]), moves_time=source.moves_time)
+                for name, source in sources.items()
+            }
+            loops = loops_fed(topology, sub_topology)
+            self.time = StreamTime(position.stream_time_ms, times, loops)
+            self.time.restore(position.writers)
+
+    def add_merged_input(
+        self, topic: str, *, is_table: bool, offset: int, done: str
+    ) -> MergedInput:
+        """Create the input buffer of a topic whose records are ordered by time."""
+        self.merged[topic] = MergedInput(
+            topic,
+            self.progress[topic],
+            is_table=is_table,
+            writer_count=len(self.writers[topic]),
+            offset=offset,
+            done=done,
+        )
+        return self.merged[topic]
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        """The repartition topics whose marks the task depends on."""
+        return tuple(self.writers if self.time else self.progress)
+
+    @property
+    def has_everything(self) -> bool:
+        """Whether the writers that report their progress have sent everything."""
+        return all(progress.time_ms == EVERYTHING for progress in self.progress.values())
+
+    @property
+    def are_writers_idle(self) -> bool:
+        """Whether no writer will move stream time until it gets new input."""
+        return self.time is None or self.time.are_writers_idle
+
+    def apply(self, topic: str, message: Any, now_ms: int) -> int:
+        """Apply a mark; return the new stream time."""
+        if topic in self.progress:
+            self.progress[topic].note(message)
+        if self.time is None:
+            return now_ms
+        return self.time.marked(topic, message.value(), message.offset())
+
+    def doubt(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
+        """Distrust the marks below `end_offsets` from the `behind` tasks."""
+        for topic, writers in self.writers.items():
+            end_offset = end_offsets.get(topic, 0)
+            for writer in (n for n, task_id in enumerate(writers) if task_id in behind):
+                if self.time is not None:
+                    self.time.doubt(topic, writer, end_offset)
+                if topic in self.progress:
+                    self.progress[topic].doubt(writer, end_offset)
+                if topic in self.merged:
+                    self.merged[topic].progress.doubt(writer, end_offset)
+
+    def writers_ahead(self) -> set[TaskId]:
+        """The writers that should wait for slower ones: too much of their output is held here."""
+        return {
+            task_id
+            for topic, merged in self.merged.items()
+            if len(merged) - merged.ready_count > MANY_MESSAGES
+            and len(self._topology.writers_of(topic)) == 1
+            for writer, task_id in enumerate(self.writers[topic])
+            if merged.progress.is_ahead(writer)
+        }
+
+    def check_writers(self, inputs: Inputs, now_s: float, *, is_restoring: bool) -> None:
+        """Called periodically: stop waiting for writers that stay silent."""
+        if is_restoring or not inputs.is_idle or self._idle_since_s == inf:
+            self._idle_since_s = now_s
+        elif self.time is not None and now_s - self._idle_since_s > PATIENCE_S:
+            self.time.end_doubts()
+        for topic, merged in self.merged.items():
+            if missing := merged.note_held(now_s, is_held=inputs.is_held and not is_restoring):
+                log.warning(
+                    "%s: task %s stops waiting for %s, which reported no progress for %d s on %s:"
+                    " is a worker missing or stuck? Joins may find newer rows meanwhile",
+                    self._topology.app,
+                    self._task_id,
+                    ", ".join(self._name_of(topic, writer) for writer in missing),
+                    PATIENCE_S,
+                    topic,
+                )
+
+    def _name_of(self, topic: str, writer: int) -> str:
+        writers = self.writers[topic]
+        return str(writers[writer]) if writer < len(writers) else "?"

@@ -1,0 +1,178 @@
+"""Writes the marks that report a task's progress to the readers of its repartition topics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.topology.loops import inputs_behind, loop_inputs
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.progress import WRITERS_MAX, signature
+from flowlog.streams.topology.stream_time import (
+    AT_END,
+    BEHIND,
+    HOLDING,
+    IDLE,
+    SentTime,
+    StreamTime,
+    pack_mark,
+)
+from flowlog.streams.topology.topology import Repartition, TaskId, Topology
+
+from .inputs import Inputs
+from .mark_reader import MarkReader
+from .outputs import Outputs
+
+NEVER_LATE: Final = 2**62
+
+
+@dataclass(slots=True)
+class _LoopOutput:
+    """The time and idleness that a task reports to a feedback topic, without `ignored` inputs."""
+
+    ignored: Collection[str]
+    time: StreamTime
+    is_idle: bool = False
+
+
+class MarkWriter:
+    """What one task reports downstream. That depends on what its upstream tasks report to it."""
+
+    def __init__(
+        self,
+        topology: Topology,
+        task_id: TaskId,
+        partition_counts: Mapping[str, int],
+        position: TaskPosition,
+        *,
+        upstream: MarkReader,
+        inputs: Inputs,
+        outputs: Outputs,
+    ) -> None:
+        sub_topology = topology.sub_topologies[task_id.sub_topology]
+        self.is_idle = False
+        self.is_recent = False
+        """Whether the task keeps up with its input without reaching the end; see `Recency`."""
+        self.sent: dict[str, SentTime] = {}
+        self._upstream, self._inputs, self._outputs = upstream, inputs, outputs
+        self._partition_counts = partition_counts
+        self._writes = sub_topology.writes
+        self._reads_loop = bool(loop_inputs(topology, sub_topology))
+        self._processed_ms = -1
+        self._batch_count = 0
+        self._numbers: dict[str, int] = {}
+        self._loops: dict[str, _LoopOutput] = {}
+        self._marked: dict[str, tuple[int, int, int]] = {}
+        for written in self._writes:
+            topic = written.topic.name
+            writers = topology.writer_tasks(topic, partition_counts)
+            self._numbers[topic] = writers.index(task_id)
+            sent_ms = position.sent.get(topic, -1)
+            grace_ms = written.grace_ms if len(writers) > 1 else None
+            self.sent[topic] = SentTime(sent_ms, NEVER_LATE if grace_ms is None else grace_ms)
+            if _needs_signature(topology, topic, len(writers)):
+                outputs.sign(topic, signature(self._numbers[topic]))
+            ignored = inputs_behind(topology, sub_topology, written)
+            if ignored and upstream.time is not None:
+                self._loops[topic] = _LoopOutput(ignored, upstream.time.without(ignored, sent_ms))
+        self.progress_topics = tuple(filter(topology.reports_progress, self.sent))
+        """The topics whose marks also say how far the task has read its input."""
+
+    def note_input(self, topic: str) -> None:
+        """The task has received messages."""
+        self.is_idle = False
+        for loop in self._loops.values():
+            loop.is_idle = loop.is_idle and topic in loop.ignored
+
+    def note_batch(self, topic: str) -> None:
+        """The task has taken a batch from this input."""
+        if self.progress_topics:
+            self._processed_ms = self._inputs.last_ms(topic)
+            self._batch_count += 1
+
+    def note_idle(self) -> bool:
+        """The task has had no input for a while; return whether a mark is due."""
+        if self.is_idle or not self._inputs.is_idle or not self._upstream.has_everything:
+            return False
+        is_due = self.is_idle = self._upstream.are_writers_idle
+        for loop in self._loops.values():
+            if not loop.is_idle and loop.time.are_writers_idle:
+                is_due = loop.is_idle = True
+        return is_due
+
+    def settle(self) -> bool:
+        """Advance the times reported to loops; return whether a mark is due."""
+        is_due = False
+        for topic, loop in self._loops.items():
+            is_due |= loop.time.settle() > self.sent[topic].time_ms
+        return is_due
+
+    def reset(self) -> None:
+        """Readers distrust the marks written so far: report everything again."""
+        self._marked.clear()
+        self.is_idle = False
+        for loop in self._loops.values():
+            loop.is_idle = False
+
+    @property
+    def has_unreported_end(self) -> bool:
+        """Whether the task has caught up and its readers do not know yet."""
+        marks = map(self._marked.get, self.progress_topics)
+        return self._is_at_end and any(mark is None or mark[1] == BEHIND for mark in marks)
+
+    def write(self, stream_time_ms: int, is_holding: Callable[[Node], bool]) -> None:
+        """Add the marks that have changed to the outputs.
+
+        `is_holding`: whether a step holds results back until time advances.
+        """
+        for written in self._writes:
+            topic, delay_ms = written.topic.name, written.delay_ms or 0
+            is_direct = not (self._upstream.writers or written.holders)
+            now_ms = self.sent[topic].time_ms if is_direct else stream_time_ms
+            time_ms = processed_ms = max(-1, now_ms - delay_ms)
+            state, batch_count = IDLE if self.is_idle else BEHIND, 0
+            if loop := self._loops.get(topic):
+                time_ms = processed_ms = self.sent[topic].time_ms = loop.time.now_ms
+                state = IDLE if loop.is_idle else BEHIND
+            elif topic in self.progress_topics:
+                batch_count = self._batch_count  # newly started readers wait for a fresh mark
+                if state == BEHIND and self._is_at_end:
+                    state = AT_END
+                elif state == BEHIND:
+                    processed_ms = self._processed_to_ms(stream_time_ms) - delay_ms
+            if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
+                state = HOLDING
+            if self._marked.get(topic) != (time_ms, state, batch_count):
+                self._marked[topic] = time_ms, state, batch_count
+                mark = pack_mark(self._numbers[topic], time_ms, state)
+                for partition in range(self._partition_counts[topic]):
+                    self._outputs.add_to(topic, partition, [(None, mark, max(0, processed_ms))])
+
+    def _holds_results(self, written: Repartition, is_holding: Callable[[Node], bool]) -> bool:
+        """Whether results for a topic are held until time advances, here or upstream."""
+        if loop := self._loops.get(written.topic.name):
+            return loop.time.are_writers_holding
+        if self._upstream.time is not None and self._upstream.time.are_writers_holding:
+            return True
+        return any(map(is_holding, written.holders))
+
+    def _processed_to_ms(self, stream_time_ms: int) -> int:
+        """The time up to which the input has been processed."""
+        if self._upstream.time is not None and (self._reads_loop or not self._upstream.merged):
+            return stream_time_ms
+        return self._processed_ms
+
+    @property
+    def _is_at_end(self) -> bool:
+        """Whether all input is processed and no more is in flight."""
+        if any(topic not in self._upstream.progress for topic in self._upstream.writers):
+            return self.is_idle  # in a loop, this cannot be known sooner
+        return (self.is_recent or self._inputs.is_idle) and self._upstream.has_everything
+
+
+def _needs_signature(topology: Topology, topic: str, writer_count: int) -> bool:
+    """Whether the topic's readers tell its writers apart; their commits have limited room."""
+    topic_count = sum(s.is_repartition for s in topology.sub_topology_of(topic).sources)
+    return topology.is_merged_by_time(topic) and 1 < writer_count <= WRITERS_MAX // topic_count
