@@ -23,6 +23,7 @@ class Cursor:
 
     value is None where it is not decoded; raw is None where the bytes are not at hand.
     may_delete: the value may be `Tombstone`, which goes to sinks only.
+    is_shared: a later branch or a table also has the value, so it must not be changed.
     """
 
     value: str | None
@@ -34,6 +35,7 @@ class Cursor:
     headers: str
     message: str
     may_delete: bool = False
+    is_shared: bool = False
 
 
 class CodeWriter:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone, refuse_timestamp
+from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 
@@ -70,6 +71,8 @@ class Fuser(CodeWriter):
         super().__init__(name, _GLOBALS)
         self._has_marks = has_marks
         self._repartitions = repartitions
+        self._buffered: set[str | None] = set()
+        """The variables whose values an aggregate has buffered, to read them after the batch."""
         self._late_at = "stream_time"
         """The variable with the stream time that decides whether a record is late."""
         self._joined_at = "stream_time"
@@ -157,6 +160,7 @@ class Fuser(CodeWriter):
             "headers",
             "message",
             may_delete=may_delete,
+            is_shared=isinstance(table, FoldNode),
         )
         if is_source and self._reads_value(table, table.value_serde):
             name = self._name_for("value")
@@ -191,12 +195,14 @@ class Fuser(CodeWriter):
             self._repartition(node, topic, cursor)
         if not node.children:
             self._line("pass")
-        for child in node.children:
-            if topic is not None and leads_to_state(child):
-                continue  # it reads the repartition topic
+        # The other children read the repartition topic.
+        children = [c for c in node.children if topic is None or not leads_to_state(c)]
+        for at, child in enumerate(children, 1):
+            later = children[at:]
+            is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
-            with self._on_exception(None if child is node.children[-1] else _FAIL):
-                self._child(child, cursor)
+            with self._on_exception(_FAIL if later else None):
+                self._child(child, replace(cursor, is_shared=is_shared))
 
     def _child(self, child: Node, cursor: Cursor) -> None:
         before, self._step = self._step, child
@@ -237,7 +243,7 @@ class Fuser(CodeWriter):
 
     def _map(self, node: MapNode, cursor: Cursor) -> None:
         outside = self._indent
-        cursor = self._value_only(cursor)
+        cursor = self._own_value(cursor)
         self._call(node, cursor)
         self._indent = outside
 
@@ -280,7 +286,7 @@ class Fuser(CodeWriter):
 
     def _stateful(self, node: StatefulNode, cursor: Cursor) -> None:
         outside = self._indent
-        cursor = self._value_only(cursor)
+        cursor = self._own_value(cursor)
         self._gather_for_results(node, str(cursor.value), cursor)
         self._indent = outside
 
@@ -395,9 +401,12 @@ class Fuser(CodeWriter):
     def _fold(self, node: StoreNode, cursor: Cursor) -> None:
         outside = self._indent
         value = "None"
-        if cursor.may_delete or not (isinstance(node, FoldNode) and node.is_count):
-            cursor = self._value_only(cursor)
-            value = str(cursor.value)
+        if isinstance(node, FoldNode) and node.function is not None:
+            value = str(self._own_value(cursor).value)
+        elif cursor.may_delete or not (isinstance(node, FoldNode) and node.is_count):
+            value = str(self._value_only(cursor).value)
+            if not _only_counts(node):
+                self._buffered.add(value)
         append = self._stage(node)
         self._line(
             f"{append}(({cursor.key}, {value}, {cursor.time}, {cursor.message}, {self._late_at}))"
@@ -409,7 +418,7 @@ class Fuser(CodeWriter):
         [join] = node.children
         value = "None"
         if isinstance(join, StreamJoinNode):
-            cursor = self._value_only(cursor)
+            cursor = self._own_value(cursor)
             value = str(cursor.value)
         append = self._stage(join, node.side)
         row = f"{cursor.key}, {value}, {cursor.time}, {cursor.message}, {self._joined_at}"
@@ -506,6 +515,20 @@ class Fuser(CodeWriter):
         self._open(f"if {cursor.value} is not Tombstone:")
         return replace(cursor, may_delete=False)
 
+    def _own_value(self, cursor: Cursor) -> Cursor:
+        """Like `_value_only`, for a function that may change the value: copy it if it is shared."""
+        is_shared = cursor.value is not None and (
+            cursor.is_shared or cursor.value in self._buffered
+        )
+        cursor = replace(self._value_only(cursor), is_shared=False)
+        if not is_shared or (cursor.serde is not None and cursor.serde.is_immutable):
+            return cursor
+        if cursor.raw is not None:
+            return self._decode(replace(cursor, value=None))
+        name = self._name_for("value")
+        self._line(f"{name} = {self._constant('copy', copy_value)}({cursor.value})")
+        return replace(cursor, value=name)
+
     def _encoded(self, cursor: Cursor, serde: Serde[Any]) -> str:
         """The expression of the value's bytes; None for a tombstone."""
         if cursor.raw is not None and cursor.serde == serde:
@@ -538,6 +561,11 @@ class Fuser(CodeWriter):
             self._open(f"if {condition}time > {clock}:")
             self._line(f"{clock} = time")
             self._close()
+
+
+def _only_counts(node: Node) -> bool:
+    """Whether a step never looks at values, not even to write late records."""
+    return isinstance(node, FoldNode) and node.is_count and node.late_topic is None
 
 
 def _known(serde: Serde[Any] | None, node: Node) -> Serde[Any]:

@@ -30,6 +30,7 @@ from flowlog.streams.operators.timers import Timers
 from flowlog.streams.operators.window_table import WindowTable
 from flowlog.streams.operators.windowed import CACHE_ENTRIES
 from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.store import Store
@@ -147,12 +148,14 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
 def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
     function = node.function
     context, state = Ctx(node.state_key_serde, task.send), State[Any]()
-    call, timers = _with_injected(function, context, state), None
+    call, timers = _with_injected(node, function, context, state), None
     if node.schedule is not None:
         schedule = task.schedules[node.schedule]
         timers = Timers(schedule, node.timers, stream_time_ms=now_ms)
         context.set_timer = timers.set
-        handlers = {name: _with_injected(one, context, state) for name, one in node.timers.items()}
+        handlers = {
+            name: _with_injected(node, one, context, state) for name, one in node.timers.items()
+        }
         call = timers.dispatcher(call, handlers)
     step = StatefulStep(
         node.name,
@@ -169,17 +172,21 @@ def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> Ta
 
 
 def _with_injected(
-    function: Function, context: Ctx, state: State[Any]
+    node: StatefulNode, function: Function, context: Ctx, state: State[Any]
 ) -> Callable[..., Sequence[Any]]:
     """Wrap a function to inject its context and state, and to return a list of results."""
     injected = [
         context if p.type is Ctx else state for p in function.parameters or () if p.is_injected
     ]
+    # Results are emitted after the batch. If one refers to the state, the next record changes it.
+    needs_copy = not any(s and s.is_immutable for s in (node.state_serde, node.value_serde))
 
     def call(*values: Any) -> Sequence[Any]:
         try:
             given = function.call(*values, *injected)
-            return list(given) if function.form is Form.GENERATOR else (given,)
+            if function.form is Form.GENERATOR:
+                return list(map(copy_value, given) if needs_copy else given)
+            return (copy_value(given) if needs_copy else given,)
         except Exception:
             context.take_back()
             raise
