@@ -294,3 +294,25 @@ def test_messages_that_come_twice_around_a_rebalance_are_worked_on_once() -> Non
         task.process()
         t.commit()
         assert values(t.read(out)) == [0, 1, 2, 3, 4]
+
+
+def test_rec_without_a_value_is_a_tombstone() -> None:
+    app = fl.App("app")
+    names = app.topic("names", value=str)
+
+    @app.stream(names, to="out")
+    def delete(name: str) -> fl.Rec[str, list[int] | None]:
+        return fl.rec(None, key=name)
+
+    with app.test() as t:
+        t.send(names, "ada")
+        assert [(record.key, record.value) for record in t.read_raw("out")] == [(b"ada", None)]
+
+
+def test_repartition_warns_of_records_without_a_key(caplog: pytest.LogCaptureFixture) -> None:
+    app = fl.App("app")
+    names = app.topic("names", value=str)
+    names.repartition(name="again").count(name="counts")
+    with app.test() as t:
+        t.send(names, "ada")
+    assert "again skips records" in caplog.text

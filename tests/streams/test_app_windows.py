@@ -377,3 +377,25 @@ def test_aggregates_without_windows_update_once_per_commit() -> None:
 def test_windows_that_make_no_sense_are_refused(make: Any) -> None:
     with pytest.raises(ConfigError):
         make()
+
+
+def test_a_count_writes_its_own_input_to_the_late_topic() -> None:
+    app = fl.App("shop")
+    clicks = app.topic("clicks", value=str)
+    loud = clicks.map(str.upper, value=str).filter(bool)
+    loud.count(name="counts", window=fl.tumbling(10), late="late")
+    with app.test() as t:
+        for at in 100, 1:
+            t.send(clicks, "a", key="k", timestamp=at)
+        assert [record.value for record in t.read_raw("late")] == [b"A"]
+
+
+def test_a_skipped_record_between_two_sessions_changes_neither() -> None:
+    app = fl.App("shop", on_error="skip")
+    clicks = app.topic("clicks", value=dict[str, int])
+    window, agg = fl.session(10, grace=100), fl.agg(n=fl.sum("n"))
+    app.table(clicks, name="sums", window=window, agg=agg, emit="close").to("out")
+    with app.test() as t:
+        for at, click in (0, {"n": 1}), (20, {"n": 2}), (10, {}), (1_000, {"n": 0}):
+            t.send(clicks, click, key="k", timestamp=at)
+        assert [record.value for record in t.read_raw("out")] == [b'{"n":1}', b'{"n":2}']

@@ -112,8 +112,8 @@ class SessionTable(SpanTable):
             if self._fold.bind is not None:
                 self._fold.bind(message, key, timestamp_ms)
             state = states[0] if states else UNSET
-            for later in states[1:]:
-                state = self._merge(state, later)
+            for later in states[1:]:  # The fold may still fail, so merge into a copy.
+                state = self._merge(self._copy(state), later)
                 if state is None:
                     raise TypeError(f"the merge function of {self._fold.name} returned None")
             state = self._next_state(state, value)

@@ -314,7 +314,7 @@ class Fuser(CodeWriter):
         value = cursor.value
         self._open(f"if type({value}) is Rec:")
         self._line(f"rec = {value}")
-        self._line(f"{value} = rec.value")
+        self._line(f"{value} = Tombstone if rec.value is None else rec.value")
         self._line(f"{time} = {cursor.time} if rec.timestamp_ms is None else rec.timestamp_ms")
         self._line(f"{headers} = {cursor.headers} if rec.headers is None else list(rec.headers)")
         self._line(f"{key} = rec.key")
@@ -401,9 +401,11 @@ class Fuser(CodeWriter):
     def _fold(self, node: StoreNode, cursor: Cursor) -> None:
         outside = self._indent
         value = "None"
+        # A count takes the value of a late record from its message, if that still has it.
+        is_count = isinstance(node, FoldNode) and node.is_count
         if isinstance(node, FoldNode) and node.function is not None:
             value = str(self._own_value(cursor).value)
-        elif cursor.may_delete or not (isinstance(node, FoldNode) and node.is_count):
+        elif cursor.may_delete or cursor.raw is None or not is_count:
             value = str(self._value_only(cursor).value)
             if not _only_counts(node):
                 self._buffered.add(value)
@@ -446,7 +448,10 @@ class Fuser(CodeWriter):
         outside = self._indent
         if cursor.may_delete:
             cursor = self._value_only(cursor)
-        self._open(f"if {cursor.key} is not None:")
+        self._open(f"if {cursor.key} is None:")
+        self._line(f"keyless({self._constant('step', node.name)})")
+        self._close()
+        self._open("else:")
         sent = self._late_at
         if not self._has_marks:
             sent = self._clock_of(topic)
