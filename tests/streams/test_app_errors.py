@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -9,7 +10,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.errors import ProcessingError
+from flowlog.streams.errors import ProcessingError, TableMovingError
 
 
 def failing_app(**options: Any) -> tuple[fl.App, fl.Topic[str, int], fl.Topic[str, int]]:
@@ -239,3 +240,46 @@ def test_a_fold_of_rows_does_not_skip_a_row_that_it_would_undo_later() -> None:
 
     with app.test() as t, pytest.raises(ProcessingError, match="too much"):
         t.send(prices, 100, key="tea")
+
+
+async def awaits_a_cancelled_future(number: int) -> int:
+    if number < 0:
+        future = asyncio.Future[int]()
+        future.cancel()
+        await future
+    return number
+
+
+async def raises_cancelled(number: int) -> int:
+    if number < 0:
+        raise asyncio.CancelledError
+    return number
+
+
+@pytest.mark.parametrize("step", [awaits_a_cancelled_future, raises_cancelled])
+def test_a_cancellation_inside_a_step_goes_to_on_error(step: Any) -> None:
+    app = fl.App("app", on_error=fl.dlq())
+    numbers, out = app.topic("numbers", value=int), app.topic("out", value=int)
+    app.stream(numbers, to=out)(step)
+    with app.test() as t:
+        for number in 1, -1, 2:
+            t.send(numbers, number)
+        assert [record.value for record in t.read(out)] == [1, 2]
+        [letter] = t.read_raw("app-dlq")
+    assert dict(letter.headers)["__streams.errors.exception"] == b"CancelledError"
+
+
+@pytest.mark.parametrize("kind", [TableMovingError, SystemExit])
+def test_a_moving_table_or_an_exit_in_an_async_step_reaches_the_worker(kind: Any) -> None:
+    app = fl.App("app", on_error=fl.dlq())
+    numbers = app.topic("numbers", value=int)
+
+    @app.stream(numbers)
+    async def query(number: int) -> None:
+        await asyncio.sleep(0)
+        if kind is SystemExit:
+            raise SystemExit
+        raise ExceptionGroup("as from a TaskGroup", [TableMovingError("moving", owner=None)])
+
+    with app.test() as t, pytest.raises(kind):
+        t.send(numbers, 1)

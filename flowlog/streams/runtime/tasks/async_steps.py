@@ -7,6 +7,7 @@ outputs stay ordered and a commit never passes an unfinished record.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import dis
 import threading
 from collections import Counter
@@ -14,6 +15,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from flowlog.streams.errors import TableMovingError
 from flowlog.streams.records import UNSET
 
 AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
@@ -41,8 +43,8 @@ def run_at_once(function: AsyncFunction, calls: Sequence[Call]) -> list[Any]:
             coroutine.send(None)
         except StopIteration as stop:
             results.append(stop.value)
-        except Exception as error:
-            results.append(error)
+        except BaseException as error:
+            results.append(_as_result(error))
         else:
             raise AssertionError(f"{function} suspended without an await")
     return results
@@ -122,8 +124,17 @@ async def _run_all(
             for index in queue:
                 try:
                     results[index] = await function(*calls[index][1])
-                except Exception as error:
-                    results[index] = error
+                except BaseException as error:  # Only the step itself can cancel this task.
+                    results[index] = _as_result(error)
 
     await asyncio.gather(*(work() for _ in range(min(concurrency.calls, len(queues)))))
     return results
+
+
+def _as_result(error: BaseException) -> BaseException:
+    """Make a cancellation an ordinary failure, and unwrap a task group's `TableMovingError`."""
+    if isinstance(error, asyncio.CancelledError):
+        return concurrent.futures.CancelledError(*error.args).with_traceback(error.__traceback__)
+    while isinstance(error, ExceptionGroup) and (moving := error.subgroup(TableMovingError)):
+        error = moving.exceptions[0]
+    return error

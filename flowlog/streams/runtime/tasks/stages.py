@@ -316,9 +316,9 @@ class AsyncStage:
         for (key, _, timestamp_ms, message, row_time_ms, headers), call, result in zip(
             rows, calls, results, strict=True
         ):
-            if isinstance(result, TableMovingError):
-                raise result
-            if isinstance(result, Exception):
+            if isinstance(result, BaseException):
+                if isinstance(result, TableMovingError) or not isinstance(result, Exception):
+                    raise result
                 if self._node.function.takes_context:
                     context: Ctx = call[1][-1]
                     context.take_back()
