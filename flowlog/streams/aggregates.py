@@ -29,7 +29,7 @@ from flowlog.streams.serdes.serde import Serde
 from .records import UNSET
 from .serdes.probe import key_type_of
 from .serdes.resolve import serde_for, without_none
-from .serdes.typed_json import type_name
+from .serdes.typed_json import is_dict, type_name
 from .topology.functions import annotations_of
 
 R = TypeVar("R")
@@ -308,9 +308,7 @@ class _Generator:
         if of in self._reads:
             return self._reads[of]
         x = f"x{len(self._reads)}"
-        by_key = typing.is_typeddict(self._value_type) or (
-            (typing.get_origin(self._value_type) or self._value_type) in (dict, Any)
-        )
+        by_key = is_dict(self._value_type)
         if not isinstance(of, str):
             reader, code = of, f"read_{x}(v)"
             self._constants[f"read_{x}"] = of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
@@ -16,7 +16,7 @@ from flowlog.streams.operators.foreign_key_join import ANSWER, SUBSCRIPTION
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
-from flowlog.streams.serdes.typed_json import type_name
+from flowlog.streams.serdes.typed_json import is_dict, type_name
 from flowlog.streams.topology.checks import check_arguments, check_returns, given_by, or_none
 from flowlog.streams.topology.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.topology.names import checked_name, step_name
@@ -337,7 +337,9 @@ class TableJoinDecorator(Generic[K, A, B]):
             name=f"{name}-subscription",
             key_serde=right.state_key_serde,
             value_serde=SUBSCRIPTION,
-            foreign_key=_foreign_key(self._options.foreign_key, right.state_key_serde),
+            foreign_key=_foreign_key(
+                self._options.foreign_key, left.result_serde.type, right.state_key_serde
+            ),
             row_serde=left.result_serde,
         )
         left.add(asked)
@@ -382,11 +384,12 @@ class TableJoinDecorator(Generic[K, A, B]):
 
 
 def _foreign_key(
-    given: str | Callable[[Any], Any] | None, serde: Serde[Any]
+    given: str | Callable[[Any], Any] | None, row_type: Any, serde: Serde[Any]
 ) -> Callable[[Any], bytes | None]:
     """A function from a left row to the encoded key in the right table."""
     assert given is not None
-    key_of = given if callable(given) else attrgetter(given)
+    getter: Callable[[str], Any] = itemgetter if is_dict(row_type) else attrgetter
+    key_of = given if callable(given) else getter(given)
     encode = serde.encode
 
     def foreign_key(row: Any) -> bytes | None:

@@ -500,3 +500,17 @@ def test_topics_that_place_their_keys_alike_are_joined_whatever_the_way() -> Non
                 t.send(orders, Order(f"{n}", n), key=f"{n}", partition=place)
                 t.send(app.topics["users"], User("ada"), key=f"{n}", partition=place)
         assert sorted(values(t.read(app.topics["out"]))) == list(range(100))
+
+
+def test_a_foreign_key_may_be_a_field_of_a_dict() -> None:
+    app = fl.App("shop")
+    orders, users = app.table("orders", value=dict), app.table("users", value=str)
+
+    @app.join(orders, users, fk="user")
+    def named(order: Any, user: str) -> str:
+        return user
+
+    with app.test() as t:
+        t.send(users, "Ada", key="a")
+        t.send(orders, {"user": "a"}, key="o")
+        assert t.table(named)["o"] == "Ada"

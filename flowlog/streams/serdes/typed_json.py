@@ -87,3 +87,9 @@ def type_name(value_type: Any) -> str:
     if isinstance(value_type, type) and typing.get_origin(value_type) is None:
         return value_type.__qualname__.rpartition("<locals>.")[2]
     return str(value_type).replace("typing.", "")
+
+
+def is_dict(value_type: Any) -> bool:
+    """Whether the fields of such values are read by key, not as attributes."""
+    bare = typing.get_origin(value_type) or value_type
+    return typing.is_typeddict(bare) or bare in (dict, Any)

@@ -6,16 +6,19 @@ import typing
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from operator import attrgetter
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.records import timestamp_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
+from flowlog.streams.serdes.typed_json import is_dict, type_name
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 TimestampOf = Callable[[Any], int]
+
+_NO_FIELDS: Final = (str, bytes, int, float, list, tuple)
 
 
 class Topic(Generic[K, V]):
@@ -79,7 +82,12 @@ def _field_reader(field: str, value_type: Any) -> TimestampOf:
             hint=f"ts= is one of {', '.join(hints)}, or a function of the value",
         )
     kind = hints.get(field)
-    if typing.is_typeddict(value_type) or typing.get_origin(value_type) is dict:
+    if kind in (str, float) or (typing.get_origin(value_type) or value_type) in _NO_FIELDS:
+        raise ConfigError(
+            f"{type_name(value_type)} has no field {field!r} that is an int (ms) or a datetime",
+            hint="declare such a field, or pass a function of the value as ts=",
+        )
+    if is_dict(value_type):
         return lambda value: timestamp_ms_of(value[field])
     if kind is int:
         return attrgetter(field)  # Its serde gives an int, or refuses the record.

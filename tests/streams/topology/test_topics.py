@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
 from typing import Any, TypedDict
 
@@ -34,6 +34,7 @@ class EventDict(TypedDict):
     [
         *((ts, Event, Event(12_345, AT)) for ts in ("ms", "at", "derived", lambda e: e.at)),
         ("at", object, Event(0, AT)),
+        ("at", dict, {"at": 12_345}),
         ("at", EventDict, {"at": AT}),
         ("at", dict[str, Any], {"at": AT}),
     ],
@@ -48,3 +49,9 @@ def test_event_time_is_read_in_milliseconds(ts: Any, value_type: Any, value: Any
 def test_names_that_kafka_rejects_are_rejected(name: str) -> None:
     with pytest.raises(ConfigError):
         checked_name(name, "topic")
+
+
+@pytest.mark.parametrize("value_type", [str, list[int], make_dataclass("Text", [("at", str)])])
+def test_a_field_that_can_never_be_a_time_is_rejected(value_type: Any) -> None:
+    with pytest.raises(ConfigError, match="no field 'at'"):
+        timestamp_reader("at", value_type)
