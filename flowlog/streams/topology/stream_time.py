@@ -161,6 +161,13 @@ class WriterTimes:
         """The time of the writer that is furthest ahead."""
         return max(self._times) if self._moves_time else -1
 
+    def blocker(self, now_ms: int) -> tuple[int, bool] | None:
+        """A writer that keeps stream time at `now_ms`, and whether it holds results back."""
+        for writer, time_ms in enumerate(self._times):
+            if time_ms <= now_ms and not self._is_idle[writer]:
+                return writer, writer in self._holding
+        return None
+
     def pack(self, base_ms: int) -> bytes:
         """A byte for each writer: its time as `base_ms` plus the power of two below the rest."""
         return bytes(
@@ -280,6 +287,18 @@ class StreamTime:
     def are_writers_holding(self) -> bool:
         """Whether an idle writer holds results back."""
         return any(writers.are_holding for writers in self._writers.values())
+
+    @property
+    def lag_ms(self) -> int:
+        """How far stream time is behind the input that is furthest ahead."""
+        return max(self._latest_ms, self._seen_ms) - self.now_ms
+
+    def blocker(self) -> tuple[str, int, bool] | None:
+        """The topic of a writer that stream time waits for, then `WriterTimes.blocker`."""
+        for topic, writers in self._writers.items():
+            if found := writers.blocker(self.now_ms):
+                return topic, *found
+        return None
 
     def pack(self) -> dict[str, str]:
         """The writers' times by topic, for the metadata of a commit."""

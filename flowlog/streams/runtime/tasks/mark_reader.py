@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.topology.delays import is_awaited
 from flowlog.streams.topology.loops import loops_fed
 from flowlog.streams.topology.progress import EVERYTHING, Progress
 from flowlog.streams.topology.stream_time import StreamTime, WriterTimes
@@ -20,6 +21,14 @@ from .inputs import MANY_MESSAGES, Inputs
 from .merged_input import PATIENCE_S, MergedInput
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_HOLDING_HINT: Final = (
+    "It gets no input, but has open windows, unmatched records or timers: set idle_close= on that"
+    " step, or put by= before it"
+)
+_SILENT_HINT: Final = (
+    "It sends nothing newer: is its worker missing or stuck, or are all its records filtered out?"
+)
 
 
 class MarkReader:
@@ -37,6 +46,10 @@ class MarkReader:
         self._topology = topology
         self._task_id = task_id
         self._idle_since_s = inf
+        self._needs_time = any(is_awaited(source.node) for source in sub_topology.sources)
+        self._stalled_at_ms: int | None = None
+        self._stalled_since_s = inf
+        self._warned_lag_ms = 0
         self.writers = {name: topology.writer_tasks(name, partition_counts) for name in sources}
         """The upstream tasks, by repartition topic."""
         self.merged: dict[str, MergedInput] = {}
@@ -121,6 +134,8 @@ class MarkReader:
             self._idle_since_s = now_s
         elif self.time is not None and now_s - self._idle_since_s > PATIENCE_S:
             self.time.end_doubts()
+        if self.time is not None and self._needs_time:
+            self._maybe_warn_of_stall(self.time, now_s, is_restoring=is_restoring)
         for topic, merged in self.merged.items():
             if missing := merged.note_held(now_s, is_held=inputs.is_held and not is_restoring):
                 log.warning(
@@ -132,6 +147,26 @@ class MarkReader:
                     PATIENCE_S,
                     topic,
                 )
+
+    def _maybe_warn_of_stall(self, time: StreamTime, now_s: float, *, is_restoring: bool) -> None:
+        """Warn if one writer keeps stream time from advancing; again each time the lag doubles."""
+        if is_restoring or time.now_ms != self._stalled_at_ms or time.lag_ms <= 0:
+            self._stalled_at_ms, self._stalled_since_s = time.now_ms, now_s
+        if now_s - self._stalled_since_s < PATIENCE_S or time.lag_ms <= 2 * self._warned_lag_ms:
+            return
+        if blocker := time.blocker():
+            topic, writer, is_holding = blocker
+            # Before the first time is known, the lag counts from 1970 and would never double.
+            self._warned_lag_ms = time.lag_ms if time.now_ms >= 0 else 0
+            self._stalled_since_s = now_s if time.now_ms >= 0 else inf
+            log.warning(
+                "%s: windows and timers of task %s wait for task %s, which writes %s. %s",
+                self._topology.app,
+                self._task_id,
+                self._name_of(topic, writer),
+                topic,
+                _HOLDING_HINT if is_holding else _SILENT_HINT,
+            )
 
     def _name_of(self, topic: str, writer: int) -> str:
         writers = self.writers[topic]
