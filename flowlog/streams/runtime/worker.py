@@ -607,6 +607,7 @@ class Worker:
         self._topics.check()  # else the next commit may fail for the same reason
         self._sender.roll_back()
         self._tasks.roll_back()
+        self._has_new_tasks = True  # They do not know which marks are stale.
         self._guard.forget(self._tasks.partitions())
         self._reader.read_again(
             {

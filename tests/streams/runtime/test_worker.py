@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -140,3 +141,17 @@ def test_commits_are_further_apart_only_while_there_is_a_backlog(
     monkeypatch.setattr("flowlog.streams.runtime.worker.time", clock)
     worker._maybe_commit(is_behind=is_behind)
     assert bool(commits) == is_due
+
+
+def test_backlogs_are_checked_again_after_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Recreated tasks would trust old idle marks, and run ahead of writers with a backlog."""
+    check = MagicMock()
+    monkeypatch.setattr("flowlog.streams.runtime.worker.look_for_backlogs", check)
+    worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
+    for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender":
+        setattr(worker, part, MagicMock())
+    worker._step()
+    check.assert_not_called()
+    worker._roll_back(CommitRefusedError("fenced"))
+    worker._step()
+    check.assert_called_once()
