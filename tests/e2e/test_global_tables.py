@@ -7,6 +7,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from confluent_kafka import Producer
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
@@ -53,3 +54,22 @@ def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(
         )
         assert f"reloading global table {rates.name}" in caplog.text
         assert dict(prices.items()) == {"apple": 7}
+
+
+# IT/GlobalKTableEOSIntegrationTest#shouldNotRestoreAbortedMessages
+def test_a_global_table_has_no_aborted_rows(flowlog_broker: Any, tmp_path: Path) -> None:
+    bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
+    app = fl.App(name, partitions=1)
+    rates = app.global_table(f"{name}-rates", value=int)
+    app.topic(f"{name}-orders", value=str).to(f"{name}-out")
+    create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(rates.name, 1))
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": name})
+    producer.init_transactions(30)
+    for key, end in ("no", producer.abort_transaction), ("yes", producer.commit_transaction):
+        producer.begin_transaction()
+        producer.produce(rates.name, "1", key=key)
+        assert producer.flush(30) == 0
+        end(30)
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        running.wait_until(lambda: rates.get("yes") == 1, "read")
+        assert rates.get("no") is None

@@ -514,3 +514,107 @@ def test_a_foreign_key_may_be_a_field_of_a_dict() -> None:
         t.send(users, "Ada", key="a")
         t.send(orders, {"user": "a"}, key="o")
         assert t.table(named)["o"] == "Ada"
+
+
+def pair(left: str | None, right: str | None) -> str:
+    return f"{left}+{right}"
+
+
+# KI/KStreamKStreamJoinTest#testWindowing
+def test_the_bounds_of_a_stream_join_are_inclusive() -> None:
+    app = fl.App("shop")
+    left, right, out = (app.topic(name, value=str) for name in ("left", "right", "out"))
+    app.join(left, right, within=100, to=out)(pair)
+    with app.test() as t:
+        for key in "0123":
+            t.send(right, "B", key=key, timestamp=1_000 + int(key))
+        for at, joined in (1_100, "0123"), (1_101, "123"):
+            for key in "0123":
+                t.send(left, "b", key=key, timestamp=at)
+            assert [(r.key, r.timestamp) for r in t.read(out)] == [(key, at) for key in joined]
+
+
+# KI/KStreamKStreamLeftJoinTest, IT/RelaxedNullKeyRequirementJoinTest
+@pytest.mark.parametrize("how", ["inner", "left", "outer"])
+def test_keyless_and_unmatched_records_of_a_stream_join(how: Any) -> None:
+    app = fl.App("shop")
+    left, right, out = (app.topic(name, value=str) for name in ("left", "right", "out"))
+    app.join(left, right, within=100, how=how, to=out)(pair)
+    with app.test() as t:
+        t.send(right, "B", key="k", timestamp=0)
+        t.send(left, "a", timestamp=0)
+        assert values(t.read(out)) == ["a+None"] * (how != "inner")
+        t.send(right, "C", key="k", timestamp=1_000)
+        assert values(t.read(out)) == ["None+B"] * (how == "outer")
+
+
+# KI/KStreamKTableJoinTest
+def test_an_inner_join_with_a_table_skips_null_keys_and_values(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = fl.App("shop")
+    left, rows = app.topic("left", value=str), app.table("rows", value=str)
+    app.join(left, rows, to="out")(pair)
+    with app.test() as t:
+        t.send(rows, "B", key="k")
+        t.send(left, "a")
+        t.send(left, None, key="k")
+        t.send(left, "a", key="unknown")
+        assert t.read_raw("out") == []
+        assert [task.dropped_count for task in t._sandbox.running().values()] == [2]
+    assert "pair skips records whose key is None" in caplog.text
+
+
+# IT/KTableKTableForeignKeyJoinIntegrationTest
+def test_a_foreign_key_join_unsubscribes_and_deletes_once() -> None:
+    app = fl.App("shop")
+    left, right = app.table("left", value=str), app.table("right", value=str)
+    app.join(left, right, fk=str.lower, how="left", to="out")(pair)
+    with app.test(partitions=2) as t:
+        for table, key, value, expected in [
+            (right, "r1", "A", []),
+            (left, "l", "r1", [b"r1+A"]),
+            (left, "l", "r2", [b"r2+None"]),
+            (right, "r1", "B", []),
+            (left, "l", None, [None]),
+            (left, "l", None, []),
+        ]:
+            t.send(table, value, key=key)
+            assert values(t.read_raw("out")) == expected
+
+
+# processor/internals/PartitionGroupTest#shouldChooseNextRecordBasedOnHeadTimestamp
+def test_the_first_record_of_each_input_decides_the_order() -> None:
+    app = fl.App("shop")
+    one, two = app.topic("one", value=int), app.topic("two", value=int)
+
+    @app.table(one.merge(two))
+    def seen(times: list[int], at: int) -> list[int]:
+        return [*times, at]
+
+    with app.test() as t:
+        with t.backlog():
+            for at in 1, 5, 3, 2, 4, 6:
+                t.send(one if at % 2 else two, at, key="k", timestamp=at)
+        assert t.table(seen)["k"] == [1, 2, 4, 5, 3, 6]
+
+
+@pytest.mark.parametrize(("history", "joined"), [(None, b"k+new"), ("1h", b"k+old")])
+def test_a_record_whose_worker_is_away_meets_its_row_only_with_history(
+    history: Any, joined: bytes
+) -> None:
+    app = fl.App("shop")
+    left, rows = app.topic("left", value=str), app.table("rows", value=str)
+    app.join(left.by(str.lower, name="keyed"), rows, history=history, to="out")(pair)
+    with app.test(partitions=2) as t:
+        t.send(rows, "old", key="k", timestamp=1)
+        sandbox = t._sandbox
+        sandbox.write("left", (None, b"k", 2, None, None))
+        sandbox.write("rows", (b"k", b"new", 3, None, None))
+        for task in sandbox.running().values():
+            if task.stores:  # Only the joining tasks have a worker.
+                sandbox.process(task, limit=10)
+        sandbox.commit()
+        sandbox.look_for_backlogs()
+        sandbox.run()
+        assert values(t.read_raw("out")) == [joined]

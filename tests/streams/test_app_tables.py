@@ -404,7 +404,7 @@ def test_records_that_get_no_key_are_left_out_and_that_is_said_once(
         for line in ("a", "", "", "a"):
             t.send(lines, line)
         assert t.table(seen).get("a") == 2
-    assert caplog.messages == ["by-line skips records for which it returns None as the key"]
+    assert caplog.messages == ["by-line skips records whose key is None"]
 
 
 def test_tables_can_be_asked_before_the_first_record_and_by_time() -> None:

@@ -260,7 +260,14 @@ class Fuser(CodeWriter):
                 key += f", max({cursor.time}, {self._late_at})"
             self._line(f"{other} = {self._lookup_in(table)}({key})")
             if node.is_inner:
-                self._open(f"if {other} is not None:")
+                self._open(f"if {other} is None:")
+                if node.global_table is None:
+                    step = self._constant("step", node.name)
+                    self._line(f"if {cursor.key} is None: keyless({step})")
+                else:
+                    self._line("pass")
+                self._close()
+                self._open("else:")
             arguments += f", {other}"
         if node.function.form is Form.COROUTINE:
             self._gather_for_results(node, f"({arguments},)", cursor)

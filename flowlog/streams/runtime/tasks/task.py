@@ -582,11 +582,11 @@ class Task:
         self.dropped_count += 1
 
     def _count_keyless(self, step: str) -> None:
-        """Count a record dropped because a rekeying step returned None."""
+        """Count a record that a rekeying step or a join drops because its key is None."""
         self.dropped_count += 1
         if step not in self._keyless_steps:
             self._keyless_steps.add(step)
-            log.warning("%s skips records for which it returns None as the key", step)
+            log.warning("%s skips records whose key is None", step)
 
     def _stages_by_node(self) -> list[tuple[Node, TaskStage]]:
         return [(stage.node, self._stages[stage.node]) for stage in self.sub_topology.stages]
