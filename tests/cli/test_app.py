@@ -217,6 +217,13 @@ def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
     assert problem["code"] == "NOT_COPARTITIONED"
 
 
+def test_a_starting_worker_names_unused_topics(ran: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    ran.change(SIZES, "")
+    with ran.worker():
+        [warning] = [line for line in caplog.messages if "flowlog topics delete" in line]
+    assert f"{ran.name}-sizes-changelog" in warning
+
+
 def test_an_unknown_app_is_an_error(flowlog_broker: Broker, run: Run) -> None:
     code, _out, err = run("app", "reset", "shop", "--to", "end")
     assert (code, err.splitlines()[1]) == (2, "hint: give APP as module:attr or file.py")
