@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import datetime
 import enum
+import inspect
 import types
 import typing
 import uuid
+from functools import partial
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
@@ -74,11 +76,15 @@ def _is_immutable(value_type: Any, *around: Any) -> bool:
 
 
 def _pydantic(model: Any) -> Serde[Any]:
+    decode = model.model_validate_json
+    if "by_name" in inspect.signature(decode).parameters:  # since pydantic 2.11
+        # A field with an alias is written by its name, and would be read back as its default.
+        decode = partial(decode, by_name=True)
     return Serde(
         f"json:{type_name(model)}",
         model,
         lambda value: value.model_dump_json().encode(),
-        model.model_validate_json,
+        decode,
     )
 
 
