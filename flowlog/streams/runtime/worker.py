@@ -782,8 +782,12 @@ class Worker:
             positions = committed_positions(self._cluster, self._topology.app)
         except ClientError:
             return False
-        owners = {self._tasks.task_id_of(*p): one.member for p, one in positions.items()}
-        owners = {task_id: member for task_id, member in owners.items() if member}
+        topics = self._topology.source_topics()  # An earlier version may have read others.
+        owners = {
+            self._tasks.task_id_of(*part): one.member
+            for part, one in positions.items()
+            if one.member and part[0] in topics
+        }
         task_count = sum(map(self.partition_count, self._topology.sub_topologies))
         return len(owners) == len(set(owners.values())) == task_count
 
