@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future, wait
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, describe_settings
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import NewTopic, create_topic, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.on_error import Dlq
@@ -141,6 +141,18 @@ def _wait_for(cluster: Cluster, names: list[str]) -> dict[str, int]:
         time.sleep(0.05)
 
 
+def wait_for_ids(cluster: Cluster, names: Collection[str]) -> dict[str, str]:
+    """The ids of topics that may be so new that only some brokers know them."""
+    deadline = time.monotonic() + APPEAR_WAIT_S
+    while True:
+        try:
+            return topic_ids(cluster, names)
+        except ClientError as error:
+            if error.code != TOPIC_NOT_FOUND or time.monotonic() > deadline:
+                raise
+        time.sleep(0.05)
+
+
 class TopicWatch:
     """Detects that a topic the app reads was deleted, recreated or given more partitions.
 
@@ -154,7 +166,7 @@ class TopicWatch:
         `counts`: the topics' partition counts; updated in place from now on.
         """
         names = {*topology.source_topics(), *(topic.name for topic in topology.internal_topics)}
-        self.ids: Mapping[str, str] = topic_ids(cluster, names)
+        self.ids: Mapping[str, str] = wait_for_ids(cluster, names)
         self._cluster = cluster
         self._app = topology.app
         self._topology = topology
