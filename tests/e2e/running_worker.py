@@ -122,7 +122,12 @@ def read_committed(bootstrap: str, topic: str) -> list[Any]:
     """All committed records of a topic."""
     left = set(Cluster(ClientSettings(bootstrap=bootstrap)).partitions_of(topic))
     consumer = Consumer(
-        {"bootstrap.servers": bootstrap, "group.id": uuid4().hex, "enable.partition.eof": True}
+        {
+            "bootstrap.servers": bootstrap,
+            "group.id": uuid4().hex,
+            "enable.partition.eof": True,
+            "fetch.wait.max.ms": 10,  # Only an empty fetch reports the end, also of a busy topic.
+        }
     )
     consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in left])
     found = []

@@ -11,6 +11,9 @@ from typing import Any
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -105,6 +108,9 @@ def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 def example(request: pytest.FixtureRequest, bootstrap: str, tmp_path: Path) -> Iterator[Example]:
+    if request.param == "visits":  # Its results have old timestamps: retention would delete them.
+        topic = NewTopic("visits", 3, -1, {"retention.ms": "-1"})
+        create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), topic)
     example = Example(request.param, bootstrap, tmp_path)
     try:
         example.start()
