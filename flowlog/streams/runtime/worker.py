@@ -179,6 +179,7 @@ class Worker:
         """When the steps' table queries started failing."""
         self._restoring_parts: dict[TaskId, list[TopicPart]] = {}
         self._full_parts: set[TopicPart] = set()
+        self._load_ends: dict[TopicPart, int] = {}
         self._restart_reason: FlowlogError | None = None
         """An error found while polling that restarts all tasks from the last commit. That poll's
         messages are dropped and read again."""
@@ -376,12 +377,21 @@ class Worker:
                 if task.has_received(part[0], messages[0].offset()):
                     self._topics.check()  # offsets go back around a rebalance, or in a new topic
                 task.add(part[0], messages)
+                if part[0] in task.inputs.loading:
+                    self._maybe_end_load(task, part, messages[-1].offset() + 1)
                 self._maybe_pause(part, task.inputs.ready_count(part[0]))
         for part, end_offset in polled.ends.items():
             task = self._task_of(part)
             if task is not None:
                 task.note_end(part[0], end_offset)
                 self._maybe_pause(part, self._guard.held_count(part))
+
+    def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
+        """A busy partition reports no EOF: load a table up to the first end offset seen."""
+        if part not in self._load_ends:
+            self._load_ends.update(self._reader.seen_ends([part]))
+        if next_offset >= self._load_ends.get(part, inf):
+            task.note_end(part[0], next_offset)
 
     def _maybe_pause(self, part: TopicPart, waiting_count: int) -> None:
         if waiting_count > MANY_MESSAGES and part not in self._full_parts:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.errors import StateError
@@ -123,9 +124,10 @@ class GlobalReader:
 
         names = {table.topic.name: table.name for table in self._rows.tables}
         topics = describe_topics(self._cluster, names)
-        loading = {
-            (name, n) for name, topic in topics.items() for n in range(topic.partition_count)
-        }
+        parts = [
+            Partition(name, n) for name, one in topics.items() for n in range(one.partition_count)
+        ]
+        loading = {(p.topic, p.number): end for p, end in end_offsets(self._cluster, parts).items()}
         rows = GlobalRows(self._rows.tables)
         next_look_s = time.monotonic() + LOOK_S
         consumer = Consumer(self._settings.librdkafka({**_SETTINGS, "group.id": "flowlog-global"}))
@@ -133,11 +135,13 @@ class GlobalReader:
             consumer.assign([TopicPartition(name, number, 0) for name, number in loading])
             while not self._stop.is_set():
                 for message in consumer.consume(BATCH_RECORDS, POLL_S):
-                    error = message.error()
+                    error, part = message.error(), (message.topic(), message.partition())
                     if error is None:
                         rows.apply(names[message.topic()], (message,))
+                        if part in loading and message.offset() + 1 >= loading[part]:
+                            del loading[part]  # A busy partition reports no EOF.
                     elif error.name() == "_PARTITION_EOF":
-                        loading.discard((message.topic(), message.partition()))
+                        loading.pop(part, None)
                     elif error.fatal():
                         raise StateError(error.str())
                     else:
