@@ -44,6 +44,11 @@ class Pair:
         return next(key for key in KEYS if key not in mine)
 
 
+def has_counted_all(worker: RunningWorker) -> bool:
+    pages = [worker.ask(f"/v1/tables/{table}?limit=5000&wait=0s") for table in ("counts", "hourly")]
+    return all(isinstance(page, dict) and len(page["entries"]) == len(KEYS) for page in pages)
+
+
 @pytest.fixture
 def pair(flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
     monkeypatch.setattr(standbys, "LOOK_EVERY_S", 0.2)
@@ -60,6 +65,7 @@ def pair(flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
             other.start()
             here.wait_until(lambda: other.ask("/readyz") is not None, "ready")
             here.wait_until(lambda: len(here.worker.running()) == 1 and here.is_ready(), "shared")
+            here.wait_until(lambda: has_counted_all(here), "all keys counted")
             here.wait_until(lambda: here.worker.standby_count() == 2, "copies")
             [task] = here.worker.running()
             copies = [(table, 1 - task.partition) for table in ("counts", "hourly")]
