@@ -24,6 +24,14 @@ def free_ports(count: int) -> list[int]:
     return sorted(ports)
 
 
+def free_range(count: int) -> int:
+    """Reserve `count` consecutive ports; return the first."""
+    while True:
+        first = free_port()
+        if all(free_port(port) == port for port in range(first + 1, first + count)):
+            return first
+
+
 def _reserve(port: int) -> int:
     """Leave a closed connection in TIME_WAIT on the port.
 

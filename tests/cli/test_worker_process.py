@@ -15,7 +15,7 @@ from uuid import uuid4
 
 import pytest
 
-from flowlog.ports import free_port
+from flowlog.ports import free_range
 
 pytestmark = [
     pytest.mark.e2e,
@@ -82,14 +82,6 @@ def worker(flowlog_broker: Broker, app: Path) -> Iterator[Callable[..., subproce
         process.communicate()
 
 
-def free_ports() -> int:
-    """A port that is free, and so is the next."""
-    while True:
-        port = free_port()
-        if free_port(port + 1) == port + 1:
-            return port
-
-
 def wait_count(run: Run, http: str, word: str, count: int) -> None:
     """Until the app says that it counted the word so often."""
     deadline = time.monotonic() + WAIT_S
@@ -105,7 +97,7 @@ def test_a_worker_answers_stops_and_goes_on_where_it_stood(
     run: Run, ask: Ask, worker: Callable[..., subprocess.Popen[str]], name: str
 ) -> None:
     ask("topics", "create", name, "-p", "2")
-    http = f"127.0.0.1:{free_ports()}"
+    http = f"127.0.0.1:{free_range(2)}"
     for count in (1, 2):
         process = worker("--http", http, "--state-dir", "state")
         ask("produce", name, stdin="Apple\n")
@@ -118,7 +110,7 @@ def test_several_processes_share_the_work_and_stop_together(
     run: Run, ask: Ask, worker: Callable[..., subprocess.Popen[str]], name: str
 ) -> None:
     ask("topics", "create", name, "-p", "4")
-    port = free_ports()
+    port = free_range(2)
     process = worker("--processes", "2", "--http", f"127.0.0.1:{port}", "--state-dir", "state")
     ask("produce", name, stdin="apple\npear\n" * 5)
     for http in (f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"):

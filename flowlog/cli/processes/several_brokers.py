@@ -12,7 +12,7 @@ from queue import SimpleQueue
 from typing import Final
 
 from flowlog.errors import ConfigError
-from flowlog.ports import free_ports
+from flowlog.ports import free_range
 
 from .children import Child, ChildLine, Events, stop_signals
 from .supervisor import Supervisor
@@ -67,7 +67,8 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
     """Each broker's own arguments; the first broker's last argument is the voter list."""
     first = int(settings.get("node.id", "1"))
     host, port = _split(settings.get("listeners") or "127.0.0.1:9092")
-    ports = free_ports(count) if port == 0 else [port + number for number in range(count)]
+    port = port or free_range(count)
+    ports = range(port, port + count)
     own_host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
     plans = []
     for number in range(count):
