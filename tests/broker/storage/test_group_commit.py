@@ -81,6 +81,7 @@ async def test_those_who_wait_together_share_one_sync(
         assert answered == [], "nobody is answered before the disk"
         disk.let_go()
         await disk.wait_started(2)
+        await anyio.wait_all_tasks_blocked()
         assert answered == [0], "the sync began before the others wrote"
         disk.let_go()
     assert sorted(answered) == list(range(50))

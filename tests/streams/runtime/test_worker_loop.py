@@ -228,6 +228,7 @@ def test_a_failed_commit_in_a_rebalance_discards_the_work_of_all_tasks(
     run.step({FIRST: 2, SECOND: 1})
     run.mocks.sender.commit.side_effect = CommitRefusedError("fenced")
     run.worker._on_revoked([FIRST])
+    run.mocks.sender.commit.side_effect = None  # The restarted tasks commit at once.
     run.step()
     run.step()
     assert run.calls("roll_back") == ["sender.roll_back"]
@@ -338,7 +339,7 @@ def test_a_writer_is_recent_if_it_reaches_the_last_known_end(
     for _ in range(2):
         run.step(after_s=0.25)
     [task] = run.worker.running().values()
-    assert task.is_recent == is_recent
+    assert task.marks.is_recent == is_recent
 
 
 # Start, health and shutdown

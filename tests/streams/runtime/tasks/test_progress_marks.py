@@ -60,7 +60,7 @@ def test_a_mark_is_written_when_it_says_something_new(joins: bool) -> None:
         task.note_idle()
         assert (task.is_dirty, commit(task)) == (is_new, [(9, IDLE, 9)] * is_new)
     task.add("in", [sandbox.write("in", (b"k", b"1", 20, None, None), 1)])
-    task.is_recent = True
+    task.marks.is_recent = True
     task.process()
     assert commit(task) == [(20, AT_END if joins else BEHIND, 20)]
 
