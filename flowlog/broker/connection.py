@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import select
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
@@ -57,6 +58,7 @@ TURN_BUFFERS: Final = 64
 """Yield after this many buffers of small responses (two or more per response)."""
 TURN_S: Final = 0.005
 """Yield after handling requests for this long."""
+PEER_CLOSED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 API_VERSIONS: Final = 18
 WHILE_JOINING: Final = frozenset({1, 2, API_VERSIONS})
 """Fetch and ListOffsets: other nodes replicate the metadata and partitions."""
@@ -216,6 +218,14 @@ class Connection(asyncio.Protocol):
                 "does not go on" if is_stalled else f"is incomplete after {PATIENCE_MS // 1000} s",
             )
             self.abort()
+
+    def end_wait_if_closed(self) -> None:
+        """The event loop does not report a disconnect while reading is paused, so poll for it."""
+        if self._read_paused and self.client.waiter and not self._transport.is_closing():
+            poller = select.poll()
+            poller.register(self._transport.get_extra_info("socket").fileno(), PEER_CLOSED)
+            if poller.poll(0):
+                self.client.waiter.wake()  # Sending responses then fails, and closes the socket.
 
     def drain(self) -> None:
         """Close once the current request is answered; later ones get no response."""

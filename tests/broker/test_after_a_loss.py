@@ -281,3 +281,31 @@ async def test_a_transaction_that_its_coordinator_lost_is_aborted(
         assert await end_transaction(client, await begin_transaction(client), commit=True) is NONE
         assert await aborted_offsets(client) == ([3] if is_lost else [])
         assert error is (ErrorCode.producer_fenced if is_lost else NONE)
+
+
+@pytest.mark.parametrize("later_epochs", [0, 1, 2])
+async def test_a_producer_that_was_idle_in_the_backup_is_fenced(
+    data: Path, later_epochs: int
+) -> None:
+    """It may be in the middle of a later transaction, whose first records are lost."""
+    async with Running(data) as client:
+        producer = await begin_transaction(client)
+        assert await end_transaction(client, producer, commit=True) is NONE
+    producer["producer_epoch"] += 1 + later_epochs
+    async with Running(data, settings=START_ANEW) as client:
+        request = messages.add_offsets_to_txn.AddOffsetsToTxnRequest(
+            transactional_id="t", group_id="g", **producer
+        )
+        response = await when_loaded(client, 25, 3, request)
+        assert response.error_code is ErrorCode.invalid_producer_id_mapping
+        assert await end_transaction(client, await begin_transaction(client), commit=True) is NONE
+
+
+async def test_no_append_follows_a_truncation_from_outside(data: Path) -> None:
+    [segment] = partition_folder(data).glob("*.log")
+    older = segment.read_bytes()
+    async with Running(data) as client:
+        assert await produce(client, "a", b"3") is NONE
+        segment.write_bytes(older)
+        assert await produce(client, "a", b"4") is ErrorCode.kafka_storage_error
+        assert segment.read_bytes() == older

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import struct
+import sys
 from contextlib import AsyncExitStack, suppress
 
 import anyio
@@ -375,3 +376,20 @@ async def test_a_request_that_does_not_arrive_gives_its_memory_to_those_that_wai
         await until(lambda: broker._server._request_memory.taken_bytes >= 2 * MIB)
         assert await produce(client, "large", b"x" * 6 * MIB) is ErrorCode.none
     assert len([r for r in caplog.records if "others wait for memory" in r.getMessage()]) == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs POLLRDHUP")
+async def test_a_disconnect_is_noticed_while_reading_is_paused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("flowlog.broker.maintenance.housekeeping.MEMORY_CHECK_MS", 5)
+    async with LocalBroker() as broker:
+        async with await RawClient.connect(broker.bootstrap) as client:
+            assert await create(client, "quiet") is ErrorCode.none
+            connection = connection_of(broker, client)
+            for _ in range(100):
+                await client.send_body(
+                    FETCH, 11, fetch_body("quiet", max_bytes=MIB, max_wait_ms=DAY_MS)
+                )
+            await until(lambda: connection._read_paused)
+        await until(lambda: connection.client.is_gone)

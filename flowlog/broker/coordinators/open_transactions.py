@@ -71,3 +71,16 @@ async def abort_open_transactions(
                 partition.log.name,
                 "is aborted" if error is ErrorCode.none else f"cannot be aborted: {error.name}",
             )
+    if not only_hanging:
+        await _replace_producer_ids(coordinator)
+
+
+async def _replace_producer_ids(coordinator: TransactionCoordinator) -> None:
+    """Fence idle producers too: one may be in a later transaction that a restored backup lacks.
+
+    A higher epoch is not enough, because the producer may have reached that epoch since.
+    """
+    timeout_ms = coordinator.config.max_timeout_ms
+    for transactional_id, _ in tuple(coordinator.list_transactions(Filters())):
+        fence = Initialize(transactional_id, timeout_ms, takes_new_id=True)
+        await result_of(coordinator.initialize(fence))

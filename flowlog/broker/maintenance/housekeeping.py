@@ -74,6 +74,7 @@ class Housekeeping:
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_sealed)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_request_memory)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_deleted_logs)
+            tasks.start_soon(self._every, MEMORY_CHECK_MS, self._notice_disconnects)
             if idle_ms > 0:
                 tasks.start_soon(self._every, max(idle_ms // 10, 100), self._close_idle)
 
@@ -178,6 +179,10 @@ class Housekeeping:
             self._deleted_count = deleted_count
             self._unchecked.clear()
             gc.collect()
+
+    async def _notice_disconnects(self) -> None:
+        for connection in tuple(self._connections):
+            connection.end_wait_if_closed()
 
     async def _close_idle(self) -> None:
         idle_ms = self._node.config.integer("connections.max.idle.ms")

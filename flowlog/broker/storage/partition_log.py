@@ -400,6 +400,10 @@ class PartitionLog:
                 ErrorCode.record_list_too_large,
                 f"the batch has {size_bytes} bytes, segment.bytes is {config.segment_bytes}",
             )
+        file = segment.log.descriptor
+        if file is not None and file.size_bytes() < segment.size_bytes:
+            self.stop_writes_if_replaced()  # A write would hide the loss behind a hole of zeros.
+            self._health.check()
         try:
             if must_roll_now or (
                 buffers

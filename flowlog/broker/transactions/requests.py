@@ -30,6 +30,8 @@ class Initialize(NamedTuple):
     expected: Producer | None = None
     is_two_phase: bool = False
     keeps_prepared: bool = False
+    takes_new_id: bool = False
+    """Replace the producer id, which fences all its epochs. Clients cannot request this."""
 
 
 class Initialized(NamedTuple):

@@ -288,7 +288,7 @@ def initialize(
         return _renewed(transaction, request, now_ms)
     if expected is not None and expected.epoch != transaction.producer_epoch:
         return ErrorCode.producer_fenced
-    if transaction.has_used_up_its_epochs:
+    if transaction.has_used_up_its_epochs or request.takes_new_id:
         return _renewed(
             transaction,
             request,

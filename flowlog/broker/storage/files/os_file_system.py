@@ -99,7 +99,7 @@ class OsFile:
         os.ftruncate(self._fd, size_bytes)
 
     def size_bytes(self) -> int:
-        return os.fstat(self._fd).st_size
+        return os.lseek(self._fd, 0, os.SEEK_END)  # Cheaper than fstat; every append calls it.
 
     def is_at(self, path: str) -> bool:
         try:
