@@ -122,6 +122,10 @@ class BrokerServer:
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
         stack.callback(lambda: node.close(self._cluster.membership.epoch if self._cluster else -1))
         stack.push_async_callback(node.group_commit.close)
+        if not self.config.boolean(START_ANEW):
+            node.directory.check_anew_finished()
+        elif node.quorum is not None:  # Replication repairs the loss.
+            node.directory.finish_anew()
         self._tasks: TaskGroup = await stack.enter_async_context(anyio.create_task_group())
         stack.callback(self._tasks.cancel_scope.cancel)
         if node.quorum is None:
@@ -131,6 +135,7 @@ class BrokerServer:
             self._tasks.start_soon(self._coordinators.run)
             if self.config.boolean(START_ANEW):
                 await self._coordinators.load_after_loss()
+                node.directory.finish_anew()
             else:
                 await self._coordinators.abort_hanging_transactions()
             self._listener = await self._listen()

@@ -6,11 +6,13 @@ import shutil
 import sys
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import anyio
 import pytest
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.errors import ConfigError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
@@ -309,3 +311,20 @@ async def test_no_append_follows_a_truncation_from_outside(data: Path) -> None:
         segment.write_bytes(older)
         assert await produce(client, "a", b"4") is ErrorCode.kafka_storage_error
         assert segment.read_bytes() == older
+
+
+async def test_an_interrupted_start_after_a_loss_must_be_repeated(data: Path) -> None:
+    """Groups were not rewound yet, and would skip the next records."""
+    shutil.rmtree(partition_folder(data))
+    with (
+        patch.object(Coordinators, "load_after_loss", side_effect=InterruptedError),
+        pytest.raises((InterruptedError, ExceptionGroup)),
+    ):
+        await Running(data, settings=START_ANEW).__aenter__()
+    for _ in range(2):
+        with pytest.raises(ConfigError, match="did not finish"):
+            async with Running(data):
+                pass
+    for settings in START_ANEW, None:
+        async with Running(data, settings=settings) as client:
+            assert await produce(client, "a", b"new") is NONE

@@ -74,6 +74,8 @@ NEW_SUFFIX: Final = ".new"
 CLOCK_AHEAD: Final = "clock-ahead"
 SHUTDOWN_EPOCH: Final = "shutdown-epoch"
 
+ANEW_UNFINISHED: Final = ".start-anew-unfinished"
+"""Exists from the first change of a start with `START_ANEW` until groups are rewound."""
 START_ANEW: Final = "log.dirs.start.anew"
 
 LogKey = tuple[uuid.UUID, int]

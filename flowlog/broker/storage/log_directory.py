@@ -449,6 +449,9 @@ class LogDirectory:
     # Opening
 
     def _load(self) -> None:
+        if self._starts_anew:
+            write_file(self.files, f"{self.path}/{df.ANEW_UNFINISHED}", b"")
+            self.files.sync_dir(self.path)
         started_ms = self._clock.monotonic_ms()
         closed = df.read_clean_marker(self.files, self.path)
         if self._written.is_older_copy:

@@ -183,6 +183,19 @@ class LogManager:
             manager._write_places()
         return manager
 
+    def check_anew_finished(self) -> None:
+        """Raises ConfigError if an earlier start with `starts_anew` never got to `finish_anew`."""
+        if any(self.files.exists(f"{d.path}/{df.ANEW_UNFINISHED}") for d in self._directories):
+            raise ConfigError(
+                f"the last start with {df.START_ANEW} did not finish, so groups could skip records",
+                hint=f"repeat that start, with -X {df.START_ANEW}=true",
+            )
+
+    def finish_anew(self) -> None:
+        """Record that groups and transactions have been adjusted to the loss. Raises OSError."""
+        for directory in self._directories:
+            self.files.remove(f"{directory.path}/{df.ANEW_UNFINISHED}")
+
     def settle_identity(self, cluster_id: str) -> None:
         """Recreate lost `meta.properties` files with the metadata log's cluster id.
 
