@@ -181,7 +181,7 @@ class Node:
         log.flush()  # Recovered records count in elections, so they must be durable.
         snapshots = SnapshotFolder(directory.files, log.directory)
         if snapshots.newest is not None and snapshots.newest.end_offset > log.log_end_offset:
-            # Crashed before truncating..
+            # Crashed before truncating.
             log.truncate_fully_and_start_at(snapshots.newest.end_offset)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
         servers = map(Endpoint.parse, self.config.strings("controller.quorum.bootstrap.servers"))

@@ -3,7 +3,7 @@
 A hanging transaction is always aborted. Only a partition has it open, so its marker or its
 coordinator's state was lost. The producer's next marker would decide it, and could commit records
 that were never committed. After `log.dirs.start.anew` all other open transactions are aborted too:
-they may have lost records, so a commit would be partial.
+they may have lost records, so a commit would be partial. Idle producers are then fenced as well.
 """
 
 from __future__ import annotations

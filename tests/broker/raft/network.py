@@ -84,7 +84,7 @@ class Node:
             SnapshotFolder(files, log.directory),
             snapshot_bytes=network.snapshot_bytes,
             cluster_id="cluster",
-            group_commit=self,  # type: ignore[arg-type]
+            group_commit=self,  # type: ignore[arg-type]  # a test double
             clock=network.clock,
             remember_voters=self.remembered.append,
         )

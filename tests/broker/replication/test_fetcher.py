@@ -255,7 +255,7 @@ async def test_a_leader_that_goes_away_between_two_questions_is_asked_all_again(
             raise PeerError("gone")
         return await answer(api_key, *args, **options)
 
-    leader.call = call  # type: ignore[method-assign]
+    leader.call = call  # type: ignore[method-assign]  # test hook
     await copy_until_done(partitions, leader)
     assert leader.asked == [[(0, 0, -1, 3), (1, 0, -1, 3)]] * 2
 
@@ -270,7 +270,7 @@ async def test_a_leader_that_does_not_answer_is_asked_again(partitions: Partitio
             raise PeerError("gone")
         return await answer(*args, **options)
 
-    leader.call = fail_once  # type: ignore[method-assign]
+    leader.call = fail_once  # type: ignore[method-assign]  # test hook
     await copy_until_done(partitions, leader)
     assert partitions.followed[CLICKS, 0].log.log_end_offset == 1
 
@@ -413,7 +413,7 @@ async def test_a_late_offset_from_a_deposed_leader_truncates_nothing(
             followed.log.append_as_follower(records(0, 3, epoch=4), now_ms=1)
         return await answer(api_key, *args, **options)
 
-    leader.call = call  # type: ignore[method-assign]
+    leader.call = call  # type: ignore[method-assign]  # test hook
     await copy_until_done(partitions, leader)
     assert (followed.log.log_start_offset, followed.log.log_end_offset) == (0, 3)
 
@@ -446,7 +446,7 @@ async def test_a_throttled_replica_asks_for_what_is_left_and_counts_what_it_gets
 ) -> None:
     throttle = Mock(applies_to=lambda *_: is_throttled, available_bytes=lambda: 70)
     leader = ScriptedLeader([{0: {"records": records(0, 1)}}])
-    call = leader.call = AsyncMock(wraps=leader.call)  # type: ignore[method-assign]
+    call = leader.call = AsyncMock(wraps=leader.call)  # type: ignore[method-assign]  # test hook
     async with copying(partitions, leader) as fetcher:
         fetcher._throttle = throttle
     asked = call.call_args.args[2].topics[0].partitions[0].partition_max_bytes
