@@ -57,13 +57,23 @@ class _Link(asyncio.BufferedProtocol):
         if self.transport.is_closing():
             raise EOFError("it closed the connection")
         self._response = self._loop.create_future()
-        timer = self._loop.call_later(timeout_s, self._fail, TimeoutError)
+        self._set_timer(timeout_s)
         try:
             self.transport.write(request)
             return await self._response
         finally:
             self._response = None
-            timer.cancel()
+            self._timer.cancel()
+
+    def _set_timer(self, timeout_s: float) -> None:
+        self._timer = self._loop.call_later(timeout_s, self._on_timeout, timeout_s, self._filled)
+
+    def _on_timeout(self, timeout_s: float, filled_before: int) -> None:
+        """Keep waiting while a large response arrives: on a slow link a retry would fail too."""
+        if self._filled - filled_before > SMALL_BYTES:
+            self._set_timer(timeout_s)
+        else:
+            self._fail(TimeoutError)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)

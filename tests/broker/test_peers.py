@@ -7,10 +7,11 @@ import random
 import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
+from unittest.mock import Mock, patch
 
 import pytest
 
-from flowlog.broker.peers import SMALL_BYTES, Address, Peer, PeerError
+from flowlog.broker.peers import SMALL_BYTES, Address, Peer, PeerError, _Link
 
 pytestmark = pytest.mark.anyio
 
@@ -64,3 +65,20 @@ async def test_a_bad_response_is_an_error_and_the_next_request_is_served(
         with pytest.raises(PeerError):
             await peer.exchange(API_VERSIONS, 0, b"bad", timeout_s=timeout_s)
         assert bytes(await peer.exchange(API_VERSIONS, 0, b"good", timeout_s=60)) == b"good"
+
+
+async def test_a_large_response_on_a_slow_link_times_out_only_when_it_stalls() -> None:
+    link, transport = _Link(), Mock(is_closing=lambda: False)
+    link.connection_made(transport)
+    with patch.object(asyncio.get_running_loop(), "call_later") as call_later:
+        exchange = asyncio.create_task(link.exchange(b"request", 10))
+        await asyncio.sleep(0)
+        link.get_buffer(-1)[:4] = struct.pack(">i", 4_000_000)
+        link.buffer_updated(4)
+        for arrived_bytes in (1_000_000, 1_000_000, 1):
+            assert not transport.abort.called
+            link.buffer_updated(arrived_bytes)
+            _, on_timeout, *arguments = call_later.call_args.args
+            on_timeout(*arguments)
+    with pytest.raises(TimeoutError):
+        await exchange
