@@ -1,6 +1,6 @@
 """One client's connection: bytes to requests, requests to handlers, responses in their order.
 
-A request whose handler need not wait is read, carried out and answered within the callback that
+A request whose handler need not wait is read and handled within the callback that
 brought its last byte: no task, no queue. One that waits is finished by a task of the server, or
 by a callback if it is `Parked`. The requests behind it wait in the connection, as Kafka serves one
 request of a connection at a time. Only Produce requests go ahead while earlier ones wait for followers,
@@ -128,6 +128,7 @@ class Connection(asyncio.Protocol):
         self.client = Client(peer[0], peer[1], local[0], local[1])
         self._context = RequestContext(self._services, self.client, -1, None)
         self._parked = ParkedWaiter()
+        self._loop = asyncio.get_running_loop()
         if not self._on_open(self):
             self._transport.abort()
 
@@ -147,8 +148,13 @@ class Connection(asyncio.Protocol):
                     self._serve(frame)
         except ProtocolError as error:
             self._refuse(error)
-        self._flush()
-        if self._busy or self._write_paused or self._frames.pending_bytes or self._counted_bytes:
+        self._flush_soon()
+        if (
+            self._waiting
+            or self._frames.pending_bytes
+            or self._counted_bytes
+            or self._in_hand_bytes >= COUNTED_BYTES_MIN
+        ):
             self._regulate_reading()
 
     def pause_writing(self) -> None:
@@ -166,6 +172,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Stay open while requests with acks=0 wait: their producer will not send them again."""
+        self._flush()
         self._is_at_eof = True
         self._waiting = deque(filter(self._needs_no_response, self._waiting))
         self.client.leave()
@@ -232,7 +239,7 @@ class Connection(asyncio.Protocol):
         self._draining = True
         self._waiting.clear()
         if not self._busy:
-            self._transport.close()
+            self._close()
 
     def abort(self) -> None:
         """Close now."""
@@ -453,7 +460,7 @@ class Connection(asyncio.Protocol):
         self._busy = False
         self._in_hand_bytes -= self._in_hand.popleft()[1]
         self._send(header, body)
-        self._flush()
+        self._flush_soon()
         self._go_on()
 
     def _go_on(self) -> None:
@@ -463,8 +470,8 @@ class Connection(asyncio.Protocol):
         if self._in_hand:
             self._wait_for_first()
         if self._draining and not self._busy:
-            self._transport.close()
-        else:
+            self._close()
+        elif self._waiting or self._is_at_eof or self._read_paused or self._counted_bytes:
             self._serve_waiting()
 
     def _send(self, header: RequestHeader, body: Body) -> None:
@@ -497,9 +504,10 @@ class Connection(asyncio.Protocol):
         """Let others be served before the next request: one read may bring thousands of them."""
         self._busy = True
         self._turn_s = 0.0
-        asyncio.get_running_loop().call_soon(self._begin_turn)
+        self._loop.call_soon(self._begin_turn)
 
     def _begin_turn(self) -> None:
+        self._flush()
         self._busy = False
         self._go_on()
 
@@ -516,7 +524,7 @@ class Connection(asyncio.Protocol):
             self._drop_unsent()
         while unsent and not self._write_paused:
             if written >= TURN_BYTES:
-                asyncio.get_running_loop().call_soon(self._send_on)
+                self._loop.call_soon(self._send_on)
                 return
             try:
                 pieces = self._next_pieces()
@@ -567,6 +575,11 @@ class Connection(asyncio.Protocol):
                 part.close()
         self._unsent.clear()
 
+    def _flush_soon(self) -> None:
+        """Flush after the other ready connections are served: writes in a row cost less."""
+        if self._responses:
+            self._loop.call_soon(self._flush)
+
     def _flush(self) -> None:
         """Give the socket all responses at once: a system call costs more than a small copy."""
         responses = self._responses
@@ -597,6 +610,9 @@ class Connection(asyncio.Protocol):
         """Log one line and close this connection; other clients are not affected."""
         logger.warning("closing %s:%s: %s", self.client.host, self.client.port, error)
         self._waiting.clear()
+        self._close()
+
+    def _close(self) -> None:
         self._flush()
         self._transport.close()
 

@@ -4,8 +4,8 @@ Versions 3-13; 0-2 are advertised but not served, because old librdkafka turns g
 are missing (KAFKA-18659). v9 is flexible, v10 hints at new leaders, v13 names topics by id.
 acks=0 has no response: an error closes the connection. acks=1 and acks=all are answered once the
 records are committed as the topic's flush policy says; with one replica they are the same.
-A transactional batch that starts a transaction in its partition waits for the coordinator's word
-(`transaction_gate`), from v12 on for being added to the transaction.
+A transactional batch that starts a transaction in its partition is verified with the coordinator first
+(`transaction_gate`); from v12 on that also adds the partition to the transaction.
 A batch whose records have to be read (the topic is compacted, or has a codec of its own) is read in
 a thread unless it is small. The connection's next request waits, so a producer's batches stay in order.
 Source: ProduceRequest.json in apache/kafka.
@@ -25,7 +25,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
-from flowlog.broker.handlers.common.parked import Parked
+from flowlog.broker.handlers.common.parked import Parked, ParkedProduce
 from flowlog.broker.handlers.common.transaction_gate import (
     NO_ADMISSIONS,
     Admissions,
@@ -64,7 +64,7 @@ WITH_LOG_START: Final = (
     ErrorCode.out_of_order_sequence_number,
     ErrorCode.invalid_producer_epoch,
 )
-"""Errors that are answered with the log's start, as Kafka does once it looked into the records."""
+"""Errors whose response includes the log start offset, as in Kafka."""
 
 read_request = read_produce_request
 
@@ -73,7 +73,7 @@ Appended = tuple[Partition, int, ProducePartitionResult]  # partition, end offse
 
 
 class Redirected(Results):
-    """Results that name other leaders, and where those listen."""
+    """Results with leader hints, and those leaders' endpoints."""
 
     endpoints: list[NodeEndpoint]
 
@@ -90,10 +90,10 @@ class Deferred(NamedTuple):
 def handle(
     request: ProduceRequest, context: RequestContext
 ) -> Results | Awaitable[Results | None] | None:
-    """Append each partition's batch; the answer, or an awaitable of it when a disk must be waited for.
+    """Append each partition's batch; return the response, or an awaitable if it has to wait.
 
     Raises:
-        KafkaError: acks=0 and an error that the client can learn of in no other way.
+        KafkaError: a batch with acks=0 was rejected; the connection is then closed.
     """
     if request.transactional_id is not None:
         return _handle_transactional(request, request.transactional_id, context)
@@ -104,7 +104,10 @@ def handle(
         results.append(_append_topic(topic, request, context, uncommitted, deferred))  # noqa: PERF401
     if not uncommitted and not deferred:
         return _answer(request, context, results)
-    if deferred or any(one.waits_for_disk for one, _, _ in uncommitted):
+    needs_task = bool(deferred)
+    for partition, _, _ in uncommitted:
+        needs_task = needs_task or partition.waits_for_disk
+    if needs_task:
         return _finish(request, context, results, uncommitted, deferred)
     return _wait_for_replicas(request, context, results, uncommitted)
 
@@ -112,11 +115,11 @@ def handle(
 async def _handle_transactional(
     request: ProduceRequest, transactional_id: str, context: RequestContext
 ) -> Results | None:
-    """As `handle`, after the coordinator said which batches are part of the transaction."""
+    """As `handle`, after verifying the batches with the transaction coordinator."""
     verifier = BatchVerification(context.services.transaction_gate, context.version)
     for topic in request.topics:
         for index, records in topic.partitions:
-            with suppress(KafkaError):  # Its append will tell.
+            with suppress(KafkaError):  # The append reports the error.
                 partition = _find(topic, index, request, context)
                 if records is not None:
                     verifier.add((topic.name or topic.topic_id, index), partition, records)
@@ -164,8 +167,8 @@ async def _finish(
             await partition.wait_kept(end_offset)
             kept.append((partition, end_offset, row))
         except OSError as error:
-            # Not an error line for each request: storage said it once, when it began.
-            logger.debug("%r: not kept by the disk: %s", partition, error)
+            # Storage has already logged the error once.
+            logger.debug("%r: flush failed: %s", partition, error)
             row.error_code = ErrorCode.kafka_storage_error
             row.base_offset = -1
         except KafkaError as error:  # The topic was deleted meanwhile.
@@ -189,24 +192,8 @@ def _wait_for_replicas(
     if request.acks != ALL:
         return _answer(request, context, results)
     answer = partial(_answer_committed, request, context, results, appended)
-    is_ready = partial(_drop_settled, appended.copy())
-    if is_ready():
-        return answer()
-    partitions = [partition for partition, _, _ in appended]
-    parked = Parked(partitions, answer, timeout_ms=request.timeout_ms, is_ready=is_ready)
-    for partition in partitions:
-        partition.watch(parked)
-    return parked
-
-
-def _drop_settled(waiting: list[Appended]) -> bool:
-    """Take what needs no more waiting from the end of the list; return whether nothing is left."""
-    while waiting:
-        partition, end_offset, _ = waiting[-1]
-        if partition.is_led_here and not partition.is_committed(end_offset):
-            return False
-        waiting.pop()
-    return True
+    parked = ParkedProduce([], answer, timeout_ms=request.timeout_ms)
+    return parked if parked.watch(appended) else answer()
 
 
 def _answer_committed(
@@ -281,7 +268,7 @@ def _append_topic(
 def _reject(
     row: ProducePartitionResult, error: KafkaError | OSError, partition: Partition | None
 ) -> None:
-    """Answer a batch that was not appended."""
+    """Set the error of a batch that was not appended."""
     if isinstance(error, OSError):
         logger.debug("%r: cannot append: %s", partition, error)
         row.error_code = ErrorCode.kafka_storage_error

@@ -225,8 +225,8 @@ class Partition:
     ) -> AppendResult:
         """Append one batch; `wait_committed` tells when it may be acknowledged.
 
-        `verification`: of `begin_verification`, once the coordinator said yes.
-        `is_conformed`: the batch is what `log.conform` made of a client's.
+        `verification`: from `begin_verification`, confirmed by the coordinator.
+        `is_conformed`: the batch was returned by `log.conform`.
 
         Raises:
             KafkaError: the batch breaks a rule, or another broker leads; nothing was written.
@@ -247,7 +247,8 @@ class Partition:
         )
         if verification is not None:
             self._verifications.end(RecordBatchView(batches).producer_id)
-        if not self.log.flusher.must_flush_before_ack:
+        is_alone = self.replicas is None or len(self.replicas.isr) == 1
+        if is_alone and not self.log.flusher.must_flush_before_ack:
             self._advance_high_watermark()
         if self._append_waiters:
             self._wake_followers()

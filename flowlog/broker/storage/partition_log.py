@@ -34,7 +34,14 @@ from flowlog.broker.storage.segment.segment import LogSegment
 from flowlog.broker.storage.segment.segment_list import SegmentList
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records import rewriting
-from flowlog.records.batch import Buffer, Codec, CorruptBatchError, RecordBatchView, iter_batches
+from flowlog.records.batch import (
+    CONTROL_BIT,
+    Buffer,
+    Codec,
+    CorruptBatchError,
+    RecordBatchView,
+    iter_batches,
+)
 from flowlog.records.markers import EndTransactionMarker, build_end_marker, read_end_marker
 from flowlog.records.rewriting import recompressed
 from flowlog.records.validation import is_small_compressed, validate_batch
@@ -341,8 +348,9 @@ class PartitionLog:
                         raise CorruptBatchError(
                             f"batch at {batch.base_offset} in a log that ends at {end_offset}"
                         )
-                    checked.append((batch, _read_marker(batch)))
-                    end_offset = batch.next_offset
+                    is_control = batch.attributes & CONTROL_BIT
+                    checked.append((batch, _read_marker(batch) if is_control else None))
+                    end_offset = batch.base_offset + batch.last_offset_delta + 1
             finally:
                 self._write_checked(checked, now_ms)
         except CorruptBatchError as error:
@@ -353,14 +361,27 @@ class PartitionLog:
         """Write a leader's batches: with one system call if the active segment takes them all."""
         together = self._together(checked, now_ms) if len(checked) > 1 else None
         for batch, marker in checked:
-            buffers: tuple[Buffer, ...] = ()
-            if together is None:
-                buffers = (batch.encoded,)
-            elif not batch.position:
-                buffers = (together,)
-            self._write(batch, buffers, batch.last_offset, batch.leader_epoch, now_ms)
+            last_offset = batch.base_offset + batch.last_offset_delta
+            if together is None or not batch.position:
+                buffers = (together or batch.encoded,)
+                self._write(batch, buffers, last_offset, batch.leader_epoch, now_ms)
+            else:
+                self._index_written(batch, last_offset)
             if batch.producer_id >= 0:
                 self._note_producer(batch, marker, batch.base_offset, now_ms)
+
+    def _index_written(self, batch: RecordBatchView, last_offset: int) -> None:
+        """Add a batch whose bytes were written together with those of an earlier one."""
+        self.segments.active.append(
+            (),
+            size_bytes=batch.size_bytes,
+            last_offset=last_offset,
+            max_timestamp_ms=batch.max_timestamp_ms,
+            index_interval_bytes=self.config.index_interval_bytes,
+        )
+        if batch.leader_epoch > self.epochs.latest_epoch:
+            self.epochs.assign(batch.leader_epoch, batch.base_offset)
+        self.log_end_offset = last_offset + 1
 
     def _together(self, checked: Sequence[_Checked], now_ms: int) -> memoryview | None:
         """The bytes of all batches; None if the segment might roll between them."""
@@ -389,8 +410,7 @@ class PartitionLog:
     ) -> None:
         """Put a batch at the end of the log, in a new segment if the old one is full.
 
-        `buffers` may also hold later batches. Those are then passed with no buffers, as they are
-        already in the file.
+        `buffers` may also hold later batches, which then go to `_index_written`.
         """
         config = self.config
         size_bytes = batch.size_bytes
@@ -406,8 +426,7 @@ class PartitionLog:
             self._health.check()
         try:
             if must_roll_now or (
-                buffers
-                and must_roll(
+                must_roll(
                     segment,
                     config,
                     incoming_bytes=size_bytes,

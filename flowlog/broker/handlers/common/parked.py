@@ -7,7 +7,7 @@ timeout would cost more than all the rest of such a request.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from time import monotonic
 from typing import Any, Generic, TypeVar
@@ -20,23 +20,17 @@ R = TypeVar("R")
 class Parked(Generic[R]):
     """A delayed request that watches partitions. The connection calls `answer` when it is due."""
 
-    __slots__ = ("_is_ready", "_on_due", "_partitions", "answer", "deadline_s", "is_due")
+    __slots__ = ("_on_due", "_partitions", "answer", "deadline_s", "is_due")
 
     reads_committed = False
 
     def __init__(
-        self,
-        partitions: Sequence[Partition],
-        answer: Callable[[], R],
-        *,
-        timeout_ms: int,
-        is_ready: Callable[[], bool] = lambda: True,
+        self, partitions: list[Partition], answer: Callable[[], R], *, timeout_ms: int
     ) -> None:
-        """It is due when a partition signals and `is_ready` is true, or after the timeout."""
+        """It is due when a partition signals, or after the timeout."""
         self.answer = answer
         self.is_due = False
         self._partitions = partitions
-        self._is_ready = is_ready
         self._on_due: Callable[[], object] | None = None
         self.deadline_s = monotonic() + timeout_ms / 1000
 
@@ -47,8 +41,7 @@ class Parked(Generic[R]):
             self._on_due = callback
 
     def on_readable(self, size_bytes: int) -> None:
-        if self._is_ready():
-            self.end_wait()
+        self.end_wait()
 
     def wake(self) -> None:
         self.on_readable(0)
@@ -72,6 +65,31 @@ class Parked(Generic[R]):
             waiter.close()
             self.end_wait()
         return self.answer()
+
+
+class ParkedProduce(Parked[R]):
+    """A write with acks=all: due once each of its batches is committed or has lost its leader."""
+
+    __slots__ = ("_pending",)
+
+    def watch(self, appended: Iterable[tuple[Partition, int, object]]) -> bool:
+        """Wait for these partitions and end offsets; return False if there is no need to."""
+        self._pending = []
+        for partition, end_offset, _ in appended:
+            if partition.is_led_here and partition.high_watermark < end_offset:
+                self._pending.append((partition, end_offset))
+                self._partitions.append(partition)
+                partition.watch(self)
+        return bool(self._pending)
+
+    def on_readable(self, size_bytes: int) -> None:
+        pending = self._pending
+        while pending:
+            partition, end_offset = pending[-1]
+            if partition.is_led_here and partition.high_watermark < end_offset:
+                return
+            pending.pop()
+        self.end_wait()
 
 
 class ParkedFetch(Parked[R]):
