@@ -149,14 +149,13 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
         "faust_program.py",
         ("faust-streaming==0.15.3", "faust-streaming-rocksdb==0.9.3", "aiokafka==0.14.0"),
         share=0.02,
-        jobs=("map", "count", "tumbling", "rekey"),
+        jobs=("map", "count", "tumbling", "hopping", "join", "rekey"),
     ),
     "bytewax": PythonFramework(
         "Bytewax",
         "bytewax_program.py",
         ("bytewax==0.21.1", "confluent-kafka==2.12.2", "orjson==3.11.4"),
         share=0.25,
-        jobs=("map", "count", *WINDOWED, "rekey"),
         ends_itself=True,
     ),
     "kafka-streams": JavaFramework(

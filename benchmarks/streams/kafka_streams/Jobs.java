@@ -11,6 +11,7 @@ import org.apache.kafka.streams.kstream.KTable;
 import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
 import org.apache.kafka.streams.kstream.SessionWindows;
+import org.apache.kafka.streams.kstream.Suppressed;
 import org.apache.kafka.streams.kstream.TimeWindows;
 import org.apache.kafka.streams.kstream.WindowedSerdes;
 import org.apache.kafka.streams.state.KeyValueStore;
@@ -108,14 +109,15 @@ public final class Jobs {
                 Json.of(Long.class)));
     }
 
+    /** With `EmitStrategy.onWindowClose`, sessions were lost unless the store kept them for a day. */
     private static void sessions(KStream<String, Event> events, String target) {
         Materialized<String, Long, SessionStore<Bytes, byte[]>> store =
             Materialized.with(Serdes.String(), Serdes.Long());
         events.groupByKey(Grouped.with(Serdes.String(), Json.of(Event.class)))
             .windowedBy(SessionWindows.ofInactivityGapWithNoGrace(GAP))
-            .emitStrategy(EmitStrategy.onWindowClose())
             .aggregate(() -> 0L, (user, event, total) -> add(total, event),
-                (user, earlier, later) -> earlier + later, store.withRetention(RETENTION))
+                (user, earlier, later) -> earlier + later, store)
+            .suppress(Suppressed.untilWindowCloses(Suppressed.BufferConfig.unbounded()))
             .toStream()
             .to(target, Produced.with(
                 WindowedSerdes.sessionWindowedSerdeFrom(String.class), Json.of(Long.class)));

@@ -58,6 +58,18 @@ def count(total, event):
     return total, total
 
 
+def join(state, item):
+    """Bytewax has no tables: a user's events wait in the state until the user's row arrives."""
+    country, events = state or (None, [])
+    if "country" in item:
+        country = item["country"]
+    else:
+        events.append(item)
+    if country is None:
+        return (None, events), ()
+    return (country, []), [{"user": e["user"], "ms": e["ms"], "country": country} for e in events]
+
+
 def counted(item):
     return KafkaSinkMessage(item[0].encode(), orjson.dumps(item[1]))
 
@@ -103,6 +115,11 @@ def build(job, bootstrap, source, target):
     messages = kop.input("in", flow, brokers=[bootstrap], topics=[source], tail=False).oks
     if job == "map":
         out = op.map("double", messages, double)
+    elif job == "join":
+        rows = kop.input("users", flow, brokers=[bootstrap], topics=[f"{source}-users"], tail=False)
+        users = op.map("row", rows.oks, lambda row: (row.key.decode(), orjson.loads(row.value)))
+        both = op.merge("both", users, op.map("key", messages, by_user))
+        out = op.map("out", op.stateful_flat_map("join", both, join), counted)
     else:
         events = op.map("key", messages, by_page if job == "rekey" else by_user)
         if job in ("count", "rekey"):

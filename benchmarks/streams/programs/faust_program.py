@@ -5,6 +5,7 @@ Faust closes windows by the wall clock, so its sum gives out each change instead
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 import time
@@ -41,10 +42,11 @@ def build(job, bootstrap, source, target, name, folder):
         web_enabled=False,
         worker_redirect_stdouts=False,
         stream_wait_empty=False,
+        stream_buffer_maxsize=2**20 if job == "join" else 4096,  # Events wait for the table.
     )
     events = app.topic(source, key_type=str, value_type=Event)
     output = app.topic(target, key_type=str, value_serializer="json")
-    {"map": _map, "count": _count, "tumbling": _sum, "rekey": _rekey}[job](app, events, output)
+    JOBS[job](app, events, output)
     return app
 
 
@@ -91,6 +93,48 @@ def _sum(app, events, output):
             total = sums[event.user].current()
             await output.send(key=event.user, value={"start": start, "value": total})
 
+
+def _hopping(app, events, output):
+    sums = app.Table("sums", default=int, partitions=4).hopping(300.0, 60.0)
+
+    @app.agent(events)
+    async def add(stream):
+        async for event in stream:
+            First.said or First.say()
+            windows = sums[event.user]
+            windows += event.ms
+            for window in sums.table.window.ranges(event.at / 1000):
+                value = {"start": int(window[0] * 1000), "value": sums.table[event.user, window]}
+                await output.send(key=event.user, value=value)
+
+
+def _join(app, events, output):
+    countries = app.Table("countries", partitions=4)
+    users = app.topic(f"{events.get_topic_name()}-users", key_type=str, value_serializer="json")
+
+    @app.agent(users)
+    async def load(stream):
+        async for user, row in stream.items():
+            countries[user] = row["country"]
+
+    @app.agent(events)
+    async def join(stream):
+        async for event in stream:
+            while (country := countries.get(event.user)) is None:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)  # Faust does not load the table first.
+            First.said or First.say()
+            value = {"user": event.user, "ms": event.ms, "country": country}
+            await output.send(key=event.user, value=value)
+
+
+JOBS = {
+    "map": _map,
+    "count": _count,
+    "tumbling": _sum,
+    "hopping": _hopping,
+    "join": _join,
+    "rekey": _rekey,
+}
 
 if __name__ == "__main__":
     application = build(*sys.argv[1:])
