@@ -117,6 +117,7 @@ class Cluster:
             clock,
             broker_epoch=lambda: self.membership.epoch,
             lag_max_ms=config.integer("replica.lag.time.max.ms"),
+            silence_max_ms=config.integer("broker.session.timeout.ms"),
         )
 
     async def leave(self) -> None:

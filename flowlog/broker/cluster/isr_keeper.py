@@ -27,7 +27,6 @@ from .active_controller import ActiveController
 
 ALTER_PARTITION, VERSION = 56, 3
 CHECK_S: Final = 0.1
-LAG_MAX_MS: Final = 30_000
 TIMEOUT_S: Final = 10.0
 REFUSALS: Final = (ErrorCode.ineligible_replica, ErrorCode.invalid_request)
 """Definite rejections of a proposal. Other errors mean that newer metadata is on its way."""
@@ -47,7 +46,8 @@ class IsrKeeper:
         clock: Clock,
         *,
         broker_epoch: Callable[[], int],
-        lag_max_ms: int = LAG_MAX_MS,
+        lag_max_ms: int,
+        silence_max_ms: int,
     ) -> None:
         self._node_id = node_id
         self._image = image
@@ -56,6 +56,7 @@ class IsrKeeper:
         self._clock = clock
         self._broker_epoch = broker_epoch
         self._lag_max_ms = lag_max_ms
+        self._silence_max_ms = silence_max_ms
 
     async def run(self) -> None:
         while True:
@@ -76,6 +77,8 @@ class IsrKeeper:
             self._clock.monotonic_ms(),
             lag_max_ms=self._lag_max_ms,
             may_join=self._may_join,
+            leader_start=partition.log.log_start_offset,
+            silence_max_ms=self._silence_max_ms,
         )
         if not partition.is_committed(partition.log.log_end_offset):
             partition.on_replicas_changed()  # A follower that was waited for may not join after all.

@@ -257,7 +257,8 @@ _OWN = [
         "broker.session.timeout.ms",
         ConfigType.INT,
         "4000",
-        "Time without a heartbeat after which a broker's partitions get new leaders.",
+        "Time without a heartbeat after which a broker's partitions get new leaders. A follower "
+        "that holds up writes leaves the in-sync replicas after this long without a fetch.",
         low=1,
     ),
     ConfigKey(

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from operator import attrgetter
 from typing import Any, Final
 from uuid import UUID
@@ -22,6 +22,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.peers import Address, Peer, PeerError, Peers
 from flowlog.broker.storage.group_commit import GroupCommit
+from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
@@ -73,6 +74,8 @@ class ReplicaFetcher:
         self._epochs: dict[tuple[UUID, int], int] = {}
         """The leader epochs that `follow` saw last."""
         self._long_polls: dict[int, anyio.CancelScope] = {}
+        self._trimmed: dict[int, list[Followed]] = {}
+        """By leader, the replicas whose new log start offset is not on disk yet."""
         self._tasks: TaskGroup | None = None
 
     async def run(self) -> None:
@@ -108,6 +111,11 @@ class ReplicaFetcher:
             while led := [
                 one for one in self._partitions.followed.values() if one.leader == leader
             ]:
+                if leader in self._trimmed:
+                    await self._sync_all(
+                        self._trimmed.pop(leader), self._partitions.directories.keep_log_start
+                    )
+                    continue
                 address = self._address_of(leader)
                 now_ms = self._clock.monotonic_ms()
                 wanted = [one for one in led if one.retry_ms <= now_ms and self._max_bytes(one)]
@@ -117,7 +125,7 @@ class ReplicaFetcher:
                     await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
                     continue
                 if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
-                    await self._flush_all(unflushed)
+                    await self._sync_all(unflushed, self._group_commit.flush)
                     continue
                 wanted.sort(key=_turn_of)
                 try:
@@ -130,12 +138,14 @@ class ReplicaFetcher:
         finally:
             self._running.discard(leader)
 
-    async def _flush_all(self, unflushed: list[Followed]) -> None:
-        """A fetch acknowledges all records before its offset, so `flush.messages` comes first."""
+    async def _sync_all(
+        self, unflushed: list[Followed], sync: Callable[[PartitionLog], Awaitable[None]]
+    ) -> None:
+        """A fetch acknowledges the log start and end offsets, so they are synced first."""
 
         async def flush(followed: Followed) -> None:
             try:
-                await self._group_commit.flush(followed.log)
+                await sync(followed.log)
             except (KafkaError, OSError) as error:
                 self._back_off(followed, error)
 
@@ -250,6 +260,9 @@ class ReplicaFetcher:
             followed.advance(high_watermark)
         if row.log_start_offset > log.log_start_offset:
             log.delete_records_before(min(row.log_start_offset, followed.high_watermark))
+            self._trimmed.setdefault(followed.leader, []).append(followed)
+            if followed.reader is not None:
+                followed.reader.wake_all()
 
     async def _handle_out_of_range(self, peer: Peer, followed: Followed) -> None:
         """Recover when the replica ends after the leader's log end or before its log start."""

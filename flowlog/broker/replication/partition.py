@@ -368,14 +368,25 @@ class Partition:
             self._advance_high_watermark()  # Somebody else may have flushed them.
 
     def on_replica_fetch(
-        self, node_id: int, end_offset: int, now_ms: float, *, broker_epoch: int
+        self,
+        node_id: int,
+        end_offset: int,
+        now_ms: float,
+        *,
+        broker_epoch: int,
+        start_offset: int = 0,
     ) -> None:
         """Note a follower's fetch from `end_offset`. Raises KafkaError if it is not a replica."""
         replicas = self.replicas
         if replicas is None or not replicas.has(node_id):
             raise KafkaError(ErrorCode.unknown_leader_epoch)  # Its metadata is newer than ours.
         replicas.on_fetch(
-            node_id, end_offset, self.log.log_end_offset, now_ms, broker_epoch=broker_epoch
+            node_id,
+            end_offset,
+            self.log.log_end_offset,
+            now_ms,
+            broker_epoch=broker_epoch,
+            start_offset=start_offset,
         )
         if self.high_watermark < self.log.log_end_offset:
             self._advance_high_watermark()
@@ -411,7 +422,7 @@ class Partition:
             waiter.wake()
 
     def wake_all(self) -> None:
-        """The partition goes away: no waiting fetch will find more here."""
+        """Wake all waiting fetches: the partition goes away, or its log start has moved."""
         for waiter in (*self._waiters, *self._append_waiters):
             waiter.wake()
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from flowlog.broker.controller.image import PartitionImage
@@ -33,6 +34,8 @@ class FollowerState:
     """Whether the last fetch reached the leader's log end as of the fetch before."""
     broker_epoch: int = -1
     """The broker epoch of the last fetch: after a crash the follower may have less (KIP-903)."""
+    start_offset: int = 0
+    """Its log start offset."""
 
 
 class Replicas:
@@ -103,6 +106,7 @@ class Replicas:
         now_ms: float,
         *,
         broker_epoch: int = -1,
+        start_offset: int = 0,
     ) -> None:
         """Record a follower's fetch from `end_offset`."""
         follower = self._followers[node_id]
@@ -117,6 +121,15 @@ class Replicas:
             now_ms,
         )
         follower.broker_epoch = broker_epoch
+        follower.start_offset = start_offset
+
+    def have_deleted(self, offset: int) -> bool:
+        """Whether all current and proposed ISR members have deleted the records below `offset`."""
+        return all(
+            follower.start_offset >= offset
+            for node, follower in self._followers.items()
+            if node in self.isr or node in (self.proposed or ())
+        )
 
     def committed_end(self, leader_end: int) -> int:
         """The lowest log end offset among current, proposed and joining ISR members."""
@@ -136,10 +149,13 @@ class Replicas:
         *,
         lag_max_ms: float,
         may_join: Callable[[int, int], bool],
+        leader_start: int = 0,
+        silence_max_ms: float = inf,
     ) -> frozenset[int] | None:
         """An ISR to propose; None if no change is needed or a proposal is in flight.
 
         `may_join` is called with a follower's id and the broker epoch in which it caught up.
+        A follower that holds up a write or a deletion leaves after `silence_max_ms` without a fetch.
         """
         self._joining.clear()
         if self.proposed is not None:
@@ -151,9 +167,18 @@ class Replicas:
         for node, follower in self._followers.items():
             if follower.end_offset < leader_end and now_ms - follower.caught_up_ms > lag_max_ms:
                 continue
+            has_deleted = follower.start_offset >= leader_start
+            holds_up = max(follower.end_offset, high_watermark) < leader_end or not has_deleted
+            silence_ms = now_ms - max(follower.fetched_ms, follower.caught_up_ms)
+            if holds_up and silence_ms > silence_max_ms:
+                continue
             if node in self.isr:
                 wanted.add(node)
-            elif follower.end_offset >= self.epoch_start and may_join(node, follower.broker_epoch):
+            elif (
+                has_deleted
+                and follower.end_offset >= self.epoch_start
+                and may_join(node, follower.broker_epoch)
+            ):
                 if follower.end_offset >= high_watermark:
                     wanted.add(node)
                 elif follower.keeps_up and now_ms - follower.fetched_ms <= JOINING_MS:

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
@@ -22,6 +23,7 @@ from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.node import Node
+from flowlog.broker.replication.partition import FetchWaiter
 from flowlog.broker.server import BrokerServer
 from flowlog.broker.share_partitions.partitions import starting_offset
 from flowlog.broker.storage.partition_log import PartitionLog
@@ -34,7 +36,7 @@ from tests.broker.raw_client import API_VERSIONS, RawClient
 
 pytestmark = pytest.mark.anyio
 
-PRODUCE, FETCH, BROKER_HEARTBEAT = 0, 1, 63
+PRODUCE, FETCH, DELETE_RECORDS, BROKER_HEARTBEAT = 0, 1, 21, 63
 BATCH = build_batch([Record(b"k", b"v" * 1000, (), 1)])
 
 
@@ -68,6 +70,21 @@ class Pair:
     async def outcomes(self) -> list[tuple[ErrorCode, int]]:
         rows = (await self.receive()).responses[0].partition_responses
         return [(row.error_code, row.base_offset) for row in rows]
+
+    async def fill(self, name: str) -> None:
+        """Create a partition that the first broker leads, with three records on both."""
+        await self.create(name, (1, 2))
+        for offset in range(3):
+            await self.send(name, 0)
+            assert await self.outcomes() == [(ErrorCode.none, offset)]
+
+    async def delete(self, name: str, offset: int, timeout_ms: int) -> tuple[ErrorCode, int]:
+        m = messages.delete_records
+        wanted = m.DeleteRecordsPartition(partition_index=0, offset=offset)
+        topic = m.DeleteRecordsTopic(name=name, partitions=(wanted,))
+        request = m.DeleteRecordsRequest(topics=(topic,), timeout_ms=timeout_ms)
+        [row] = (await self.client.call(DELETE_RECORDS, 2, request)).topics[0].partitions
+        return row.error_code, row.low_watermark
 
 
 async def until(is_reached: Callable[[], object]) -> None:
@@ -282,6 +299,26 @@ async def test_a_share_group_does_not_start_at_a_new_leaders_stale_high_watermar
     stalled.clear()
     await partition.wait_committed(1)
     assert await starting_offset(partition, latest, 1) == 1
+
+
+async def test_delete_records_wakes_fetches_and_waits_for_the_followers_checkpoint(
+    pair: Pair, stalled: set[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair.fill("trimmed")
+    directories = pair.second.partitions.directories
+    checkpoint = AsyncMock(wraps=directories.keep_log_start)
+    monkeypatch.setattr(directories, "keep_log_start", checkpoint)
+    replica = pair.second.partitions.follower_replica("trimmed", None, 0)
+    waiters = FetchWaiter(10**6), FetchWaiter(10**6)
+    pair.first.partitions.find("trimmed", 0).watch(waiters[0])
+    replica.watch(waiters[1])
+    stalled.add("trimmed-0")
+    assert await pair.delete("trimmed", 1, 20) == (ErrorCode.request_timed_out, -1)
+    stalled.clear()
+    assert await pair.delete("trimmed", 2, 60_000) == (ErrorCode.none, 2)
+    assert replica.log.log_start_offset == 2
+    checkpoint.assert_awaited_with(replica.log)
+    assert all(waiter.is_awake for waiter in waiters)
 
 
 async def test_a_broker_that_reports_a_failed_directory_is_fenced(pair: Pair) -> None:

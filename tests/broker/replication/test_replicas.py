@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -160,3 +161,34 @@ def test_a_stalled_follower_does_not_rejoin_because_the_high_watermark_stalls_to
     assert replicas.propose(5, 3, 42, lag_max_ms=30, may_join=anybody) is None
     replicas.on_fetch(2, 5, 5, 43)
     assert replicas.propose(5, 3, 44, lag_max_ms=30, may_join=anybody) == {1, 2}
+
+
+def test_a_silent_follower_that_holds_up_writes_leaves_early_and_a_slow_one_stays() -> None:
+    replicas = Replicas(1, THREE, 0, 0)
+    propose = partial(replicas.propose, lag_max_ms=30, silence_max_ms=4, may_join=anybody)
+    assert propose(0, 0, 5) is None, "no write is waiting"
+    replicas.on_fetch(3, 0, 9, 5)
+    replicas.on_fetch(2, 1, 9, 8)
+    assert propose(9, 0, 9) is None
+    assert propose(9, 0, 10) == {1, 2}
+    replicas.follow(replace(THREE, isr=(1, 2), partition_epoch=1), 10)
+    assert propose(9, 0, 11) is None, "it does not rejoin while it is silent"
+
+
+def test_a_follower_that_missed_a_deletion_leaves_until_it_has_the_new_log_start() -> None:
+    replicas = Replicas(1, THREE, 0, 0)
+    propose = partial(
+        replicas.propose, 5, 5, lag_max_ms=30, silence_max_ms=4, may_join=anybody, leader_start=2
+    )
+    replicas.on_fetch(3, 5, 5, 1)
+    replicas.on_fetch(2, 5, 5, 6, start_offset=2)
+    assert propose(6) == {1, 2}
+    assert not replicas.have_deleted(2)
+    replicas.follow(replace(THREE, isr=(1, 2), partition_epoch=1), 6)
+    assert replicas.have_deleted(2)
+    replicas.on_fetch(3, 5, 5, 7)
+    assert propose(7) is None
+    replicas.on_fetch(3, 5, 5, 8, start_offset=2)
+    assert propose(8) == {1, 2, 3}
+    replicas.on_fetch(2, 5, 5, 9, start_offset=4)
+    assert not replicas.have_deleted(4), "the proposal may be in effect already"

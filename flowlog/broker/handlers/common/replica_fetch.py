@@ -139,7 +139,11 @@ def read_for_follower(
         raise KafkaError(ErrorCode.offset_out_of_range)
     now_ms = context.services.clock.monotonic_ms()
     partition.on_replica_fetch(
-        request.replica_id, wanted.fetch_offset, now_ms, broker_epoch=request.replica_epoch
+        request.replica_id,
+        wanted.fetch_offset,
+        now_ms,
+        broker_epoch=request.replica_epoch,
+        start_offset=wanted.log_start_offset,
     )
     row.high_watermark = partition.high_watermark
     if wanted.fetch_offset < log.log_end_offset and room_bytes > 0:
