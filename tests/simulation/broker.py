@@ -267,8 +267,7 @@ class SimulatedBroker:
 
         def lead(image: MetadataImage) -> list[PartitionChangeRecord]:
             records = (
-                lead_with_longest(image, TOPIC_ID, index, known, has_waited=False)
-                for index, known in ends.items()
+                lead_with_longest(image, TOPIC_ID, index, known) for index, known in ends.items()
             )
             return [record for record in records if record is not None]
 

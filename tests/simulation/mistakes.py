@@ -170,7 +170,7 @@ def _crashes_count_as_clean_stops() -> AbstractContextManager[Any]:
 
 
 def _last_leader_leads_after_a_crash_of_all() -> AbstractContextManager[Any]:
-    def lead_last(image: Any, topic_id: Any, index: int, ends: Any, *, has_waited: bool) -> Any:
+    def lead_last(image: Any, topic_id: Any, index: int, ends: Any) -> Any:
         last = image.topics_by_id[topic_id].partitions[index].last_known_elr[-1:]
         if not (last and last[0] in ends):
             return None

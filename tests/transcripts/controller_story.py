@@ -13,7 +13,7 @@
     move 3,1                other replicas, or `move off`
     elect                   let the first replica lead; `elect unclean`: anybody, if nobody does
     balance                 what the controller does now and then: first replicas lead again
-    longest 1:0/70,2:1/50   epoch and end of the logs of who has crashed; `waited`: for the others
+    longest 1:0/70,2:1/50   epoch and end of the logs of who has crashed
     new-controller          another node decides from now on, and has heard of nobody yet
     tick at=9000            nothing but time passes; every line may say at= in milliseconds
 
@@ -230,14 +230,14 @@ class ControllerStory:
     def do_balance(self) -> None:
         self.apply(prefer_first_replicas(self.image))
 
-    def do_longest(self, logs: str, waited: str = "") -> None:
+    def do_longest(self, logs: str) -> None:
         if not headless(self.image):
             self.events.append("nobody is asked")
         ends = {}
         for node, end in (log.split(":") for log in logs.split(",")):
             epoch, offset = end.split("/")
             ends[int(node)] = (int(epoch), int(offset))
-        record = lead_with_longest(self.image, TOPIC, 0, ends, has_waited=bool(waited))
+        record = lead_with_longest(self.image, TOPIC, 0, ends)
         self.apply([record] if record is not None else [])
 
 

@@ -180,7 +180,7 @@ class Cluster:
                     await self._end_dead_sessions(quiet)
                 for node_id in self.sessions.overdue(image, self._clock.monotonic_ms()):
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
-                await self._leader_search.look(now_ms)
+                await self._leader_search.look()
                 if time.monotonic() - balanced_s >= self._balance_s:
                     balanced_s = time.monotonic()
                     await self.controller.change(prefer_first_replicas)

@@ -1,7 +1,7 @@
 """`LeaderSearch`: when every replica of a partition has crashed, finds the one with the longest log.
 
 A machine crash may have cost each replica the end of its log. The active controller queries all
-replicas that had every committed record, and waits a while for those still offline.
+replicas that had every committed record, and waits for those still offline.
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, PartitionImage, TopicImage
-from flowlog.broker.controller.leadership import can_lead, headless, lead_with_longest
+from flowlog.broker.controller.leadership import (
+    awaited_brokers,
+    can_lead,
+    headless,
+    lead_with_longest,
+)
 from flowlog.broker.controller.records import PartitionChangeRecord
 from flowlog.broker.peers import ANY_REPLICA, Address, Peer, PeerError, Peers
 from flowlog.wire import messages
@@ -25,8 +30,6 @@ OFFSET_FOR_LEADER_EPOCH, VERSION = 23, 4
 FETCH, FETCH_VERSION = 1, 13
 BEYOND_ANY_END: Final = 2**62
 TIMEOUT_S: Final = 2.0
-WAIT_MS: Final = 60_000
-"""How long a partition stays leaderless while waiting for offline replicas."""
 
 logger = logging.getLogger(__name__)
 
@@ -43,31 +46,51 @@ class LeaderSearch:
         self._controller = controller
         self._address_of = address_of
         self._peers = Peers(f"broker-{node_id}-leader-search")
-        self._since_ms: dict[Key, float] = {}
+        self._ready: Headless = []
+        self._awaited: set[int] = set()
         self._seen_offset = -1
 
     def close(self) -> None:
         self._peers.close()
 
-    async def look(self, now_ms: float) -> None:
+    async def look(self) -> None:
         """Elect the replicas with the longest logs, if known. Raises KafkaError or StorageError."""
         image = self._controller.image
-        if self._seen_offset == image.offset and not self._since_ms:
-            return
-        self._seen_offset, found = image.offset, headless(image)
-        keys = [(topic.topic_id, partition.index) for topic, partition in found]
-        self._since_ms = {key: self._since_ms.get(key, now_ms) for key in keys}
-        if found:
-            ends = await self._ask_all(image, found)
-            await self._controller.change(lambda now: self._decide(now, ends, now_ms))
+        if self._seen_offset != image.offset:
+            self._seen_offset, self._ready = image.offset, self._find_ready(image)
+        if self._ready:
+            ends = await self._ask_all(image, self._ready)
+            await self._controller.change(lambda now: self._decide(now, ends))
+
+    def _find_ready(self, image: MetadataImage) -> Headless:
+        """The partitions that can hold their election. Logs the brokers that the others wait for."""
+        ready: Headless = []
+        waiting: dict[int, list[str]] = {}
+        for topic, partition in headless(image):
+            awaited = awaited_brokers(image, topic.name, partition)
+            for node_id in awaited:
+                waiting.setdefault(node_id, []).append(f"{topic.name}-{partition.index}")
+            if not awaited:
+                ready.append((topic, partition))
+        for node_id in waiting.keys() - self._awaited:
+            logger.warning(
+                "%d partitions, such as %s, have no leader until broker %d is back: it may have the "
+                "only copy of some records. Start it, or give up those records with: flowlog "
+                "cluster unregister %d",
+                len(waiting[node_id]),
+                waiting[node_id][0],
+                node_id,
+                node_id,
+            )
+        self._awaited = set(waiting)
+        return ready
 
     def _decide(
-        self, image: MetadataImage, ends: dict[Key, dict[int, tuple[int, int]]], now_ms: float
+        self, image: MetadataImage, ends: dict[Key, dict[int, tuple[int, int]]]
     ) -> list[PartitionChangeRecord]:
         records = []
-        for key, since_ms in self._since_ms.items():
-            has_waited = now_ms >= since_ms + WAIT_MS
-            record = lead_with_longest(image, *key, ends.get(key, {}), has_waited=has_waited)
+        for key in ends:
+            record = lead_with_longest(image, *key, ends[key])
             if record is not None:
                 name = f"{image.topic_name(key[0])}-{key[1]}"
                 logger.warning(

@@ -318,8 +318,22 @@ def headless(image: MetadataImage) -> list[tuple[TopicImage, PartitionImage]]:
         (topic, partition)
         for topic in image.topics.values()
         for partition in topic.partitions
-        if not (partition.isr or partition.elr) and len(partition.last_known_elr) > 1
+        if _is_headless(partition)
     ]
+
+
+def _is_headless(partition: PartitionImage) -> bool:
+    return not (partition.isr or partition.elr) and len(partition.last_known_elr) > 1
+
+
+def awaited_brokers(image: MetadataImage, topic: str, partition: PartitionImage) -> list[int]:
+    """The offline candidates that the election waits for: they may have the only copy of a record.
+
+    The operator ends the wait by unregistering them, or by enabling unclean elections.
+    """
+    if rules_of(image, topic).allows_unclean:
+        return []
+    return [n for n in partition.last_known_elr if n in image.brokers and not can_lead(image, n)]
 
 
 def lead_with_longest(
@@ -327,23 +341,20 @@ def lead_with_longest(
     topic_id: UUID,
     index: int,
     ends: Mapping[int, tuple[int, int]],
-    *,
-    has_waited: bool,
 ) -> PartitionChangeRecord | None:
     """Elect the replica with the longest log; None while a candidate is still missing.
 
-    `ends` maps each replica to its last epoch and log end offset. `has_waited` means that the wait
-    for offline replicas is over.
+    `ends` maps each replica to its last epoch and log end offset.
     """
-    found = {(t.topic_id, p.index): p for t, p in headless(image)}.get((topic_id, index))
-    if found is None:
+    topic = image.topics_by_id.get(topic_id)
+    if topic is None or not _is_headless(found := topic.partitions[index]):
         return None
-    here = [node for node in found.last_known_elr if node in ends and can_lead(image, node)]
-    if not here or (len(here) < len(found.last_known_elr) and not has_waited):
+    here = [node for node in found.last_known_elr if can_lead(image, node)]
+    if not here or set(here) - ends.keys() or awaited_brokers(image, topic.name, found):
         return None
     leader = max(here, key=ends.__getitem__)
     # Until the leader can commit, the others stay candidates, in case it crashes again.
-    commits_alone = rules_of(image, image.topics_by_id[topic_id].name).min_isr == 1
+    commits_alone = rules_of(image, topic.name).min_isr == 1
     return PartitionChangeRecord(
         index,
         topic_id,

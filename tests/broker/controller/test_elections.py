@@ -191,7 +191,7 @@ class Elections(RuleBasedStateMachine):
     def the_longest_log_leads(self) -> None:
         assert not self.complete, "somebody has all records"
         ends = {node: (0, node) for node in self.partition.last_known_elr}
-        record = lead_with_longest(self.image, TOPIC, 0, ends, has_waited=True)
+        record = lead_with_longest(self.image, TOPIC, 0, ends)
         if record is not None:
             self.apply([record])
             assert self.partition.recovery_state == RECOVERING

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID, uuid4
 
 import pytest
 from kio.schema.errors import ErrorCode
 from msgspec import structs
 
+from flowlog.broker.cluster.leader_search import LeaderSearch
 from flowlog.broker.controller.brokers import (
     Heartbeat,
     Registration,
     decide_heartbeat,
     decide_registration,
+    decide_unregistration,
     fence,
 )
 from flowlog.broker.controller.image import (
@@ -137,8 +140,8 @@ def test_after_a_crash_of_all_the_longest_log_leads() -> None:
     everybody_crashes(image)
     partition = image.topics["t"].partitions[0]
     assert (partition.leader, partition.isr, partition.last_known_elr) == (NO_LEADER, (), (2, 3))
-    assert lead_with_longest(image, TOPIC, 0, {3: (0, 70)}, has_waited=False) is None
-    record = lead_with_longest(image, TOPIC, 0, {3: (0, 70), 2: (0, 90)}, has_waited=False)
+    assert lead_with_longest(image, TOPIC, 0, {3: (0, 70)}) is None
+    record = lead_with_longest(image, TOPIC, 0, {3: (0, 70), 2: (0, 90)})
     assert record is not None
     apply(image, [record])
     partition = image.topics["t"].partitions[0]
@@ -146,13 +149,30 @@ def test_after_a_crash_of_all_the_longest_log_leads() -> None:
     assert headless(image) == []
 
 
-def test_a_newer_epoch_counts_more_than_a_longer_log_and_nobody_waits_for_ever() -> None:
+def test_a_newer_epoch_counts_more_than_a_longer_log() -> None:
     image = cluster(min_isr=2)
     everybody_crashes(image)
-    record = lead_with_longest(image, TOPIC, 0, {3: (1, 70), 2: (0, 90)}, has_waited=False)
+    record = lead_with_longest(image, TOPIC, 0, {3: (1, 70), 2: (0, 90)})
     assert record is not None
     assert record.leader == 3
-    record = lead_with_longest(image, TOPIC, 0, {2: (0, 90)}, has_waited=True)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("consent", ["unregister", "unclean"])
+async def test_an_offline_candidate_is_waited_for_until_the_operator_gives_it_up(
+    consent: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    image = cluster(min_isr=2)
+    everybody_crashes(image)
+    apply(image, list(fence(image, 3)))
+    assert lead_with_longest(image, TOPIC, 0, {2: (0, 90)}) is None
+    await LeaderSearch(1, Mock(image=image), lambda _: None).look()
+    assert "flowlog cluster unregister 3" in caplog.text
+    if consent == "unregister":
+        apply(image, decide_unregistration(image, node_id=3))
+    else:
+        apply(image, [ConfigRecord(2, "t", "unclean.leader.election.enable", "true")])
+    record = lead_with_longest(image, TOPIC, 0, {2: (0, 90)})
     assert record is not None
     assert record.leader == 2
 
