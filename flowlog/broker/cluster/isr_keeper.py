@@ -1,6 +1,7 @@
 """`IsrKeeper`: proposes ISR changes to the controller for the partitions this broker leads.
 
-One request at a time, with all partitions whose replicas have caught up or fallen behind.
+One request at a time, with all partitions whose replicas have caught up or fallen behind. A leader
+with a damaged log or a full disk removes itself from the ISR, so that another replica leads.
 Source: AlterPartitionManager in apache/kafka, core.
 """
 
@@ -27,11 +28,17 @@ from .active_controller import ActiveController
 
 ALTER_PARTITION, VERSION = 56, 3
 CHECK_S: Final = 0.1
+HEALTH_CHECK_MS: Final = 500
+HANDOVER_PAUSE_MS: Final = 30_000
+"""Between handovers of one partition: all disks may be full, or the controller may reject them."""
 TIMEOUT_S: Final = 10.0
 REFUSALS: Final = (ErrorCode.ineligible_replica, ErrorCode.invalid_request)
 """Definite rejections of a proposal. Other errors mean that newer metadata is on its way."""
 
 logger = logging.getLogger(__name__)
+
+Key = tuple[UUID, int]
+Proposals = dict[Key, tuple[Partition, frozenset[int]]]
 
 
 class IsrKeeper:
@@ -57,6 +64,8 @@ class IsrKeeper:
         self._broker_epoch = broker_epoch
         self._lag_max_ms = lag_max_ms
         self._silence_max_ms = silence_max_ms
+        self._health_check_ms = 0
+        self._paused_until_ms: dict[Key, int] = {}
 
     async def run(self) -> None:
         while True:
@@ -67,8 +76,28 @@ class IsrKeeper:
                 if partition.replicas is not None
                 and (isr := self._propose(partition, partition.replicas)) is not None
             }
+            proposals |= self._handovers(self._clock.monotonic_ms())
             if proposals:
                 await self._ask(proposals)
+
+    def _handovers(self, now_ms: int) -> Proposals:
+        """Proposals that hand over the partitions that this broker cannot serve in full."""
+        if now_ms < self._health_check_ms:
+            return {}
+        self._health_check_ms = now_ms + HEALTH_CHECK_MS
+        self._paused_until_ms = {k: ms for k, ms in self._paused_until_ms.items() if ms > now_ms}
+        proposals: Proposals = {}
+        for partition in self._partitions:
+            log, key = partition.log, (partition.topic_id, partition.index)
+            was_full, log.was_full = log.was_full, False
+            if partition.replicas is None or key in self._paused_until_ms:
+                continue
+            if (was_full or log.has_damage) and (isr := partition.replicas.propose_handover()):
+                reason = "the disk is full" if was_full else "the log is damaged"
+                logger.warning("%s: handing over leadership, because %s", log.name, reason)
+                self._paused_until_ms[key] = now_ms + HANDOVER_PAUSE_MS
+                proposals[key] = partition, isr
+        return proposals
 
     def _propose(self, partition: Partition, replicas: Replicas) -> frozenset[int] | None:
         isr = replicas.propose(
@@ -88,9 +117,7 @@ class IsrKeeper:
         """False if the follower restarted after catching up, because it may have lost records."""
         return can_lead(self._image, node) and self._image.brokers[node].epoch == broker_epoch
 
-    async def _ask(
-        self, proposals: dict[tuple[UUID, int], tuple[Partition, frozenset[int]]]
-    ) -> None:
+    async def _ask(self, proposals: Proposals) -> None:
         try:
             response = await self._controller.call(
                 ALTER_PARTITION, VERSION, self._request(proposals), timeout_s=TIMEOUT_S
@@ -119,14 +146,15 @@ class IsrKeeper:
                     replicas.unanswered()  # An earlier attempt may have been accepted.
                 # On success, the new ISR takes effect when it arrives in the metadata.
 
-    def _request(self, proposals: dict[tuple[UUID, int], tuple[Partition, frozenset[int]]]) -> Any:
+    def _request(self, proposals: Proposals) -> Any:
         m = messages.alter_partition.request
         topics: dict[UUID, list[Any]] = {}
         for (topic_id, index), (partition, isr) in proposals.items():
             replicas = partition.replicas
             assert replicas is not None
             epochs = {node: replicas.broker_epoch_of(node) for node in sorted(isr)}
-            epochs[self._node_id] = self._broker_epoch()
+            if self._node_id in isr:
+                epochs[self._node_id] = self._broker_epoch()
             topics.setdefault(topic_id, []).append(
                 m.PartitionData(
                     partition_index=index,

@@ -381,7 +381,11 @@ class IsrRequest(NamedTuple):
 def decide_isr(
     image: MetadataImage, topic_id: UUID, index: int, request: IsrRequest
 ) -> PartitionChangeRecord | ErrorCode | None:
-    """The record for the proposal, the error it is refused with, or None: nothing changes."""
+    """The record for the proposal, the error it is refused with, or None: nothing changes.
+
+    A leader resigns by proposing the current ISR without itself, which Kafka's controller rejects.
+    Its log may be damaged, so it does not stay an eligible leader.
+    """
     topic = image.topics_by_id.get(topic_id)
     if topic is None:
         return ErrorCode.unknown_topic_id
@@ -401,8 +405,9 @@ def decide_isr(
         return ErrorCode.invalid_update_version
     isr = [node for node, _ in request.isr]
     is_recovering = request.recovery_state == RECOVERING
+    resigns = bool(isr) and set(isr) == set(partition.isr) - {request.leader}
     if (
-        request.leader not in isr
+        (request.leader not in isr and not resigns)
         or not set(isr) <= set(partition.replicas)
         or (is_recovering and (partition.recovery_state != RECOVERING or len(isr) > 1))
     ):
@@ -417,6 +422,7 @@ def decide_isr(
         isr,
         lambda node: can_lead(image, node),
         rules_of(image, topic.name),
+        lost=(request.leader,) if resigns else (),
         is_recovered=partition.recovery_state == RECOVERING and not is_recovering,
     )
 

@@ -21,6 +21,7 @@ from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.peers import Address, Peer, PeerError, Peers
+from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
@@ -38,6 +39,8 @@ MAX_BYTES: Final = 10 * 1024 * 1024
 PARTITION_BYTES: Final = 4 * 1024 * 1024
 TIMEOUT_S: Final = 10.0
 RETRY_MS: Final = 1_000
+FULL_DISK_MS: Final = 10_000
+"""The pause on a full disk: long enough for the leader to drop this follower from the ISR."""
 SOON_MS: Final = 20
 """The first pause after an error, which doubles: a new leader may not know yet that it leads."""
 RECONNECT_S: Final = 0.2
@@ -190,8 +193,10 @@ class ReplicaFetcher:
 
     def _back_off(self, followed: Followed, error: Exception) -> None:
         followed.backoff_ms = min(2 * followed.backoff_ms or SOON_MS, RETRY_MS)
+        if isinstance(error, OSError) and error.errno in NO_SPACE:
+            followed.backoff_ms = FULL_DISK_MS
         followed.retry_ms = self._clock.monotonic_ms() + followed.backoff_ms
-        if followed.backoff_ms == RETRY_MS:
+        if followed.backoff_ms >= RETRY_MS:
             name = f"{followed.topic}-{followed.index}"
             logger.warning("replication of %s is stalled: %s", name, error, extra=RARELY)
 

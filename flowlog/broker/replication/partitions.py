@@ -287,14 +287,7 @@ class Partitions:
                 key = topic.topic_id, image.index
                 log = self.directories.get(*key)
                 if log is not None and log.has_damage and len(image.replicas) > 1:
-                    # A log with a gap would be mistaken for complete up to its end.
-                    end_offset = log.cut_at_damage()
-                    logger.error(
-                        "storage.damage: the replica of %s is intact up to offset %d, and fetches the rest from "
-                        "other brokers",
-                        self.name(*key),
-                        end_offset,
-                    )
+                    self._handle_damage(log, image)
                 if self.directories.is_given_up(*key):
                     logger.warning(
                         "storage.anew: %s is recreated empty%s",
@@ -308,6 +301,26 @@ class Partitions:
                         self._offline.add(key)
                         self.directories.report_lost(topic.name, *key)
                 self._open(topic, image)
+
+    def _handle_damage(self, log: PartitionLog, image: PartitionImage) -> None:
+        """Truncate a replica at its damage, unless it has the only copy of the later records.
+
+        A log with a gap would be mistaken for complete up to its end.
+        """
+        if self._has_other_replicas(image):
+            logger.error(
+                "storage.damage: the replica of %s is intact up to offset %d, and fetches the rest from "
+                "other brokers",
+                log.name,
+                log.cut_at_damage(),
+            )
+        else:
+            logger.error(
+                "storage.damage: the only in-sync replica of %s is damaged, and reads of the damaged "
+                "offsets fail. Start the other replicas: one that has those offsets repairs it. If "
+                "none has, stop this broker and run: flowlog log salvage DATA_DIR --execute",
+                log.name,
+            )
 
     def _recreate_replica(self, key: tuple[UUID, int]) -> None:
         """Set aside a damaged replica, so that it is recreated from other brokers."""
@@ -433,6 +446,11 @@ class Partitions:
         self._stop_leading(led)
         if followed.leader_epoch != image.leader_epoch:
             followed.close_reader()
+            # This replica cannot be elected, nor join the ISR before it has fetched in this epoch.
+            is_out_of_sync = self._node_id not in (*image.isr, *image.elr)
+            if image.leader != NO_LEADER and is_out_of_sync and followed.log.has_damage:
+                self._handle_damage(followed.log, image)
+                followed.high_watermark = min(followed.high_watermark, followed.log.log_end_offset)
         followed.leader = NO_LEADER if image.leader == self._node_id else image.leader
         followed.leader_epoch = image.leader_epoch
 

@@ -188,6 +188,13 @@ class Replicas:
         self.proposed, self._is_asked = frozenset(wanted), True
         return self.proposed
 
+    def propose_handover(self) -> frozenset[int] | None:
+        """The ISR without this leader; None if that is empty or another proposal is pending."""
+        if self.proposed is not None or len(self.isr) == 1:
+            return None
+        self.proposed, self._is_asked = self.isr - {self._me}, True
+        return self.proposed
+
     def unanswered(self) -> None:
         """The proposal's outcome is unknown: it stays pending, and is sent again."""
         self._is_asked = False

@@ -143,6 +143,8 @@ class PartitionLog:
         self.flusher = LogFlusher(self, flushed)
         self._health = environment.health
         self._free_space = environment.free_space
+        self.was_full = False
+        """A client's write was rejected for lack of space. `IsrKeeper` reads and resets this."""
         self._clean_end_offset = clean_end_offset
 
     def __repr__(self) -> str:
@@ -270,6 +272,7 @@ class PartitionLog:
             try:
                 self._free_space.take(batch.size_bytes, now_ms)
             except OSError as error:  # Full, or the whole directory is gone.
+                self.was_full = True
                 raise self.errors.translate("append to", error) from error
         base_offset = self.log_end_offset
         last_offset = base_offset + batch.last_offset_delta

@@ -26,6 +26,7 @@ from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import FetchWaiter
 from flowlog.broker.server import BrokerServer
 from flowlog.broker.share_partitions.partitions import starting_offset
+from flowlog.broker.storage.files.environment import FreeSpace
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError
 from flowlog.ports import free_ports
@@ -319,6 +320,32 @@ async def test_delete_records_wakes_fetches_and_waits_for_the_followers_checkpoi
     assert replica.log.log_start_offset == 2
     checkpoint.assert_awaited_with(replica.log)
     assert all(waiter.is_awake for waiter in waiters)
+
+
+async def test_a_leader_that_finds_damage_hands_over_and_fetches_the_records_again(
+    pair: Pair,
+) -> None:
+    await pair.fill("rotten")
+    log, topic = pair.first.partitions.find("rotten", 0).log, pair.first.metadata.topics["rotten"]
+    segment = log.segments.active
+    log.roll()
+    file = anyio.Path(segment.log.path)
+    intact = await file.read_bytes()
+    await file.write_bytes(intact[:1500] + b"?" + intact[1501:])
+    segment.checked.clear()  # As after a restart.
+    with pytest.raises(KafkaError, match="damaged"):
+        log.reader.read(1, max_bytes=10**6)
+    await until(lambda: not log.has_damage and 1 in topic.partitions[0].isr)
+    assert b"".join(batch.encoded for batch in log.reader.batches()) == intact
+
+
+async def test_a_leader_with_a_full_disk_hands_over(pair: Pair) -> None:
+    await pair.fill("full")
+    log = pair.first.partitions.find("full", 0).log
+    log._free_space = FreeSpace(log.environment.files, log.directory, floor_bytes=2**62)
+    await pair.send("full", 0)
+    assert await pair.outcomes() == [(ErrorCode.kafka_storage_error, -1)]
+    await until(lambda: pair.second.partitions.of_topic("full"))
 
 
 async def test_a_broker_that_reports_a_failed_directory_is_fenced(pair: Pair) -> None:

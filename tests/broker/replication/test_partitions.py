@@ -156,6 +156,24 @@ def test_of_a_damaged_copy_the_good_beginning_is_kept_where_others_have_the_rest
         assert log.log_end_offset == end_offset
 
 
+def test_a_damaged_replica_is_not_truncated_while_it_could_be_elected(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    broker = Broker(ME, OTHER, isr=(ME,))
+    for _ in range(3):
+        broker.write()
+    broker.damage_log()
+    log = broker.partitions.find("clicks", 0).log
+    assert log.log_end_offset == 3
+    assert "only in-sync replica of clicks-0" in caplog.text
+    for isr, elr, end_offset in (((ME, OTHER), (), 3), ((OTHER,), (ME,), 3), ((OTHER,), (), 1)):
+        broker.apply(
+            PartitionChangeRecord(0, CLICKS, leader=OTHER, isr=isr, eligible_leader_replicas=elr)
+        )
+        assert log.log_end_offset == end_offset
+    assert broker.partitions.followed[CLICKS, 0].high_watermark == 1
+
+
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_what_a_crash_has_left_of_a_deleted_topic_goes_with_the_next_start(is_lost: bool) -> None:
     """The metadata say that it is deleted, and nothing was done yet."""
