@@ -2,12 +2,14 @@
 
 We size the output buffers, so neither a length field nor a bomb (5 KB of zstd can hold 150 MB of
 zeros) can allocate more than `max_bytes`. The codec and its framing are what
-Kafka's clients exchange: gzip members, snappy in the framing of the xerial library (or bare, as
-some clients send it), LZ4 frames of independent blocks, zstd frames.
+Kafka's clients exchange: one gzip member, snappy in the framing of the xerial library (or bare, as
+some clients send it), one LZ4 frame of independent blocks, zstd frames. A second gzip member or LZ4
+frame counts as corrupt: librdkafka silently skips the former, and stalls at the latter.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterable, Iterator
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -40,6 +42,48 @@ def compress_lz4_block(block: bytes | memoryview) -> bytes:
     if len(packed) < len(block):
         return len(packed).to_bytes(4, "little") + packed
     return (len(block) | STORED_BIT).to_bytes(4, "little") + bytes(block)
+
+
+def check_single_lz4_frame(data: memoryview) -> None:
+    """Raise CorruptBatchError unless `data` is exactly one frame. Reads only the block sizes."""
+    if len(data) < len(LZ4_HEADER) or data[:4] != LZ4_HEADER[:4]:
+        raise CorruptBatchError("lz4: no frame header")
+    flags = data[4]
+    content_size, dictionary_id = 8 * bool(flags & 0x08), 4 * bool(flags & 0x01)
+    block_checksum, content_checksum = 4 * bool(flags & 0x10), 4 * bool(flags & 0x04)
+    position = len(LZ4_HEADER) + content_size + dictionary_id
+    while size := int.from_bytes(data[position : position + 4], "little"):
+        position += 4 + (size & ~STORED_BIT) + block_checksum
+    end = position + len(LZ4_END_MARK) + content_checksum
+    if end > len(data):
+        raise CorruptBatchError("lz4: the frame is cut short")
+    if end < len(data):
+        raise CorruptBatchError("lz4: bytes after the first frame")
+
+
+GZIP_CHUNK_BYTES: Final = 64 * 1024
+
+
+def decompress_gzip_chunks(data: memoryview, *, max_bytes: int) -> Iterator[bytes]:
+    """As `decompress`, in chunks. Unlike cramjam, zlib reports where the first member ends."""
+    member = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    position = size_bytes = 0
+    while not member.eof:
+        piece = data[position : position + GZIP_CHUNK_BYTES]
+        try:
+            chunk = member.decompress(piece, GZIP_CHUNK_BYTES)
+        except zlib.error as error:
+            raise CorruptBatchError(f"gzip: {error}") from None
+        if not (piece or chunk):
+            raise CorruptBatchError("gzip: the member is cut short")
+        position += len(piece) - len(member.unused_data or member.unconsumed_tail)
+        size_bytes += len(chunk)
+        if size_bytes > max_bytes:
+            raise DecompressedTooLargeError("gzip", max_bytes=max_bytes)
+        if chunk:
+            yield chunk
+    if position < len(data):
+        raise CorruptBatchError("gzip: bytes after the first member")
 
 
 SNAPPY_MAGIC: Final = b"\x82SNAPPY\x00"
@@ -219,8 +263,9 @@ def decompress(codec: Codec, data: memoryview, *, max_bytes: int) -> bytes | mem
         case Codec.SNAPPY:
             return decompress_snappy(data, max_bytes=max_bytes)
         case Codec.GZIP:
-            return _expand(codec, cramjam.gzip.decompress_into, data, max_bytes)
+            return b"".join(decompress_gzip_chunks(data, max_bytes=max_bytes))
         case Codec.LZ4:
+            check_single_lz4_frame(data)
             return _expand(codec, cramjam.lz4.decompress_into, data, max_bytes)
         case Codec.ZSTD:
             return _expand(codec, cramjam.zstd.decompress_into, data, max_bytes)

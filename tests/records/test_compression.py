@@ -84,9 +84,17 @@ def test_xerial_blocks_share_one_bound() -> None:
         decompress(Codec.SNAPPY, memoryview(framed), max_bytes=4999)
 
 
-def test_several_gzip_members_are_one_content() -> None:
-    two = compress(Codec.GZIP, b"one") + compress(Codec.GZIP, b"two")
-    assert decompress(Codec.GZIP, memoryview(two), max_bytes=6) == b"onetwo"
+@pytest.mark.parametrize("codec", [Codec.GZIP, Codec.LZ4])
+def test_a_second_gzip_member_or_lz4_frame_is_corrupt(codec: Codec) -> None:
+    two = compress(codec, b"one") + compress(codec, b"two")
+    with pytest.raises(CorruptBatchError, match="after the first"):
+        decompress(codec, memoryview(two), max_bytes=6)
+
+
+def test_an_lz4_frame_with_checksums_is_read() -> None:
+    packed = bytes(cramjam.lz4.compress(b"one"))
+    assert packed[4] & 0x14
+    assert decompress(Codec.LZ4, memoryview(packed), max_bytes=3) == b"one"
 
 
 def test_the_start_of_a_short_snappy_block_is_valid() -> None:

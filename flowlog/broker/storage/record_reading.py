@@ -67,7 +67,11 @@ def expanded(codec: Codec, data: memoryview, *, max_bytes: int) -> Chunks:
             yield bytes(data[start : start + CHUNK_BYTES])
     elif codec is Codec.SNAPPY:
         yield from compression.decompress_snappy_blocks(data, max_bytes=max_bytes)
+    elif codec is Codec.GZIP:
+        yield from compression.decompress_gzip_chunks(data, max_bytes=max_bytes)
     else:
+        if codec is Codec.LZ4:
+            compression.check_single_lz4_frame(data)
         if codec is Codec.ZSTD and _widest_window(bytes(data)) > WINDOW_MAX_BYTES:
             max_bytes = min(max_bytes, WIDE_WINDOW_CONTENT_MAX_BYTES)
         yield from _through_pipe(codec, data, max_bytes)

@@ -78,3 +78,10 @@ def test_150_mb_of_zeros_need_no_memory() -> None:
     """In a process of its own, whose greatest size so far the system knows."""
     run = subprocess.run([sys.executable, "-c", MEMORY], capture_output=True, text=True, check=True)
     assert int(run.stdout) < 16, "MiB more than before"
+
+
+@pytest.mark.parametrize("codec", [Codec.GZIP, Codec.LZ4])
+def test_a_second_gzip_member_or_lz4_frame_is_corrupt(codec: Codec) -> None:
+    two = compress(codec, DATA) + compress(codec, b"more")
+    with pytest.raises(CorruptBatchError, match="after the first"):
+        list(expanded(codec, memoryview(two), max_bytes=2 * MIB))
