@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from queue import SimpleQueue
 from typing import Any, cast
+from unittest.mock import Mock
 
 from flowlog.cli.exits import ExitCode
 from flowlog.cli.processes.children import Child, ChildExited, Events, StopRequested
@@ -101,3 +102,13 @@ def test_a_worker_that_was_killed_is_started_again() -> None:
     assert workers.supervisor.run() == 0
     assert workers.said == ["worker-0 exited with -9; restarting it in 1 s"]
     assert len(workers.children) == 2
+
+
+def test_the_controller_is_stopped_after_the_other_brokers_have_exited() -> None:
+    brokers = Mock()
+    events: Events = SimpleQueue()
+    events.put(StopRequested())
+    start = [brokers.a, brokers.b, brokers.c].__getitem__
+    Supervisor(start, 3, events, say=print, stops_first_last=True).run()
+    calls = " ".join(name for name, _, _ in brokers.mock_calls)
+    assert calls == "b.ask_to_stop c.ask_to_stop b.stop c.stop a.ask_to_stop a.stop"

@@ -56,7 +56,7 @@ def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]
             say(f"ready: {count} brokers as one cluster on {plans[0][-1].partition('@')[2]}")
 
     with stop_signals(events):
-        return Supervisor(start, count, events, say=say, on_line=tell).run()
+        return Supervisor(start, count, events, say=say, on_line=tell, stops_first_last=True).run()
 
 
 def say(text: str) -> None:

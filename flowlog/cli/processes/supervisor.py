@@ -62,8 +62,13 @@ class Supervisor:
         *,
         say: Callable[[str], None],
         on_line: Callable[[ChildLine], None] | None = None,
+        stops_first_last: bool = False,
     ) -> None:
-        """`on_line` receives the lines of children whose standard error is read."""
+        """`on_line` receives the lines of children whose standard error is read.
+
+        `stops_first_last`: the other children need the first one while they shut down.
+        """
+        self._stops_first_last = stops_first_last
         self._start = start
         self._slots = [_Slot(number) for number in range(count)]
         self._events = events
@@ -77,7 +82,11 @@ class Supervisor:
                 self._launch(slot)
             return self._serve()
         finally:
-            self._stop_all()
+            if self._stops_first_last:
+                self._stop(self._slots[1:])
+                self._stop(self._slots[:1])
+            else:
+                self._stop(self._slots)
 
     def _serve(self) -> int:
         while any(slot.child is not None or slot.due_s for slot in self._slots):
@@ -117,8 +126,8 @@ class Supervisor:
         slot.started_s = time.monotonic()
         slot.child = self._start(slot.number)
 
-    def _stop_all(self) -> None:
-        running = [slot.child for slot in self._slots if slot.child is not None]
+    def _stop(self, slots: list[_Slot]) -> None:
+        running = [slot.child for slot in slots if slot.child is not None]
         for child in running:
             child.ask_to_stop()
         for child in running:
