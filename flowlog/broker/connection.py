@@ -98,7 +98,7 @@ class Connection(asyncio.Protocol):
         self._response_bytes = 0
         self._unsent: deque[Buffer | StoredRecords] = deque()
         """The rest of a large response; the next request waits until it is sent."""
-        self._in_hand: deque[tuple[Waiting, int]] = deque()
+        self._in_progress: deque[tuple[Waiting, int]] = deque()
         """Requests that wait, with their sizes. The first is answered first."""
         self._busy = False
         """A request is waiting, a large response is being sent, or the connection has yielded."""
@@ -106,7 +106,7 @@ class Connection(asyncio.Protocol):
         self._read_paused = False
         self._turn_s = 0.0
         """How long the requests of this turn took."""
-        self._in_hand_bytes = 0
+        self._in_progress_bytes = 0
         self._counted_bytes = 0
         """Bytes that this connection has charged to `RequestMemory`."""
         self._arriving_since_ms = 0
@@ -153,7 +153,7 @@ class Connection(asyncio.Protocol):
             self._waiting
             or self._frames.pending_bytes
             or self._counted_bytes
-            or self._in_hand_bytes >= COUNTED_BYTES_MIN
+            or self._in_progress_bytes >= COUNTED_BYTES_MIN
         ):
             self._regulate_reading()
 
@@ -166,7 +166,7 @@ class Connection(asyncio.Protocol):
         self._services.slow_readers -= 1
         self.was_active = True
         if self._unsent:
-            self._send_on()
+            self._send_more()
         else:
             self._serve_waiting()
 
@@ -188,7 +188,7 @@ class Connection(asyncio.Protocol):
             self._counted_bytes = 0
         if self._arriving_since_ms:
             self._services.request_memory.leave(self._on_room)
-        for (_, _, response, _), _ in self._in_hand:
+        for (_, _, response, _), _ in self._in_progress:
             if isinstance(response, Parked):
                 response.end_wait()
         self._parked.close()
@@ -278,8 +278,8 @@ class Connection(asyncio.Protocol):
 
     def _serve_ahead(self) -> None:
         """Append the next Produce requests if all before them are appended. Raises ProtocolError."""
-        while self._waiting and 0 < len(self._in_hand) < PIPELINED_MAX:
-            (api, _, response, _), _ = self._in_hand[-1]
+        while self._waiting and 0 < len(self._in_progress) < PIPELINED_MAX:
+            (api, _, response, _), _ = self._in_progress[-1]
             next_key = int.from_bytes(self._waiting[0][:2])
             is_pipelined = api.key == next_key == PRODUCE and isinstance(response, Parked)
             if not is_pipelined or self._transport.is_closing():
@@ -312,8 +312,8 @@ class Connection(asyncio.Protocol):
     def _count(self, waiting_bytes: int) -> bool:
         """Update the charge to `RequestMemory`; return whether the client may keep sending."""
         memory = self._services.request_memory
-        there = waiting_bytes + self._in_hand_bytes + self._frames.pending_bytes
-        size = there if there >= COUNTED_BYTES_MIN else 0
+        held_bytes = waiting_bytes + self._in_progress_bytes + self._frames.pending_bytes
+        size = held_bytes if held_bytes >= COUNTED_BYTES_MIN else 0
         if size != self._counted_bytes:
             before, self._counted_bytes = self._counted_bytes, size
             memory.change(size - before)  # It may be this connection's turn now.
@@ -321,7 +321,7 @@ class Connection(asyncio.Protocol):
             return True
         self._arrived_ms = self._services.clock.monotonic_ms()
         self._arriving_since_ms = self._arriving_since_ms or self._arrived_ms
-        self._needs_room = self._needs_room or not memory.may_send_on(self._on_room)
+        self._needs_room = self._needs_room or not memory.may_keep_sending(self._on_room)
         return not self._needs_room
 
     def _on_room(self) -> None:
@@ -376,7 +376,7 @@ class Connection(asyncio.Protocol):
             return
         if hasattr(response, "__await__"):  # `inspect.isawaitable` costs three calls more
             self._begin_waiting(frame, (api, header, response, api.write))
-        elif self._in_hand:
+        elif self._in_progress:
             self._begin_waiting(frame, (api, header, _ready(response), api.write))
         else:
             self._send(header, api.write(version, response))
@@ -396,7 +396,7 @@ class Connection(asyncio.Protocol):
         if api.key not in FORWARDED or services.cluster.quorum.is_active:
             return False
         self._busy = True
-        self._in_hand_bytes = len(frame)
+        self._in_progress_bytes = len(frame)
         self._spawn(self._forward, (services.cluster, bytes(frame)))
         return True
 
@@ -409,24 +409,24 @@ class Connection(asyncio.Protocol):
             logger.info("a request for the controller was not answered: %s", error)
             answer = None
         self._busy = False
-        self._in_hand_bytes = 0
+        self._in_progress_bytes = 0
         if answer is None:
             self._transport.abort()
             return
         self._responses += (size_before(len(answer)), answer)
         self._response_bytes += len(answer)
         self._flush()
-        self._go_on()
+        self._resume()
 
     def _begin_waiting(self, frame: Buffer, waiting: Waiting) -> None:
-        self._in_hand.append((waiting, len(frame)))
-        self._in_hand_bytes += len(frame)
+        self._in_progress.append((waiting, len(frame)))
+        self._in_progress_bytes += len(frame)
         if not self._busy:
             self._wait_for_first()
 
     def _wait_for_first(self) -> None:
         self._busy = True
-        api, header, response, _ = waiting = self._in_hand[0][0]
+        api, header, response, _ = waiting = self._in_progress[0][0]
         if isinstance(response, Parked):
             self._parked.wait(response, partial(self._finish_parked, api, header, response))
         else:
@@ -458,16 +458,16 @@ class Connection(asyncio.Protocol):
 
     def _answer_waiting(self, header: RequestHeader, body: Body) -> None:
         self._busy = False
-        self._in_hand_bytes -= self._in_hand.popleft()[1]
+        self._in_progress_bytes -= self._in_progress.popleft()[1]
         self._send(header, body)
         self._flush_soon()
-        self._go_on()
+        self._resume()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Continue with the next requests, unless a large response is still being sent."""
         if self._busy:
             return
-        if self._in_hand:
+        if self._in_progress:
             self._wait_for_first()
         if self._draining and not self._busy:
             self._close()
@@ -509,13 +509,13 @@ class Connection(asyncio.Protocol):
     def _begin_turn(self) -> None:
         self._flush()
         self._busy = False
-        self._go_on()
+        self._resume()
 
-    def _send_on(self) -> None:
-        """The client took what was sent: go on with the rest, or with the next request."""
+    def _send_more(self) -> None:
+        """The socket has drained: send the rest, or serve the next request."""
         if self._unsent and not self._write_paused:
             self._write_pieces()
-            self._go_on()
+            self._resume()
 
     def _write_pieces(self) -> None:
         """Write as much as the client takes now, at most `TURN_BYTES` or one buffer more."""
@@ -524,7 +524,7 @@ class Connection(asyncio.Protocol):
             self._drop_unsent()
         while unsent and not self._write_paused:
             if written >= TURN_BYTES:
-                self._loop.call_soon(self._send_on)
+                self._loop.call_soon(self._send_more)
                 return
             try:
                 pieces = self._next_pieces()

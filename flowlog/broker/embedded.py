@@ -81,7 +81,7 @@ class Broker:
             self._bootstrap = thread.serves.result()
         except BaseException:  # also Ctrl-C while it starts
             self._thread = None
-            thread.ask_to_stop()
+            thread.request_stop()
             thread.join()
             raise
         return self
@@ -93,7 +93,7 @@ class Broker:
         """
         thread, self._thread = self._thread, None
         if thread is not None:
-            thread.ask_to_stop()
+            thread.request_stop()
             thread.join()
             thread.ended.result()
 
@@ -138,7 +138,7 @@ class Broker:
         thread, self._thread = self._thread, None
         if thread is None:
             return None
-        thread.ask_to_stop()
+        thread.request_stop()
         with anyio.CancelScope(shield=True), suppress(Exception):
             await asyncio.wrap_future(thread.ended)
         thread.join()  # which has nothing left to do
@@ -165,12 +165,12 @@ class _BrokerThread(threading.Thread):
         self._properties = properties
         self._data_dir = data_dir
         self._loop = asyncio.new_event_loop()
-        self._stop_asked = asyncio.Event()
+        self._stop_requested = asyncio.Event()
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         """Request a stop, from any thread. A starting broker finishes starting first."""
         with suppress(RuntimeError):  # It has ended, and closed its event loop.
-            self._loop.call_soon_threadsafe(self._stop_asked.set)
+            self._loop.call_soon_threadsafe(self._stop_requested.set)
 
     def run(self) -> None:
         _running.add(self)
@@ -199,7 +199,7 @@ class _BrokerThread(threading.Thread):
         config = BrokerConfig.from_properties({"log.dirs": folder, **self._properties})
         async with BrokerServer(config) as server:
             self.serves.set_result(server.bootstrap)
-            await self._stop_asked.wait()
+            await self._stop_requested.wait()
             # When its server closes, asyncio leaks sockets that it has accepted but not yet set up
             # (gh-109564 in CPython). These loop iterations let it finish setting them up.
             for _ in range(ACCEPTING_TURNS):
@@ -209,7 +209,7 @@ class _BrokerThread(threading.Thread):
 def _close_at_exit() -> None:
     """Close the brokers that the program left running."""
     for thread in tuple(_running):
-        thread.ask_to_stop()
+        thread.request_stop()
         thread.join()
 
 

@@ -85,13 +85,13 @@ def run_broker(properties: Mapping[str, str]) -> int:
 
 async def _serve(config: BrokerConfig) -> None:
     """Serve until a signal arrives, even one that arrives while waiting for other nodes."""
-    starting, asked = asyncio.current_task(), asyncio.Event()
+    starting, stop_requested = asyncio.current_task(), asyncio.Event()
 
     async def wait_for_signal() -> None:
         with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async for number in signals:
                 logger.info("stopping on %s", signal.Signals(number).name)
-                asked.set()
+                stop_requested.set()
                 if starting is not None:
                     starting.cancel()
 
@@ -101,9 +101,9 @@ async def _serve(config: BrokerConfig) -> None:
             starting = None
             collect_garbage_rarely()
             _announce(server.config, server)
-            await asked.wait()
+            await stop_requested.wait()
     except asyncio.CancelledError:
-        if not asked.is_set():
+        if not stop_requested.is_set():
             raise
     finally:
         watching.cancel()
@@ -117,7 +117,7 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
             " read, change and delete everything",
             port,
         )
-    address = address_in_words(config, host, port, here=server.bootstrap)
+    address = describe_address(config, host, port, here=server.bootstrap)
     folders = ", ".join(str(folder.absolute()) for folder in config.data_dirs)
     # A single write: a process waiting for this line may close the pipe right after it.
     sys.stderr.write(
@@ -127,7 +127,7 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
     sys.stderr.flush()
 
 
-def address_in_words(config: BrokerConfig, host: str, port: int, *, here: str) -> str:
+def describe_address(config: BrokerConfig, host: str, port: int, *, here: str) -> str:
     """Where the broker really listens, and where clients find it if that is not the same.
 
     `here` is the address for clients on this machine.

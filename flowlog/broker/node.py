@@ -453,9 +453,9 @@ class Node:
 def _expiry_time(directory: LogManager, clock: Clock) -> ExpiryTime:
     """Resume expiry time from the data folder's last use: the clock may have gone wrong since."""
     expiry, now_ms, monotonic_ms = ExpiryTime(), clock.now_ms(), clock.monotonic_ms()
-    if used_ms := directory.believed_ms(now_ms):
+    if used_ms := directory.trusted_time_ms(now_ms):
         expiry.at(now_ms=used_ms, monotonic_ms=monotonic_ms)
-    believed_ms = expiry.at(now_ms=now_ms, monotonic_ms=monotonic_ms)
-    if believed_ms != now_ms:
-        directory.note_clock_ahead(believed_ms=believed_ms, now_ms=now_ms)
+    trusted_time_ms = expiry.at(now_ms=now_ms, monotonic_ms=monotonic_ms)
+    if trusted_time_ms != now_ms:
+        directory.note_clock_ahead(trusted_time_ms=trusted_time_ms, now_ms=now_ms)
     return expiry

@@ -35,7 +35,7 @@ class RequestMemory:
     def has_waiting(self) -> bool:
         return bool(self._waiting)
 
-    def may_send_on(self, on_room: Callable[[], None]) -> bool:
+    def may_keep_sending(self, on_room: Callable[[], None]) -> bool:
         """Whether a client may send more of a large request.
 
         If not, `on_room`, which also identifies the client, is called when it can try again.

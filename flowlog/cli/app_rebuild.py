@@ -199,10 +199,10 @@ def _give_up(chosen: options.Options, rebuild: Rebuild, app: str) -> None:
 class _WorkerThread:
     """The new version's worker, in a thread of its own."""
 
-    def __init__(self, worker: Worker, asked: threading.Event) -> None:
-        """`asked`: set when the user requests a stop."""
+    def __init__(self, worker: Worker, stop_requested: threading.Event) -> None:
+        """`stop_requested`: set when the user requests a stop."""
         self._worker = worker
-        self._asked = asked
+        self._stop_requested = stop_requested
         self._stop = threading.Event()
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="flowlog-rebuild")
@@ -217,7 +217,7 @@ class _WorkerThread:
             KeyboardInterrupt: the user requested a stop.
             Exception: the error that stopped the worker.
         """
-        if self._asked.wait(seconds):
+        if self._stop_requested.wait(seconds):
             raise KeyboardInterrupt
         if self._error is not None:
             raise self._error

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.5
 IN_SYNC: Final = "min.insync.replicas"
-SAY_S: Final = 10.0
+PROGRESS_INTERVAL_S: Final = 10.0
 
 BROKER_COLUMNS = (
     Column("broker", "number"),
@@ -534,10 +534,10 @@ def _reassign(
             f"reassigning {plural(len(wanted), 'partition')}; flowlog cluster info shows them"
         )
         return
-    said_s = time.monotonic()
+    reported_s = time.monotonic()
     while left := [move for move in admin.moves() if (move.topic, move.partition) in wanted]:
-        if time.monotonic() - said_s >= SAY_S:
-            said_s = time.monotonic()
+        if time.monotonic() - reported_s >= PROGRESS_INTERVAL_S:
+            reported_s = time.monotonic()
             chosen.note(f"{len(left)} of {plural(len(wanted), 'partition')} still moving")
         time.sleep(POLL_S)
     if not admin.moves():

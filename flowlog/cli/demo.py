@@ -97,7 +97,9 @@ def _child_failed(event: ChildExited, log: IO[bytes]) -> FlowlogError:
     """The error to raise, with the child's error line or last line as the hint."""
     log.seek(0)
     lines = log.read().decode("utf-8", "replace").strip().splitlines()
-    said = next((line for line in lines if line.startswith("error[")), lines[-1] if lines else "")
+    error_line = next(
+        (line for line in lines if line.startswith("error[")), lines[-1] if lines else ""
+    )
     return FlowlogError(
-        f"the {event.name} exited with {event.exit_code}", code="DEMO_FAILED", hint=said
+        f"the {event.name} exited with {event.exit_code}", code="DEMO_FAILED", hint=error_line
     )

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 _METADATA_SLICE_S: Final = 1.0
 _RETRY_PAUSE_S: Final = 0.05
-_SAY_AFTER_S: Final = 2.0
+_REPORT_AFTER_S: Final = 2.0
 
 
 class Cluster:
@@ -75,8 +75,8 @@ class Cluster:
             raise topic_not_found(topic, topics)
         return tuple(sorted(topics[topic].partitions))
 
-    def wait(self, future: Future[T], doing: str) -> T:
-        """The future's result; `doing` completes "cannot ..." in the error.
+    def wait(self, future: Future[T], action: str) -> T:
+        """The future's result; `action` completes "cannot ..." in the error.
 
         Raises:
             ClientError: the request failed or did not finish within the time limit.
@@ -87,9 +87,9 @@ class Cluster:
             # librdkafka times the request out; the margin only guards against a lost response.
             return future.result(self.timeout_s + 5)
         except KafkaException as error:
-            raise client_error(error.args[0], doing) from None
+            raise client_error(error.args[0], action) from None
         except TimeoutError:
-            raise ClientError(f"cannot {doing}: no response", code="TIMED_OUT") from None
+            raise ClientError(f"cannot {action}: no response", code="TIMED_OUT") from None
 
     def retry(self, call: Callable[[], T]) -> T:
         """Call again while it fails with a retriable error, up to the time limit.
@@ -128,10 +128,10 @@ class Cluster:
             except KafkaException as error:
                 admin.poll(0)
                 self._raise_reported(error.args[0], final=left_s <= _METADATA_SLICE_S)
-                self._maybe_say(time.monotonic() - started)
+                self._maybe_report(time.monotonic() - started)
 
-    def _maybe_say(self, waited_s: float) -> None:
-        if self._on_wait is not None and waited_s >= _SAY_AFTER_S:
+    def _maybe_report(self, waited_s: float) -> None:
+        if self._on_wait is not None and waited_s >= _REPORT_AFTER_S:
             self._on_wait(f"waiting for {self.settings.bootstrap} to respond")
             self._on_wait = None
 

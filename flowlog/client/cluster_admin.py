@@ -273,8 +273,8 @@ class ClusterAdmin:
         check(response.error_code, "move partitions", response.error_message)
         for topic in response.responses:
             for row in topic.partitions:
-                doing = f"move {topic.name}-{row.partition_index}"
-                check(row.error_code, doing, row.error_message)
+                action = f"move {topic.name}-{row.partition_index}"
+                check(row.error_code, action, row.error_message)
 
     def elect_preferred_leaders(
         self, wanted: Collection[TopicPartition]
@@ -362,7 +362,7 @@ class ClusterAdmin:
         self._alter_settings(changes, "change the throttle")
 
     def _alter_settings(
-        self, changes: Mapping[tuple[int, str], Mapping[str, str | None]], doing: str
+        self, changes: Mapping[tuple[int, str], Mapping[str, str | None]], action: str
     ) -> None:
         """`changes`: by type and name of the resource; a value of None deletes the setting."""
         m = messages.incremental_alter_configs.request
@@ -382,7 +382,7 @@ class ClusterAdmin:
         request = m.IncrementalAlterConfigsRequest(resources=resources, validate_only=False)
         for row in self._call(ALTER_SETTINGS, (0, 1), request).responses:
             if row.error_code != ErrorCode.unknown_topic_or_partition:  # Deleted meanwhile.
-                check(row.error_code, doing, row.error_message)
+                check(row.error_code, action, row.error_message)
 
     @property
     def _timeout_ms(self) -> int:

@@ -40,21 +40,25 @@ def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
         )
     )
     try:
-        found = cluster.retry(lambda: _ask(consumer, partitions, cluster.timeout_s, group_id))
+        found = cluster.retry(
+            lambda: _fetch_committed(consumer, partitions, cluster.timeout_s, group_id)
+        )
     finally:
         consumer.close()
     return [entry for entry in found if entry.offset >= 0]
 
 
-def _ask(consumer: Any, partitions: list[Any], timeout_s: float, group_id: str) -> list[Any]:
+def _fetch_committed(
+    consumer: Any, partitions: list[Any], timeout_s: float, group_id: str
+) -> list[Any]:
     from confluent_kafka import KafkaException
 
-    doing = f"read the offsets of group {group_id!r}"
+    action = f"read the offsets of group {group_id!r}"
     try:
         found: list[Any] = consumer.committed(partitions, timeout=timeout_s)
     except KafkaException as error:
-        raise client_error(error.args[0], doing) from None
+        raise client_error(error.args[0], action) from None
     for entry in found:
         if entry.error is not None:
-            raise client_error(entry.error, doing)
+            raise client_error(entry.error, action)
     return found

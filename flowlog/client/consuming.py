@@ -85,8 +85,10 @@ class RecordReader:
         """The next offset of each partition; control records are counted as passed."""
         from confluent_kafka import TopicPartition
 
-        asked = [TopicPartition(p.topic, p.number) for p in partitions]
-        return {Partition(t.topic, t.partition): t.offset for t in self._consumer.position(asked)}
+        requested = [TopicPartition(p.topic, p.number) for p in partitions]
+        return {
+            Partition(t.topic, t.partition): t.offset for t in self._consumer.position(requested)
+        }
 
 
 def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool) -> Any:

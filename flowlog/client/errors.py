@@ -120,14 +120,14 @@ def reading_error(error: KafkaError) -> ClientError:
     return client_error(error, "read records")
 
 
-def client_error(error: KafkaError, doing: str, *, hint: str = "") -> ClientError:
-    """The error to raise; `doing` completes "cannot ...", as in "create topic 'orders'".
+def client_error(error: KafkaError, action: str, *, hint: str = "") -> ClientError:
+    """The error to raise; `action` completes "cannot ...", as in "create topic 'orders'".
 
     `hint` replaces the usual one.
     """
     reason = str(error.str()).removeprefix("Broker: ").removeprefix("Local: ")
     return ClientError(
-        f"cannot {doing}: {_one_line(reason)}",
+        f"cannot {action}: {_one_line(reason)}",
         code=code_of(error),
         hint=hint,
         retriable=error.retriable() or error.name() in _COORDINATOR_MOVES,

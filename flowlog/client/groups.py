@@ -110,17 +110,17 @@ def alter_offsets(
     entries = [
         TopicPartition(p.topic, p.number, offset, notes.get(p, "")) for p, offset in offsets.items()
     ]
-    doing = f"reset the offsets of group {group_id!r}"
+    action = f"reset the offsets of group {group_id!r}"
     futures = cluster.admin.alter_consumer_group_offsets(
         [ConsumerGroupTopicPartitions(group_id, entries)], request_timeout=cluster.timeout_s
     )
     try:
-        response = cluster.wait(futures[group_id], doing)
+        response = cluster.wait(futures[group_id], action)
     except ClientError as error:
         raise _as_group_not_empty(error, group_id) from None
     for entry in response.topic_partitions:
         if entry.error is not None:
-            raise _as_group_not_empty(client_error(entry.error, doing), group_id)
+            raise _as_group_not_empty(client_error(entry.error, action), group_id)
 
 
 def delete_group(cluster: Cluster, group_id: str) -> None:

@@ -98,7 +98,7 @@ def _offsets_request(
 ) -> Callable[[], dict[Partition, int]]:
     from confluent_kafka import TopicPartition
 
-    def ask() -> dict[Partition, int]:
+    def fetch() -> dict[Partition, int]:
         futures = cluster.admin.list_offsets(
             {TopicPartition(p.topic, p.number): spec for p, spec in specs.items()},
             request_timeout=cluster.timeout_s,
@@ -110,4 +110,4 @@ def _offsets_request(
             found[partition] = int(cluster.wait(future, f"find offsets of {partition}").offset)
         return found
 
-    return ask
+    return fetch

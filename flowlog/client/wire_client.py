@@ -39,12 +39,12 @@ RETRIABLE: Final = frozenset(
 Range = tuple[int, int]
 
 
-def check(code: int, doing: str, message: str | None = None) -> None:
-    """Raise `ClientError` if a response holds an error; `doing` completes "cannot ..."."""
+def check(code: int, action: str, message: str | None = None) -> None:
+    """Raise `ClientError` if a response holds an error; `action` completes "cannot ..."."""
     error = ErrorCode(code)
     if error is not ErrorCode.none:
         raise ClientError(
-            f"cannot {doing}: {message or error.name.replace('_', ' ')}",
+            f"cannot {action}: {message or error.name.replace('_', ' ')}",
             code=error.name.upper(),
             retriable=error in RETRIABLE,
         )

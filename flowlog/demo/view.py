@@ -192,9 +192,9 @@ class Replay:
 
 DEFAULT_SPEED: Final = 86_400.0  # a day in a second: the month in half a minute
 WAIT_S: Final = 30.0  # for the worker's start, and for its last results
-SAY_S: Final = 2.0  # after this long, print what is being waited for
+PROGRESS_INTERVAL_S: Final = 2.0  # after this long, print what is being waited for
 TURN_S: Final = 0.05
-ASK_EVERY_S: Final = 0.25
+REFRESH_INTERVAL_S: Final = 0.25
 
 
 def run(bootstrap: str, http: str, *, seconds: float | None, speed: float | None) -> int:
@@ -279,7 +279,7 @@ class Viewer:
     def _listen(self) -> None:
         self._closed.read_into(self._board, TURN_S)
         if time.monotonic() >= self._next_ask_s:
-            self._next_ask_s = time.monotonic() + ASK_EVERY_S
+            self._next_ask_s = time.monotonic() + REFRESH_INTERVAL_S
             newest_day = self._board.newest_day
             self._ask([newest_day] if newest_day else [])
 
@@ -298,7 +298,7 @@ class Viewer:
         return Progress(self._replay.time_ms, published_count, self._replay.total_count, rate)
 
 
-def wait_for(is_there: Callable[[], bool], what: str, say: Callable[[str], None]) -> None:
+def wait_for(exists: Callable[[], bool], what: str, say: Callable[[str], None]) -> None:
     """Poll until the condition is true.
 
     Raises:
@@ -306,11 +306,11 @@ def wait_for(is_there: Callable[[], bool], what: str, say: Callable[[str], None]
     """
     started_s = time.monotonic()
     has_said = False
-    while not is_there():
+    while not exists():
         waited_s = time.monotonic() - started_s
         if waited_s >= WAIT_S:
             raise FlowlogError(f"waited {WAIT_S:.0f} s for {what}", code="TIMED_OUT")
-        if waited_s >= SAY_S and not has_said:
+        if waited_s >= PROGRESS_INTERVAL_S and not has_said:
             say(f"waiting for {what}")
             has_said = True
         time.sleep(TURN_S)

@@ -169,10 +169,10 @@ def _validate_extent(view: RecordBatchView, limits: BatchLimits) -> None:
             ErrorCode.corrupt_message, f"batch length {view.batch_length} is less than a header"
         )
     size_bytes = view.size_bytes
-    there = len(view.buffer) - view.position
-    if size_bytes > there:
+    available_bytes = len(view.buffer) - view.position
+    if size_bytes > available_bytes:
         raise _invalid("no whole batch: it is cut short")
-    if size_bytes < there:
+    if size_bytes < available_bytes:
         raise _invalid("a produce request holds exactly one batch per partition")
     if size_bytes > limits.max_message_bytes:
         raise KafkaError(

@@ -218,12 +218,12 @@ class _Generator:
         results = {name: self._column(name, column) for name, column in columns.items()}
         into = self._aggregation.into
         if into is None:
-            made = "{" + ", ".join(f"{name!r}: {code}" for name, code in results.items()) + "}"
+            literal = "{" + ", ".join(f"{name!r}: {code}" for name, code in results.items()) + "}"
         else:
             _check_takes(into, columns)
             self._constants["into"] = into
-            made = "into(" + ", ".join(f"{name}={code}" for name, code in results.items()) + ")"
-        functions = self._compile(made)
+            literal = "into(" + ", ".join(f"{name}={code}" for name, code in results.items()) + ")"
+        functions = self._compile(literal)
         state = msgspec.defstruct(
             "Aggregated",
             [(name, part.type, part.default) for name, part, _ in self._parts.values()],

@@ -867,11 +867,11 @@ class App:
                 code="TYPE_UNKNOWN",
                 hint=f'annotate its result, or declare app.topic("{topic}", value=...)',
             )
-        made: Topic[Any, Any] = Topic(
+        declared: Topic[Any, Any] = Topic(
             self, topic, key_serde=node.key_serde, value_serde=node.value_serde
         )
-        self._topics[topic] = made
-        return made
+        self._topics[topic] = declared
+        return declared
 
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)

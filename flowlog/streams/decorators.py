@@ -109,7 +109,7 @@ class StreamDecorator(Generic[K, V]):
         read = read_function(function, caller_locals(1))
         name = checked_name(self._name or step_name(function), "step")
         parent = self._app._input(self._sources, read.first_type)
-        check_arguments(read, [given_by(parent)], asks_for=(Ctx, State))
+        check_arguments(read, [given_by(parent)], injectable=(Ctx, State))
         check_returns(read, wants_result=self._to is not None)
         self._check_async(read)
         node = self._step(name, read, parent)

@@ -333,7 +333,7 @@ class TableJoinDecorator(Generic[K, A, B]):
         right: StoreNode,
     ) -> ForeignKeyJoinNode:
         """Send left rows to the right table's partitions, and route the responses back."""
-        asked = SubscribeNode(
+        subscribe = SubscribeNode(
             name=f"{name}-subscription",
             key_serde=right.state_key_serde,
             value_serde=SUBSCRIPTION,
@@ -342,7 +342,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             ),
             row_serde=left.result_serde,
         )
-        left.add(asked)
+        left.add(subscribe)
         subscriptions = SubscriptionsNode(
             name=f"{name}-subscriptions",
             key_serde=left.state_key_serde,
@@ -356,7 +356,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             table=right,
             is_inner=self._options.how == "inner",
         )
-        asked.add(subscriptions)
+        subscribe.add(subscriptions)
         changes = JoinInputNode(
             name=subscriptions.name,
             key_serde=right.key_serde,
@@ -423,7 +423,7 @@ def _check_function(
         given[1] = or_none(given[1])
     if options.how == "outer":
         given[0] = or_none(given[0])
-    check_arguments(read, given, asks_for=(Ctx,) if has_context else ())
+    check_arguments(read, given, injectable=(Ctx,) if has_context else ())
     check_returns(read, wants_result=options.to is not None)
 
 

@@ -322,7 +322,7 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
         raise ConfigError(f"{handler.name} handles a timer and cannot be async", hint="use def")
     if checked_name(name, "timer") in step.timers:
         raise ConfigError(f'{step.name} has two functions for timer "{name}"', hint="rename one")
-    check_arguments(handler, [], asks_for=(Ctx, State))
+    check_arguments(handler, [], injectable=(Ctx, State))
     check_returns(handler, wants_result=False)
     own = step.function
     if handler.state_type not in (UNSET, own.state_type):
@@ -332,8 +332,8 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
             hint=f"fl.State[{shown(own.state_type)}]",
         )
     has_results = handler.result_type not in (UNSET, type(None))
-    is_alike = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
-    if has_results and not (is_alike and handler.may_give_rec <= own.may_give_rec):
+    has_same_types = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
+    if has_results and not (has_same_types and handler.may_give_rec <= own.may_give_rec):
         raise TopologyError(
             f"{handler.name} and {own.name} emit to the same stream, but their results differ in"
             " type",

@@ -145,7 +145,7 @@ class TopologyTestDriver:
             yield
         finally:
             self._waits = False
-        self._sandbox.look_for_backlogs()
+        self._sandbox.detect_backlogs()
         self._work()
 
     def read(self, topic: Topic[K, V]) -> list[Record[K, V]]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.broker.main import address_in_words, run_broker
+from flowlog.broker.main import describe_address, run_broker
 from flowlog.errors import ConfigError, FlowlogError
 
 
@@ -58,6 +58,6 @@ def test_the_ready_line_says_where_the_broker_really_listens(
 ) -> None:
     given = {"advertised.listeners": advertised} if advertised else {}
     assert (
-        address_in_words(BrokerConfig.from_properties(given), host, 9092, here="127.0.0.1:9092")
+        describe_address(BrokerConfig.from_properties(given), host, 9092, here="127.0.0.1:9092")
         == shown
     )

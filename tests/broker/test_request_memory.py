@@ -28,7 +28,7 @@ class Sender:
             self._ask()
 
     def _ask(self) -> None:
-        self._must_wait = self._must_wait or not self._memory.may_send_on(self.on_room)
+        self._must_wait = self._must_wait or not self._memory.may_keep_sending(self.on_room)
 
     def send(self) -> None:
         if self._must_wait or not self._left:
@@ -78,15 +78,15 @@ def test_one_client_at_a_time_goes_on_where_there_is_no_room() -> None:
     memory.change(LIMIT)
     called: list[str] = []
     first, second, third = (lambda name=name: called.append(name) for name in "abc")
-    assert memory.may_send_on(first)
-    assert not memory.may_send_on(second)
-    assert not memory.may_send_on(third)
-    assert memory.may_send_on(first)
+    assert memory.may_keep_sending(first)
+    assert not memory.may_keep_sending(second)
+    assert not memory.may_keep_sending(third)
+    assert memory.may_keep_sending(first)
     memory.leave(third)
     memory.leave(first)
     assert called == ["b"]
-    assert memory.may_send_on(second)
-    assert not memory.may_send_on(first)
+    assert memory.may_keep_sending(second)
+    assert not memory.may_keep_sending(first)
     memory.change(-1)
     assert called == ["b", "a"]
 
@@ -94,5 +94,5 @@ def test_one_client_at_a_time_goes_on_where_there_is_no_room() -> None:
 def test_without_a_limit_nobody_waits() -> None:
     memory = RequestMemory(-1)
     memory.change(2**40)
-    assert all(memory.may_send_on(lambda: None) for _ in range(100))
+    assert all(memory.may_keep_sending(lambda: None) for _ in range(100))
     assert not memory.has_waiting

@@ -1,4 +1,4 @@
-"""The differences between flowlog and Apache Kafka that are meant, each with its reason.
+"""The differences between flowlog and Apache Kafka that are intended, each with its reason.
 
 A difference is accepted where all three fit: the API, the name of the case (an expression), and
 `#number field`, the answer's number in the case and the field's path (an expression). The page
@@ -34,20 +34,17 @@ _UNIT = (
     "converted, with the default as a layer; Kafka shows an empty or a converted value and no layer."
 )
 _FEATURES = "metadata.version has one level, that of Kafka 4.3: nothing older is written."
-_QUORUM = (
-    "The metadata's offsets and epoch are this cluster's own; the quorum listens where its clients "
-    "come in, there is no listener for controllers."
-)
+_QUORUM = "The metadata's offsets and epoch are this cluster's own; the quorum shares the client listener."
 _MALFORMED = (
     "Records that are not compressed as their batch says are invalid records; Kafka answers with an "
     "unknown server error."
 )
 _NO_SHARE_GROUP = (
-    "Records are refused to a group that is no share group as an invalid request; Kafka answers with "
+    "A fetch for a group that is not a share group is an invalid request; Kafka answers with "
     "an unknown server error."
 )
 _NO_TOPIC_ID = (
-    "A topic id that no topic has is named in its row; Kafka answers the whole request with an "
+    "An unknown topic id gets an error in its own row; Kafka answers the whole request with an "
     "unknown server error."
 )
 
@@ -56,7 +53,7 @@ ACCEPTED: Final[tuple[Accepted, ...]] = (
         0,
         "records_that_are_refused",
         r"#[234] .*log_start_offset",
-        "The log's start is named with every invalid record; Kafka leaves it out where a request "
+        "The log start offset is returned with every invalid record; Kafka leaves it out where a request "
         "does not hold exactly one batch.",
     ),
     Accepted(0, "malformed_batches", r"#1[6-9] .*error_code", _MALFORMED),
@@ -66,15 +63,14 @@ ACCEPTED: Final[tuple[Accepted, ...]] = (
         r"#15 ",
         "Offsets that do not count up inside a batch are refused where records are read; Kafka stores "
         "them. Of more than 16 records only the first is read, unless the topic asks for more, and "
-        "none that are compressed. A consumer that cannot get past a bad one later on hears so; "
+        "none that are compressed. A consumer that cannot get past a bad one gets an error; "
         "Kafka reads all records when they come in.",
     ),
     Accepted(
         0,
         "sequences",
         "log_append_time_ms",
-        "A batch that is already there is answered without its timestamp, which is none of the "
-        "broker's where producers set it.",
+        "The response to a duplicate batch has no append time if the topic uses producers' timestamps.",
     ),
     Accepted(
         1,
@@ -97,7 +93,7 @@ ACCEPTED: Final[tuple[Accepted, ...]] = (
         18,
         "bodies_that",
         "#4 ",
-        "Text that is no UTF-8 closes the connection; Kafka reads replacement characters instead.",
+        "Invalid UTF-8 closes the connection; Kafka reads replacement characters instead.",
     ),
     Accepted(
         19,
@@ -109,7 +105,7 @@ ACCEPTED: Final[tuple[Accepted, ...]] = (
         26,
         "older_client_comes_after",
         r"#0 ",
-        "A producer that was fenced is never taken for one that asks again: Kafka gives it its "
+        "A fenced producer's request is never mistaken for a retry: Kafka gives it its "
         "successor's epoch, if that one is an older client and has just ended a transaction.",
     ),
     Accepted(
@@ -131,7 +127,7 @@ ACCEPTED: Final[tuple[Accepted, ...]] = (
         37,
         "topic_of_the_groups",
         "",
-        "Internal topics do not grow: Kafka lets them, and groups and transactions lose their state.",
+        "Partitions cannot be added to internal topics: Kafka allows it, and groups and transactions lose their state.",
     ),
     Accepted(
         44,

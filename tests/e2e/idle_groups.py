@@ -43,7 +43,7 @@ PROPERTIES: Final = {"group.initial.rebalance.delay.ms": "0"}
 FETCH, FETCH_VERSION = 1, 11
 FETCH_WAIT_MS: Final = 500
 _STABLE_WITHIN_S: Final = 120.0
-_LOOK_S: Final = 0.1
+_POLL_INTERVAL_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ async def idle(
                     tasks.start_soon(_fetch, bootstrap, topic, number)
         with anyio.fail_after(_STABLE_WITHIN_S):
             while not _settled(groups, member_count):  # noqa: ASYNC110 - many ledgers
-                await anyio.sleep(_LOOK_S)
+                await anyio.sleep(_POLL_INTERVAL_S)
         gains = sum(group.ledger.gains for group in groups)
         before_s, started_s = cpu_seconds(pid), time.monotonic()
         await anyio.sleep(seconds)

@@ -25,8 +25,8 @@ def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monkeypatch.setattr(global_tables, "LOOK_S", 0.2)
-    monkeypatch.setattr(global_tables, "SURE_AFTER_S", 0.1)
+    monkeypatch.setattr(global_tables, "POLL_INTERVAL_S", 0.2)
+    monkeypatch.setattr(global_tables, "RECHECK_AFTER_S", 0.1)
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     app = fl.App(name, partitions=1)
     rates = app.global_table(f"{name}-rates", value=int)

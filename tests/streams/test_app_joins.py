@@ -615,6 +615,6 @@ def test_a_record_whose_worker_is_away_meets_its_row_only_with_history(
             if task.stores:  # Only the joining tasks have a worker.
                 sandbox.process(task, limit=10)
         sandbox.commit()
-        sandbox.look_for_backlogs()
+        sandbox.detect_backlogs()
         sandbox.run()
         assert values(t.read_raw("out")) == [joined]

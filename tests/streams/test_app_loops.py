@@ -10,7 +10,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
 
-PEOPLE = "abcdef"
+CLIENT_THREADS = "abcdef"
 
 
 @dataclass
@@ -43,7 +43,7 @@ def market(*, by_buyer: bool = True, folds: bool = False) -> tuple[fl.App, Any, 
 
 
 def send_sale(app: fl.App, t: Any, at: int) -> None:
-    sale = Sale(PEOPLE[at // 10 % 6], PEOPLE[at // 10 % 5], at)
+    sale = Sale(CLIENT_THREADS[at // 10 % 6], CLIENT_THREADS[at // 10 % 5], at)
     t.send(app.topics["sales"], sale, key=sale.buyer, timestamp=at)
 
 
@@ -65,7 +65,7 @@ def test_both_joins_meet_the_row_as_of_the_records_time(
         t.commit()
         with t.backlog():
             for number, row in enumerate(rows):
-                for key in PEOPLE:
+                for key in CLIENT_THREADS:
                     t.send(app.topics["people"], row, key=key, timestamp=number * 100)
             for at in range(0, 500, 10):
                 send_sale(app, t, at)

@@ -65,7 +65,7 @@ def test_a_key_that_has_not_changed_for_long_is_gone_everywhere(
     amounts = app.topic("amounts", value=int)
     questions = app.topic("questions", value=int)
     answers = app.topic("answers", value=int)
-    handed_on = app.topic("handed-on", value=int)
+    emitted_before = app.topic("handed-on", value=int)
 
     @app.table(amounts, ttl=TTL_MS)
     def sums(total: int, amount: int) -> int:
@@ -75,7 +75,7 @@ def test_a_key_that_has_not_changed_for_long_is_gone_everywhere(
     def answer(question: int, total: int | None) -> int:
         return -1 if total is None else total
 
-    sums.to(handed_on)
+    sums.to(emitted_before)
     model, expected = Model(), []
     readers: dict[Any, Any] = {}
     changelog: dict[Any, Any] = {}
@@ -93,7 +93,7 @@ def test_a_key_that_has_not_changed_for_long_is_gone_everywhere(
                         total = model.look(key, time_ms)
                         expected.append(-1 if total is None else total)
             assert dict(t.table(sums).items()) == model.values()
-            for record in t.read(handed_on):
+            for record in t.read(emitted_before):
                 readers[record.key] = record.value
             assert {k: v for k, v in readers.items() if v is not None} == model.values()
             for row in t.read_raw("shop-sums-changelog"):

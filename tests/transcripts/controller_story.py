@@ -134,13 +134,16 @@ class ControllerStory:
 
     def pass_time(self, now_ms: int) -> None:
         """Who runs is heard every two seconds; who was silent for too long is fenced."""
-        for heard_ms in (*range(self.now_ms, now_ms, 2_000), now_ms):
-            self.now_ms = heard_ms
+        for last_contact_ms in (*range(self.now_ms, now_ms, 2_000), now_ms):
+            self.now_ms = last_contact_ms
             for node_id in self.running:
-                self.sessions.touch(node_id, heard_ms)
-            quiet = set(self.sessions.quiet(self.image, heard_ms, QUIET_MS))
-            for node_id in (*(quiet & self.exited), *self.sessions.overdue(self.image, heard_ms)):
-                self.events.append(f"{node_id}: gone at {heard_ms}")
+                self.sessions.touch(node_id, last_contact_ms)
+            quiet = set(self.sessions.quiet(self.image, last_contact_ms, QUIET_MS))
+            for node_id in (
+                *(quiet & self.exited),
+                *self.sessions.overdue(self.image, last_contact_ms),
+            ):
+                self.events.append(f"{node_id}: gone at {last_contact_ms}")
                 self.apply(fence(self.image, node_id))
 
     def do_tick(self) -> None:

@@ -32,8 +32,8 @@ def logger_names() -> list[str]:
     """The loggers that can be changed: the root and flowlog's own, as far as they are in use."""
     ours = [
         name
-        for name, made in logging.root.manager.loggerDict.items()
-        if isinstance(made, logging.Logger) and (name == OURS or name.startswith(f"{OURS}."))
+        for name, instance in logging.root.manager.loggerDict.items()
+        if isinstance(instance, logging.Logger) and (name == OURS or name.startswith(f"{OURS}."))
     ]
     return [ROOT, *sorted(ours)]
 

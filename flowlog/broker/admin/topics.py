@@ -296,13 +296,13 @@ def new_partition(
     image: MetadataImage, topic_id: UUID, index: int, nodes: tuple[int, ...]
 ) -> PartitionRecord:
     """The record of a new partition on these brokers; the first available one is the leader."""
-    there = tuple(node for node in nodes if can_lead(image, node)) or nodes
+    live = tuple(node for node in nodes if can_lead(image, node)) or nodes
     return PartitionRecord(
         partition_id=index,
         topic_id=topic_id,
         replicas=nodes,
-        isr=there,
-        leader=there[0],
+        isr=live,
+        leader=live[0],
         leader_epoch=0,
         directories=tuple(
             image.brokers[node].new_directory if node in image.brokers else UNASSIGNED_DIRECTORY

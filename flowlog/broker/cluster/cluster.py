@@ -44,12 +44,12 @@ from .controller import ClusterController
 from .isr_keeper import IsrKeeper
 from .leader_search import LeaderSearch
 from .membership import Membership
-from .principals import ANYBODY, NODE
+from .principals import ANONYMOUS, NODE
 from .voter_changes import VoterChanges
 
 ALLOCATE_IDS, ALLOCATE_IDS_VERSION = 67, 0
 ENVELOPE, ENVELOPE_VERSION = 58, 0
-LOOK_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 STORAGE_CHECK_S: Final = 0.5
 PROBE_S: Final = 0.2
 QUIET_MS: Final = 1_500
@@ -85,7 +85,7 @@ class Cluster:
         if not config.boolean("auto.leader.rebalance.enable"):
             self._balance_s = float("inf")
         self._min_isr = str(config.integer(MIN_ISR))
-        self._asking = ActiveController(quorum, "forwarding")
+        self._forwarding = ActiveController(quorum, "forwarding")
         self._heartbeats = ActiveController(quorum, "heartbeat")
         self._proposals = ActiveController(quorum, "alter-partition")
         self.membership = Membership(
@@ -154,8 +154,8 @@ class Cluster:
                 tasks.start_soon(self._monitor_brokers)
                 tasks.start_soon(self._stop_on_storage_failure)
         finally:
-            for asking in (self._asking, self._heartbeats, self._proposals):
-                asking.close()
+            for connection in (self._forwarding, self._heartbeats, self._proposals):
+                connection.close()
             self._leader_search.close()
             self.voter_changes.close()
 
@@ -165,7 +165,7 @@ class Cluster:
         """Fence brokers that miss heartbeats, and rebalance leaders periodically."""
         led_epoch, balanced_s = -1, time.monotonic()
         while True:
-            await anyio.sleep(LOOK_S)
+            await anyio.sleep(POLL_INTERVAL_S)
             if not self.quorum.is_active:
                 continue
             image, now_ms = self.controller.image, self._clock.monotonic_ms()
@@ -180,7 +180,7 @@ class Cluster:
                     await self._end_dead_sessions(quiet)
                 for node_id in self.sessions.overdue(image, self._clock.monotonic_ms()):
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
-                await self._leader_search.look()
+                await self._leader_search.elect_leaders()
                 if time.monotonic() - balanced_s >= self._balance_s:
                     balanced_s = time.monotonic()
                     await self.controller.change(prefer_first_replicas)
@@ -243,7 +243,7 @@ class Cluster:
         request = messages.allocate_producer_ids.AllocateProducerIdsRequest(
             broker_id=self.quorum.node_id, broker_epoch=self.membership.epoch
         )
-        response = await self._asking.call(
+        response = await self._forwarding.call(
             ALLOCATE_IDS, ALLOCATE_IDS_VERSION, request, timeout_s=TIMEOUT_S
         )
         if response.error_code:
@@ -251,7 +251,7 @@ class Cluster:
         start = response.producer_id_start
         return range(start, start + response.producer_id_len)
 
-    async def ask(self, api_key: int, version: int, request: Any) -> Any:
+    async def call_controller(self, api_key: int, version: int, request: Any) -> Any:
         """Send this broker's own request to the active controller. Raises KafkaError."""
         header = _header.pack(api_key, version, 0, -1) + b"\0" * is_flexible(api_key, version)
         data = header + codec.write_request(api_key, version, request)
@@ -261,7 +261,7 @@ class Cluster:
         start = 5 if is_flexible(api_key, version) else 4
         return codec.read_response(api_key, version, memoryview(answer)[start:])
 
-    async def forward(self, request: bytes, *, principal: bytes = ANYBODY) -> bytes | None:
+    async def forward(self, request: bytes, *, principal: bytes = ANONYMOUS) -> bytes | None:
         """Forward a request, header included, to the active controller; return the response.
 
         None means the client must retry with another version. Raises KafkaError if no controller
@@ -271,7 +271,7 @@ class Cluster:
         envelope = m.EnvelopeRequest(
             request_data=request, request_principal=principal, client_host_address=LOOPBACK
         )
-        response: Any = await self._asking.call(
+        response: Any = await self._forwarding.call(
             ENVELOPE, ENVELOPE_VERSION, envelope, timeout_s=TIMEOUT_S
         )
         if response.error_code or response.response_data is None:

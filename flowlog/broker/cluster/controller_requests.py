@@ -29,16 +29,18 @@ class ClusterTopics(TopicAdmin):
         self._cluster = cluster
 
     async def create(
-        self, wishes: Sequence[NewTopic], *, validate_only: bool = False
+        self, new_topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[CreatedTopic | KafkaError]:
         if self._cluster.quorum.is_active:
-            return await super().create(wishes, validate_only=validate_only)
+            return await super().create(new_topics, validate_only=validate_only)
         try:
-            response = await self._cluster.ask(CREATE_TOPICS, VERSION, _request(wishes))
+            response = await self._cluster.call_controller(
+                CREATE_TOPICS, VERSION, _request(new_topics)
+            )
         except KafkaError as error:
-            return [error] * len(wishes)
+            return [error] * len(new_topics)
         rows = {row.name: row for row in response.topics}
-        outcomes = [_outcome(rows.get(wish.name)) for wish in wishes]
+        outcomes = [_outcome(rows.get(topic.name)) for topic in new_topics]
         await self._wait_until_seen([o.name for o in outcomes if isinstance(o, CreatedTopic)])
         return outcomes
 
@@ -50,21 +52,21 @@ class ClusterTopics(TopicAdmin):
                 await self._cluster.quorum.wait_changed(0.1)
 
 
-def _request(wishes: Sequence[NewTopic]) -> Any:
+def _request(new_topics: Sequence[NewTopic]) -> Any:
     m = messages.create_topics.request
     return m.CreateTopicsRequest(
         topics=tuple(
             m.CreatableTopic(
-                name=wish.name,
-                num_partitions=wish.partition_count,
-                replication_factor=wish.replication_factor,
+                name=topic.name,
+                num_partitions=topic.partition_count,
+                replication_factor=topic.replication_factor,
                 assignments=(),
                 configs=tuple(
                     m.CreatableTopicConfig(name=name, value=value)
-                    for name, value in wish.configs.items()
+                    for name, value in topic.configs.items()
                 ),
             )
-            for wish in wishes
+            for topic in new_topics
         ),
         timeout_ms=TIMEOUT_MS,
     )

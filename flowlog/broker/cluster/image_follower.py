@@ -39,7 +39,7 @@ class ImageFollower:
             image.offset = batch.next_offset
             self._last_timestamp_ms = batch.max_timestamp_ms
             if applied:
-                await self._controller.tell(applied)
+                await self._controller.notify(applied)
 
     async def load(self, snapshot: Snapshot) -> None:
         """Load a snapshot. It has no per-record offsets, so all records get its last offset."""
@@ -50,7 +50,7 @@ class ImageFollower:
         image.offset = snapshot.id.end_offset
         image.kraft_version = snapshot.kraft_version
         self._last_timestamp_ms = snapshot.last_timestamp_ms
-        await self._controller.tell(applied)
+        await self._controller.notify(applied)
 
     def snapshot(self, snapshot_id: SnapshotId) -> Snapshot | None:
         """The image as it is now; None in the middle of a metadata transaction."""

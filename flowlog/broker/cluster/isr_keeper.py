@@ -78,7 +78,7 @@ class IsrKeeper:
             }
             proposals |= self._handovers(self._clock.monotonic_ms())
             if proposals:
-                await self._ask(proposals)
+                await self._send(proposals)
 
     def _handovers(self, now_ms: int) -> Proposals:
         """Proposals that hand over the partitions that this broker cannot serve in full."""
@@ -117,7 +117,7 @@ class IsrKeeper:
         """False if the follower restarted after catching up, because it may have lost records."""
         return can_lead(self._image, node) and self._image.brokers[node].epoch == broker_epoch
 
-    async def _ask(self, proposals: Proposals) -> None:
+    async def _send(self, proposals: Proposals) -> None:
         try:
             response = await self._controller.call(
                 ALTER_PARTITION, VERSION, self._request(proposals), timeout_s=TIMEOUT_S

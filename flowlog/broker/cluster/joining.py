@@ -104,7 +104,7 @@ async def _query_any_node(servers: Iterable[str], identity: Mapping[str, str]) -
             for text in addresses:
                 endpoint = Endpoint.parse(text)
                 try:
-                    return await _ask(peers, Address(endpoint.host, endpoint.port))
+                    return await _describe_cluster(peers, Address(endpoint.host, endpoint.port))
                 except PeerError as error:
                     logger.info("%s", error)
             if remembered:
@@ -115,7 +115,7 @@ async def _query_any_node(servers: Iterable[str], identity: Mapping[str, str]) -
         peers.close()
 
 
-async def _ask(peers: Peers, address: Address) -> dict[str, str]:
+async def _describe_cluster(peers: Peers, address: Address) -> dict[str, str]:
     """Query a node for the cluster's id and voters."""
     peer = peers.at(address)
     served: Any = await peer.call(
@@ -125,8 +125,8 @@ async def _ask(peers: Peers, address: Address) -> dict[str, str]:
     cluster: Any = await peer.call(DESCRIBE_CLUSTER, 0, who, timeout_s=ANSWER_S)
     m = messages.describe_quorum.request
     topic = m.TopicData(topic_name=TOPIC, partitions=(m.PartitionData(partition_index=0),))
-    question = m.DescribeQuorumRequest(topics=(topic,))
-    quorum: Any = await peer.call(DESCRIBE_QUORUM, 2, question, timeout_s=ANSWER_S)
+    quorum_request = m.DescribeQuorumRequest(topics=(topic,))
+    quorum: Any = await peer.call(DESCRIBE_QUORUM, 2, quorum_request, timeout_s=ANSWER_S)
     row = quorum.topics[0].partitions[0] if quorum.topics else None
     if row is None or row.error_code:
         raise PeerError(f"{address} does not know the voters yet")

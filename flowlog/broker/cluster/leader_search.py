@@ -38,7 +38,7 @@ Headless = list[tuple[TopicImage, PartitionImage]]
 
 
 class LeaderSearch:
-    """`look` is called every so often while this node is the active controller."""
+    """`elect_leaders` is called every so often while this node is the active controller."""
 
     def __init__(
         self, node_id: int, controller: Controller, address_of: Callable[[int], Address | None]
@@ -53,13 +53,13 @@ class LeaderSearch:
     def close(self) -> None:
         self._peers.close()
 
-    async def look(self) -> None:
+    async def elect_leaders(self) -> None:
         """Elect the replicas with the longest logs, if known. Raises KafkaError or StorageError."""
         image = self._controller.image
         if self._seen_offset != image.offset:
             self._seen_offset, self._ready = image.offset, self._find_ready(image)
         if self._ready:
-            ends = await self._ask_all(image, self._ready)
+            ends = await self._query_all(image, self._ready)
             await self._controller.change(lambda now: self._decide(now, ends))
 
     def _find_ready(self, image: MetadataImage) -> Headless:
@@ -103,23 +103,23 @@ class LeaderSearch:
                 records.append(record)
         return records
 
-    async def _ask_all(
+    async def _query_all(
         self, image: MetadataImage, found: Headless
     ) -> dict[Key, dict[int, tuple[int, int]]]:
         ends: dict[Key, dict[int, tuple[int, int]]] = {}
 
-        async def ask(node_id: int) -> None:
+        async def query(node_id: int) -> None:
             own = [(t, p) for t, p in found if node_id in p.last_known_elr]
-            for key, end in (await self._ask(node_id, own)).items():
+            for key, end in (await self._query(node_id, own)).items():
                 ends.setdefault(key, {})[node_id] = end
 
         async with anyio.create_task_group() as tasks:
             for node_id in {node for _, partition in found for node in partition.last_known_elr}:
                 if can_lead(image, node_id):
-                    tasks.start_soon(ask, node_id)
+                    tasks.start_soon(query, node_id)
         return ends
 
-    async def _ask(
+    async def _query(
         self, node_id: int, own: Collection[tuple[TopicImage, PartitionImage]]
     ) -> dict[Key, tuple[int, int]]:
         """Query a broker for the last epoch and log end offset of its replicas."""
@@ -173,14 +173,14 @@ async def ends_by_fetch(peer: Peer, epochs: dict[Key, int]) -> dict[Key, tuple[i
         response = await peer.call(
             FETCH, FETCH_VERSION, _fetch_request(epochs), timeout_s=TIMEOUT_S
         )
-        asked, epochs = epochs, {}
+        queried, epochs = epochs, {}
         for topic in response.responses:
             for row in topic.partitions:
                 key = topic.topic_id, row.partition_index
                 if row.diverging_epoch.end_offset >= 0:
                     ends[key] = row.diverging_epoch.epoch, row.diverging_epoch.end_offset
-                elif row.error_code == ErrorCode.offset_out_of_range and asked[key] > 0:
-                    epochs[key] = asked[key] - 1
+                elif row.error_code == ErrorCode.offset_out_of_range and queried[key] > 0:
+                    epochs[key] = queried[key] - 1
                 elif row.error_code == ErrorCode.offset_out_of_range:
                     ends[key] = -1, 0  # The log is empty.
     return ends

@@ -70,7 +70,7 @@ class ClusterShareStates:
     async def initialize(
         self, key: SharePartitionKey, *, state_epoch: int, start_offset: int
     ) -> None:
-        await self._ask(
+        await self._request(
             key,
             lambda persister: persister.initialize(
                 key, state_epoch=state_epoch, start_offset=start_offset
@@ -78,22 +78,22 @@ class ClusterShareStates:
         )
 
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
-        return await self._ask(
+        return await self._request(
             key, lambda persister: persister.read(key, leader_epoch=leader_epoch)
         )
 
     async def write(self, key: SharePartitionKey, update: ShareStateUpdate) -> None:
-        await self._ask(key, lambda persister: persister.write(key, update))
+        await self._request(key, lambda persister: persister.write(key, update))
 
     async def delete(self, key: SharePartitionKey) -> None:
-        await self._ask(key, lambda persister: persister.delete(key))
+        await self._request(key, lambda persister: persister.delete(key))
 
     async def summary(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareStateSummary:
-        return await self._ask(
+        return await self._request(
             key, lambda persister: persister.summary(key, leader_epoch=leader_epoch)
         )
 
-    async def _ask(
+    async def _request(
         self, key: SharePartitionKey, operation: Callable[[SharePersister], Awaitable[R]]
     ) -> R:
         until_s, pause_s = anyio.current_time() + GIVE_UP_S, PAUSE_S
@@ -185,10 +185,10 @@ class RemoteShareStates:
     async def initialize(
         self, key: SharePartitionKey, *, state_epoch: int, start_offset: int
     ) -> None:
-        await self._ask(INITIALIZE, key, state_epoch=state_epoch, start_offset=start_offset)
+        await self._request(INITIALIZE, key, state_epoch=state_epoch, start_offset=start_offset)
 
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
-        row = await self._ask(READ, key, leader_epoch=leader_epoch)
+        row = await self._request(READ, key, leader_epoch=leader_epoch)
         batches = tuple(
             StateBatch(b.first_offset, b.last_offset, b.delivery_state, b.delivery_count)
             for b in row.state_batches
@@ -197,7 +197,7 @@ class RemoteShareStates:
 
     async def write(self, key: SharePartitionKey, update: ShareStateUpdate) -> None:
         batch = messages.write_share_group_state.request.StateBatch
-        await self._ask(
+        await self._request(
             WRITE,
             key,
             state_epoch=update.state_epoch,
@@ -208,15 +208,15 @@ class RemoteShareStates:
         )
 
     async def delete(self, key: SharePartitionKey) -> None:
-        await self._ask(DELETE, key)
+        await self._request(DELETE, key)
 
     async def summary(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareStateSummary:
-        row = await self._ask(SUMMARY, key, leader_epoch=leader_epoch)
+        row = await self._request(SUMMARY, key, leader_epoch=leader_epoch)
         return ShareStateSummary(
             row.state_epoch, row.leader_epoch, row.start_offset, row.delivery_complete_count
         )
 
-    async def _ask(self, api: StateApi, key: SharePartitionKey, **fields: Any) -> Any:
+    async def _request(self, api: StateApi, key: SharePartitionKey, **fields: Any) -> Any:
         """Return the partition's row of the response, or raise its error as a KafkaError."""
         row = getattr(messages, api.message).request.PartitionData(
             partition=key.partition, **fields

@@ -29,7 +29,7 @@ from .active_controller import ActiveController
 
 API_VERSIONS, UPDATE_RAFT_VOTER = 18, 82
 ANSWER_S: Final = 2.0
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 
 logger = logging.getLogger(__name__)
 
@@ -109,7 +109,7 @@ class VoterChanges:
     async def run(self) -> None:
         """Keep this node's address in the voter set up to date."""
         while True:
-            await anyio.sleep(LOOK_S)
+            await anyio.sleep(POLL_INTERVAL_S)
             voter = self._corrected_entry()
             if voter is None:
                 continue
@@ -117,7 +117,7 @@ class VoterChanges:
                 if self._quorum.is_active:
                     await self.update(voter)
                 else:
-                    await self._ask_leader(voter)
+                    await self._send_to_leader(voter)
             except (KafkaError, StorageError) as error:
                 logger.info(
                     "the voter set has an old address for this node: %s", error, extra=RARELY
@@ -132,7 +132,7 @@ class VoterChanges:
                 return None if right == voter else right
         return None
 
-    async def _ask_leader(self, voter: Voter) -> None:
+    async def _send_to_leader(self, voter: Voter) -> None:
         m = messages.update_raft_voter.request
         request = m.UpdateRaftVoterRequest(
             cluster_id=self._quorum.cluster_id,

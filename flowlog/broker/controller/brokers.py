@@ -70,7 +70,7 @@ class BrokerSessions:
 
     def __init__(self, session_ms: int = SESSION_MS) -> None:
         self._session_ms = session_ms
-        self._heard_ms: dict[int, float] = {}
+        self._last_contact_ms: dict[int, float] = {}
 
     def begin(self, image: MetadataImage, now_ms: float, *, predecessor: int = -1) -> None:
         """Start fresh sessions when this node becomes the active controller.
@@ -78,27 +78,27 @@ class BrokerSessions:
         The previous controller gets a shorter session: its silence is the usual cause of an
         election.
         """
-        self._heard_ms = {broker.node_id: now_ms for broker in image.live_brokers()}
-        if predecessor in self._heard_ms:
-            self._heard_ms[predecessor] -= 0.6 * self._session_ms
+        self._last_contact_ms = {broker.node_id: now_ms for broker in image.live_brokers()}
+        if predecessor in self._last_contact_ms:
+            self._last_contact_ms[predecessor] -= 0.6 * self._session_ms
 
     def touch(self, node_id: int, now_ms: float) -> None:
-        self._heard_ms[node_id] = now_ms
+        self._last_contact_ms[node_id] = now_ms
 
     def end(self, node_id: int) -> None:
         """End the session of a broker that has stopped."""
-        self._heard_ms.pop(node_id, None)
+        self._last_contact_ms.pop(node_id, None)
 
     def is_live(self, node_id: int, now_ms: float) -> bool:
-        heard_ms = self._heard_ms.get(node_id)
-        return heard_ms is not None and now_ms < heard_ms + self._session_ms
+        last_contact_ms = self._last_contact_ms.get(node_id)
+        return last_contact_ms is not None and now_ms < last_contact_ms + self._session_ms
 
     def quiet(self, image: MetadataImage, now_ms: float, for_ms: float) -> list[int]:
         """Unfenced brokers that have missed a heartbeat, and may have died."""
         return [
             broker.node_id
             for broker in image.live_brokers()
-            if now_ms >= self._heard_ms.get(broker.node_id, 0) + for_ms
+            if now_ms >= self._last_contact_ms.get(broker.node_id, 0) + for_ms
         ]
 
     def overdue(self, image: MetadataImage, now_ms: float) -> list[int]:
@@ -111,7 +111,7 @@ class BrokerSessions:
 
 
 def decide_registration(
-    image: MetadataImage, wish: Registration, *, is_live: bool
+    image: MetadataImage, registration: Registration, *, is_live: bool
 ) -> list[MetadataRecord]:
     """The records that register a broker; its epoch is the offset of the first of them.
 
@@ -123,56 +123,58 @@ def decide_registration(
     """
     if METADATA_VERSION not in image.features:
         raise KafkaError(ErrorCode.not_controller, "the cluster's features are not finalized yet")
-    _check_registration(image, wish)
-    before = image.brokers.get(wish.node_id)
-    is_same = before is not None and before.incarnation_id == wish.incarnation_id
+    _check_registration(image, registration)
+    before = image.brokers.get(registration.node_id)
+    is_same = before is not None and before.incarnation_id == registration.incarnation_id
     # Directories are locked, so a broker with the same ones is a dead process's next incarnation.
-    is_next = before is not None and set(before.directories) == set(wish.directories)
+    is_next = before is not None and set(before.directories) == set(registration.directories)
     if before is not None and not is_same and is_live and not is_next:
         raise KafkaError(
             ErrorCode.duplicate_broker_registration,
-            f"another process is registered as broker {wish.node_id}; it may have stopped a moment ago",
+            f"another process is registered as broker {registration.node_id}; it may have stopped a moment ago",
         )
     records: list[MetadataRecord] = []
     if not is_same:
-        is_unclean = before is None or wish.previous_epoch != before.epoch
-        is_emptied = before is None or not set(before.directories) & set(wish.directories)
-        records += leave_all(image, wish.node_id, is_unclean=is_unclean, is_emptied=is_emptied)
+        is_unclean = before is None or registration.previous_epoch != before.epoch
+        is_emptied = before is None or not set(before.directories) & set(registration.directories)
+        records += leave_all(
+            image, registration.node_id, is_unclean=is_unclean, is_emptied=is_emptied
+        )
     amended = before if is_same else None
     records.append(
         RegisterBrokerRecord(
-            broker_id=wish.node_id,
-            incarnation_id=wish.incarnation_id,
+            broker_id=registration.node_id,
+            incarnation_id=registration.incarnation_id,
             broker_epoch=amended.epoch if amended else image.offset,
-            end_points=wish.endpoints,
-            features=wish.features,
-            rack=wish.rack,
+            end_points=registration.endpoints,
+            features=registration.features,
+            rack=registration.rack,
             fenced=amended is None or amended.is_fenced,
             in_controlled_shutdown=amended is not None and amended.is_in_controlled_shutdown,
-            log_dirs=tuple(sorted(wish.directories)),
+            log_dirs=tuple(sorted(registration.directories)),
         )
     )
     return records
 
 
-def _check_registration(image: MetadataImage, wish: Registration) -> None:
-    directories = wish.directories
+def _check_registration(image: MetadataImage, registration: Registration) -> None:
+    directories = registration.directories
     if (
         not directories
         or len(set(directories)) != len(directories)
         or any(directory.int < RESERVED_DIRECTORIES for directory in directories)
-        or not wish.endpoints
+        or not registration.endpoints
     ):
         raise KafkaError(
             ErrorCode.invalid_registration, "a broker needs an address and log directories with ids"
         )
     for other in image.brokers.values():
-        if other.node_id != wish.node_id and set(other.directories) & set(directories):
+        if other.node_id != registration.node_id and set(other.directories) & set(directories):
             raise KafkaError(
                 ErrorCode.invalid_registration,
-                f"a log directory of broker {wish.node_id} belongs to broker {other.node_id}",
+                f"a log directory of broker {registration.node_id} belongs to broker {other.node_id}",
             )
-    ranges = {feature.name: feature for feature in wish.features}
+    ranges = {feature.name: feature for feature in registration.features}
     if METADATA_VERSION not in ranges:
         raise KafkaError(ErrorCode.invalid_registration, f"{METADATA_VERSION} is not supported")
     for name in (*image.features, KRAFT_VERSION):
@@ -180,7 +182,7 @@ def _check_registration(image: MetadataImage, wish: Registration) -> None:
         if wanted and (given is None or not given.min_level <= wanted <= given.max_level):
             raise KafkaError(
                 ErrorCode.unsupported_version,
-                f"the cluster has {name}={wanted}, which broker {wish.node_id} does not support",
+                f"the cluster has {name}={wanted}, which broker {registration.node_id} does not support",
             )
 
 

@@ -86,12 +86,12 @@ class Controller:
             if error.errno not in NO_SPACE or not self._make_room():
                 raise
             await self._log.append(records)
-        await self.tell([one for record in records for one in self.image.apply(record)])
+        await self.notify([one for record in records for one in self.image.apply(record)])
 
     def _check_active(self) -> None:
         """Raises KafkaError NOT_CONTROLLER if another node writes the metadata."""
 
-    async def tell(self, applied: Sequence[MetadataRecord]) -> None:
+    async def notify(self, applied: Sequence[MetadataRecord]) -> None:
         """Notify the listeners of applied records."""
         for listener in self._listeners:
             await listener(applied)

@@ -66,7 +66,7 @@ NO_LEADER: Final = -1
 MIGRATING_DIRECTORY: Final = UUID(int=0)
 """The directory of replicas created before directories had ids."""
 UNASSIGNED_DIRECTORY: Final = UUID(int=1)
-"""The broker has several directories, and has not said yet which one it took."""
+"""The broker has several directories, and has not reported yet which one it chose."""
 FENCE: Final = 1
 UNFENCE: Final = -1
 

@@ -157,8 +157,8 @@ def _elect(
         if leader != NO_LEADER:
             in_sync, elr = (leader,), tuple(node for node in elr if node != leader)
     if leader == NO_LEADER:
-        hopes = () if in_sync or elr else last_known
-        leader = _choose_unclean(replicas, hopes, may_lead, rules)
+        candidates = () if in_sync or elr else last_known
+        leader = _choose_unclean(replicas, candidates, may_lead, rules)
         if leader != NO_LEADER:
             in_sync, elr, recovery = (leader,), (), RECOVERING
     if leader == NO_LEADER and not in_sync and partition.leader != NO_LEADER:

@@ -22,7 +22,7 @@ class ProducerIds:
         self._clock = clock
         self._controller = controller
         self._node_id = node_id
-        self._one_taker = anyio.Lock()
+        self._allocation_lock = anyio.Lock()
         self._block = range(0)
 
     def take(self) -> int | None:
@@ -35,7 +35,7 @@ class ProducerIds:
 
     async def refill(self) -> None:
         """Get a new block if needed; other callers may use it up before this one resumes."""
-        async with self._one_taker:
+        async with self._allocation_lock:
             if not self._block:
                 await self._take_block()
 

@@ -97,7 +97,7 @@ class RegisterBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
 
 
 class UnregisterBrokerRecord(MetadataRecord, frozen=True):
-    """A broker is gone for good."""
+    """A broker is removed permanently."""
 
     broker_id: Int32
     broker_epoch: Int64

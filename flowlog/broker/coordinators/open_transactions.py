@@ -42,9 +42,9 @@ async def abort_open_transactions(
     for transactional_id, transaction in coordinator.list_transactions(Filters()):
         producer_id, state = transaction.producer_id, transaction.state
         is_hanging = not transaction.partitions.issuperset(open_in.get(producer_id, ()))
-        is_doubtful = is_hanging or not (only_hanging or state.is_idle)
-        may_abort[producer_id] = is_doubtful and state is not TransactionState.PREPARE_COMMIT
-        if is_doubtful and not state.is_ending:
+        is_suspect = is_hanging or not (only_hanging or state.is_idle)
+        may_abort[producer_id] = is_suspect and state is not TransactionState.PREPARE_COMMIT
+        if is_suspect and not state.is_ending:
             logger.warning("transactions.lost: aborting the transaction of %s", transactional_id)
             fence = Initialize(transactional_id, coordinator.config.max_timeout_ms)
             await result_of(coordinator.initialize(fence))

@@ -115,8 +115,8 @@ class ModernDraft(Generic[M, A, Own]):
 
     def put_target_epoch(self, epoch: int) -> None:
         """Record `epoch` as the epoch of the target assignment."""
-        made = TargetEpoch(epoch, self.now.wall_ms)
-        self.add(TargetEpochRecord(self.group.kind, self.group_id, made))
+        target_epoch = TargetEpoch(epoch, self.now.wall_ms)
+        self.add(TargetEpochRecord(self.group.kind, self.group_id, target_epoch))
 
     def raise_epoch(self, reason: str) -> None:
         """Begin a rebalance: the target is recomputed, by the next heartbeat at the latest."""

@@ -85,7 +85,10 @@ def fetch(
         return FetchedOffsets(ErrorCode.none, topics, unstable)
     return FetchedOffsets(
         ErrorCode.none,
-        {asked.topic: _of_topic(asked, found.get(asked.topic, NO_OFFSETS)) for asked in wanted},
+        {
+            requested.topic: _of_topic(requested, found.get(requested.topic, NO_OFFSETS))
+            for requested in wanted
+        },
         unstable,
     )
 

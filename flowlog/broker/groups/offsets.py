@@ -203,7 +203,7 @@ def missing_group_error(commit: CommitRequest) -> ErrorCode:
     """Whether a commit may create its group: only if it has no generation id."""
     if commit.generation_id < 0:
         return ErrorCode.none
-    if commit.hears_of_missing_groups:
+    if commit.supports_group_not_found:
         return ErrorCode.group_id_not_found
     return ErrorCode.illegal_generation
 

@@ -42,7 +42,7 @@ class Join(NamedTuple):
 
 
 class JoinedMember(NamedTuple):
-    """What the leader is told of each member."""
+    """A member's metadata, as sent to the group leader."""
 
     member_id: str
     group_instance_id: str | None
@@ -126,7 +126,7 @@ class CommitRequest(NamedTuple):
     generation_id: int
     rows: tuple[CommitRow, ...]
     retention_ms: int = NO_RETENTION  # clients of version 2 to 4 may set it
-    hears_of_missing_groups: bool = True  # version 9 and later, which know member epochs as well
+    supports_group_not_found: bool = True  # version 9 and later, which know member epochs as well
     producer: RecordProducer | None = None  # TxnOffsetCommit: in whose transaction
 
     @property

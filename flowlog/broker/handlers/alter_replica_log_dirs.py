@@ -48,5 +48,5 @@ def _outcome(path: str, topic: str, index: int, context: RequestContext) -> Erro
     partition = context.services.partitions.of_topic(topic).get(index)
     if partition is None:
         return ErrorCode.unknown_topic_or_partition
-    is_there = directories.path_of(partition.log) == str(Path(path))
-    return ErrorCode.none if is_there else ErrorCode.operation_not_attempted
+    exists = directories.path_of(partition.log) == str(Path(path))
+    return ErrorCode.none if exists else ErrorCode.operation_not_attempted

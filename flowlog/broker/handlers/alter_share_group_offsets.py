@@ -40,16 +40,18 @@ async def handle(request: Any, context: RequestContext) -> Any:
             error_code=altered.error, error_message=altered.message or message_for(altered.error)
         )
     return m.AlterShareGroupOffsetsResponse(
-        responses=tuple(_topic(asked, altered, context) for asked in wanted)
+        responses=tuple(_topic(requested, altered, context) for requested in wanted)
     )
 
 
-def _topic(asked: TopicOffsets, altered: Altered, context: RequestContext) -> Any:
+def _topic(requested: TopicOffsets, altered: Altered, context: RequestContext) -> Any:
     m = messages.alter_share_group_offsets
-    topic = context.services.metadata.topic(asked.topic)
-    rows = ((partition, altered.rows[asked.topic, partition]) for partition in asked.offsets)
+    topic = context.services.metadata.topic(requested.topic)
+    rows = (
+        (partition, altered.rows[requested.topic, partition]) for partition in requested.offsets
+    )
     return m.AlterShareGroupOffsetsResponseTopic(
-        topic_name=asked.topic,
+        topic_name=requested.topic,
         topic_id=None if topic is None else topic.topic_id,
         partitions=tuple(
             m.AlterShareGroupOffsetsResponsePartition(

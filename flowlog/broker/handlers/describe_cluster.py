@@ -19,7 +19,7 @@ API_KEY: Final = 60
 VERSIONS: Final = (0, 2)
 BROKERS: Final = 1
 CONTROLLERS: Final = 2
-NOT_ASKED: Final = -(2**31)
+NOT_REQUESTED: Final = -(2**31)
 
 
 def handle(request: Any, context: RequestContext) -> Any:
@@ -41,7 +41,7 @@ def handle(request: Any, context: RequestContext) -> Any:
         endpoint_type=BROKERS,
         cluster_authorized_operations=CLUSTER_OPERATIONS
         if request.include_cluster_authorized_operations
-        else NOT_ASKED,
+        else NOT_REQUESTED,
         brokers=tuple(_brokers(context, with_fenced=request.include_fenced_brokers)),
     )
 

@@ -44,7 +44,7 @@ async def _group(group: Any, context: RequestContext) -> Any:
     try:
         if not share_enabled(context):
             raise KafkaError(ErrorCode.unsupported_version)
-        asked, unknown = _asked(group, context)
+        requested, unknown = _requested(group, context)
     except KafkaError as error:
         return m.DescribeShareGroupOffsetsResponseGroup(
             group_id=group.group_id,
@@ -53,31 +53,31 @@ async def _group(group: Any, context: RequestContext) -> Any:
         )
     keys = [
         SharePartitionKey(group.group_id, topic_id, partition)
-        for topic_id, partitions in asked.items()
+        for topic_id, partitions in requested.items()
         for partition in partitions
     ]
     summaries = await services.groups.share.summaries(keys)
-    rows = [_topic(group.group_id, t, asked[t], summaries, context) for t in asked]
+    rows = [_topic(group.group_id, t, requested[t], summaries, context) for t in requested]
     return m.DescribeShareGroupOffsetsResponseGroup(
         group_id=group.group_id, topics=(*rows, *unknown)
     )
 
 
-def _asked(group: Any, context: RequestContext) -> tuple[dict[UUID, list[int]], list[Any]]:
+def _requested(group: Any, context: RequestContext) -> tuple[dict[UUID, list[int]], list[Any]]:
     """The partitions to describe by topic, and the response rows for topics that do not exist."""
     if group.topics is None:
         ready = context.services.groups.share.initialized_partitions(group.group_id)
         known = context.services.metadata.topics_by_id
         return {t: sorted(ps) for t, ps in ready.items() if t in known}, []
-    asked: dict[UUID, list[int]] = {}
+    requested: dict[UUID, list[int]] = {}
     unknown: list[Any] = []
     for wanted in group.topics:
         topic = context.services.metadata.topic(wanted.topic_name)
         if topic is None:
             unknown.append(_unknown(wanted))
         else:
-            asked[topic.topic_id] = list(wanted.partitions)
-    return asked, unknown
+            requested[topic.topic_id] = list(wanted.partitions)
+    return requested, unknown
 
 
 def _unknown(wanted: Any) -> Any:

@@ -58,7 +58,7 @@ def _read(row: Any, replica_id: int, max_bytes: int, context: RequestContext) ->
         error = ErrorCode.snapshot_not_found
     else:
         replica = Key(replica_id, row.replica_directory_id)
-        quorum.machine.hear(replica, context.services.clock.monotonic_ms())
+        quorum.machine.note_alive(replica, context.services.clock.monotonic_ms())
         encoded = quorum.snapshots.read(snapshot_id)
         is_inside = 0 <= row.position < len(encoded)
         error = ErrorCode.none if is_inside else ErrorCode.position_out_of_range

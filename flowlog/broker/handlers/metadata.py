@@ -24,7 +24,7 @@ from flowlog.wire import messages
 API_KEY: Final = 3
 VERSIONS: Final = (0, 13)
 BY_ID_SINCE: Final = 12
-NOT_ASKED: Final = -(2**31)
+NOT_REQUESTED: Final = -(2**31)
 
 
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
@@ -90,20 +90,20 @@ def _answer(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
         controller_id=context.controller_id,
         cluster_authorized_operations=CLUSTER_OPERATIONS
         if request.include_cluster_authorized_operations
-        else NOT_ASKED,
+        else NOT_REQUESTED,
         topics=tuple(_topics(request, context, refused)),
     )
 
 
 def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]) -> list[Any]:
     image = context.services.metadata
-    asked = request.topics
-    operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NOT_ASKED
-    if asked is None or (context.version == 0 and not asked):
+    requested = request.topics
+    operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NOT_REQUESTED
+    if requested is None or (context.version == 0 and not requested):
         return [_topic_row(topic, operations) for topic in image.topics.values()]
     rows = []
     # Deduplicate: some topics have thousands of partitions.
-    for wanted in {(topic.topic_id, topic.name): topic for topic in asked}.values():
+    for wanted in {(topic.topic_id, topic.name): topic for topic in requested}.values():
         if wanted.topic_id is not None:
             topic = image.topics_by_id.get(wanted.topic_id)
             error = ErrorCode.unknown_topic_id

@@ -48,7 +48,7 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
         generation_id=request.generation_id_or_member_epoch,
         rows=rows,
         retention_ms=request.retention_time_ms,
-        hears_of_missing_groups=context.version >= MISSING_GROUPS_SINCE,
+        supports_group_not_found=context.version >= MISSING_GROUPS_SINCE,
     )
 
     def render(result: CommitResult) -> Any:

@@ -53,7 +53,9 @@ def _handle_single(request: Any, context: RequestContext) -> Any | Awaitable[Any
         topics = fetched.topics
         row_error = ErrorCode.none
         if fetched.error is not ErrorCode.none and context.version < WHOLE_ERROR_SINCE:
-            topics = {asked.topic: dict.fromkeys(asked.partitions) for asked in wanted or ()}
+            topics = {
+                requested.topic: dict.fromkeys(requested.partitions) for requested in wanted or ()
+            }
             row_error = fetched.error
         return m.OffsetFetchResponse(
             error_code=fetched.error,

@@ -123,7 +123,7 @@ async def _handle_transactional(
                 partition = _find(topic, index, request, context)
                 if records is not None:
                     verifier.add((topic.name or topic.topic_id, index), partition, records)
-    admissions = await verifier.ask(transactional_id)
+    admissions = await verifier.verify(transactional_id)
     uncommitted: list[Appended] = []
     deferred: list[Deferred] = []
     results = [

@@ -96,8 +96,8 @@ async def _fetch(request: Any, context: RequestContext, session: ShareSession) -
     elif not request.is_renew_ack:
         rows = await ShareFetch(context.services.shares, session, _wanted(request, context)).run()
         if request.share_session_epoch == INITIAL_EPOCH:
-            told = {row.partition for row in rows}
-            rows = [*rows, *(SharedRecords(p) for p in session.partitions() if p not in told)]
+            included = {row.partition for row in rows}
+            rows = [*rows, *(SharedRecords(p) for p in session.partitions() if p not in included)]
     return _response(request, context, rows, outcomes)
 
 

@@ -114,7 +114,7 @@ async def _commit(
         group_instance_id=request.group_instance_id,
         generation_id=request.generation_id,
         rows=rows,
-        hears_of_missing_groups=False,
+        supports_group_not_found=False,
         producer=RecordProducer(request.producer_id, request.producer_epoch),
     )
     return await result_of(context.services.groups.commit_offsets(commit))

@@ -79,16 +79,16 @@ class Housekeeping:
                 tasks.start_soon(self._every, max(idle_ms // 10, 100), self._close_idle)
 
     async def _every(self, interval_ms: int, duty: Callable[[], Awaitable[None]]) -> None:
-        said = ""
+        last_logged = ""
         while True:
             await anyio.sleep(interval_ms / 1000)
             try:
                 await duty()
-                said = ""
+                last_logged = ""
             except (OSError, KafkaError) as error:
-                if str(error) != said:  # A full disk stays full for a while.
+                if str(error) != last_logged:  # A full disk stays full for a while.
                     logger.error("%s: %s", getattr(duty, "__name__", "housekeeping"), error)
-                said = str(error)
+                last_logged = str(error)
 
     async def _expiry_ms(self) -> int:
         """The time used for expiry; logs once when it departs from the wall clock."""
@@ -104,7 +104,7 @@ class Housekeeping:
                 (now_ms - expiry_ms) / HOUR_MS,
             )
             note = partial(
-                self._node.directory.note_clock_ahead, believed_ms=expiry_ms, now_ms=now_ms
+                self._node.directory.note_clock_ahead, trusted_time_ms=expiry_ms, now_ms=now_ms
             )
             await to_thread.run_sync(note)
         return expiry_ms

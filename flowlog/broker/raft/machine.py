@@ -179,7 +179,7 @@ class Progress:
     offset: int = -1
     fetched_ms: float = NEVER
     caught_up_ms: float = NEVER
-    told_ms: float = NEVER
+    notified_ms: float = NEVER
 
 
 class RaftMachine:
@@ -216,9 +216,9 @@ class RaftMachine:
         self._votes: set[int] = set()
         self._refusals: set[int] = set()
         self._has_fetched = False
-        self._heard: set[int] = set()
+        self._responded: set[int] = set()
         """New node only: voters that reported their epoch, none of them newer than this node's."""
-        self._asked_ms = NEVER
+        self._requested_ms = NEVER
         self._since_ms = now_ms
         self._begin(now_ms)
 
@@ -229,7 +229,7 @@ class RaftMachine:
             self._enter(Role.FOLLOWER, now_ms)
         elif self.state.voted == self.me and self._may_be_candidate:
             self._enter(Role.CANDIDATE, now_ms)
-            self._ask_for_votes(is_pre_vote=False)
+            self._request_votes(is_pre_vote=False)
         else:
             self._enter(Role.UNATTACHED, now_ms)
         if self.is_alone:
@@ -293,7 +293,7 @@ class RaftMachine:
         return self._deadline_ms if self._may_be_candidate else float("inf")
 
     def on_timer(self, now_ms: float) -> None:
-        """Do what is due."""
+        """Handle expired timers."""
         if self.role is Role.LEADER:
             if self._is_removed or now_ms >= self._resign_deadline_ms():
                 self._resign(now_ms)
@@ -345,7 +345,7 @@ class RaftMachine:
         """Start a pre-vote, so that a node that cannot win does not disrupt the quorum."""
         self._enter(Role.PROSPECTIVE, now_ms)
         self._votes = {self.me.node_id}
-        self._ask_for_votes(is_pre_vote=True)
+        self._request_votes(is_pre_vote=True)
 
     def _become_candidate(self, now_ms: float) -> None:
         """Be a candidate in a new epoch."""
@@ -356,7 +356,7 @@ class RaftMachine:
         if self._vote_count >= self._majority:
             self._lead(now_ms)
         else:
-            self._ask_for_votes(is_pre_vote=False)
+            self._request_votes(is_pre_vote=False)
 
     @property
     def _pre_votes_needed(self) -> int:
@@ -372,7 +372,7 @@ class RaftMachine:
     def _vote_count(self) -> int:
         return len(self._votes & self.voters.keys())
 
-    def _ask_for_votes(self, *, is_pre_vote: bool) -> None:
+    def _request_votes(self, *, is_pre_vote: bool) -> None:
         self._votes.add(self.me.node_id)
         end = self._log.end()
         for key in self._other_voters():
@@ -426,9 +426,9 @@ class RaftMachine:
             self._follow(answer.epoch, answer.leader_id, now_ms)
             return
         if answer.error in (ErrorCode.none, ErrorCode.fenced_leader_epoch):
-            self._heard.add(node_id)
-        asked_as = Role.PROSPECTIVE if vote.is_pre_vote else Role.CANDIDATE
-        if self.role is not asked_as or vote.epoch != self.epoch or node_id not in self.voters:
+            self._responded.add(node_id)
+        expected_role = Role.PROSPECTIVE if vote.is_pre_vote else Role.CANDIDATE
+        if self.role is not expected_role or vote.epoch != self.epoch or node_id not in self.voters:
             return
         if answer.is_granted:
             self._votes.add(node_id)
@@ -455,7 +455,7 @@ class RaftMachine:
 
     def _resign_deadline_ms(self) -> float:
         """When this leader must resign, unless a majority fetches before then."""
-        heard = sorted(
+        contacts_ms = sorted(
             (
                 max(self._since_ms, self._progress_of(key).fetched_ms)
                 for key in self._other_voters()
@@ -465,7 +465,7 @@ class RaftMachine:
         needed = self._majority - (1 if self.is_voter else 0)
         if needed == 0:
             return float("inf")
-        return heard[needed - 1] + self._timeouts.check_quorum_ms
+        return contacts_ms[needed - 1] + self._timeouts.check_quorum_ms
 
     def _progress_of(self, key: Key) -> Progress:
         return self.progress.setdefault(key, Progress())
@@ -474,13 +474,13 @@ class RaftMachine:
         """Send BeginEpoch to voters that have not fetched for a while."""
         for key in self._other_voters():
             if now_ms >= self._silent_until_ms(key):
-                self._progress_of(key).told_ms = now_ms
+                self._progress_of(key).notified_ms = now_ms
                 self.outbox.append((key.node_id, BeginEpoch(self.me.node_id, self.epoch)))
 
     def _silent_until_ms(self, key: Key) -> float:
         """When the voter's next BeginEpoch is due; one that fetches already knows the leader."""
         progress = self._progress_of(key)
-        return max(progress.told_ms, progress.fetched_ms) + self._timeouts.begin_epoch_ms
+        return max(progress.notified_ms, progress.fetched_ms) + self._timeouts.begin_epoch_ms
 
     def resign(self, now_ms: float) -> None:
         """Resign as leader before a shutdown."""
@@ -544,7 +544,7 @@ class RaftMachine:
         self.advance()
         return FetchAnswer(ErrorCode.none)
 
-    def hear(self, replica: Key, now_ms: float) -> None:
+    def note_alive(self, replica: Key, now_ms: float) -> None:
         """Note a snapshot fetch: the replica is alive, but has no records yet."""
         self._progress_of(self.as_listed(replica)).fetched_ms = now_ms
 
@@ -565,8 +565,8 @@ class RaftMachine:
 
     def on_fetched(self, answer: Answer, now_ms: float) -> bool:
         """Handle a fetch response; return whether to apply it to the log."""
-        is_news = (answer.epoch, answer.leader_id) != (self.epoch, self.leader_id)
-        if answer.error is not ErrorCode.none and not is_news:
+        has_changed = (answer.epoch, answer.leader_id) != (self.epoch, self.leader_id)
+        if answer.error is not ErrorCode.none and not has_changed:
             return False  # No sign that the leader still leads: an election continues.
         self._follow(answer.epoch, answer.leader_id, now_ms)
         if (
@@ -577,9 +577,9 @@ class RaftMachine:
             return False
         self._has_fetched = True
         self._deadline_ms = now_ms + self._timeouts.fetch_ms + self._stagger_ms()
-        if self.state.is_new and now_ms >= self._asked_ms + self._timeouts.election_ms:
-            self._asked_ms = now_ms
-            self._ask_for_votes(is_pre_vote=True)  # To learn the voters' epochs.
+        if self.state.is_new and now_ms >= self._requested_ms + self._timeouts.election_ms:
+            self._requested_ms = now_ms
+            self._request_votes(is_pre_vote=True)  # To learn the voters' epochs.
         return True
 
     def on_leader_gone(self, node_id: int, now_ms: float) -> None:
@@ -603,7 +603,7 @@ class RaftMachine:
             self.state.is_new
             and end.epoch == self.epoch
             and end.offset >= high_watermark
-            and self._heard >= {key.node_id for key in self._other_voters()}
+            and self._responded >= {key.node_id for key in self._other_voters()}
         ):
             self._clear_is_new()
         high_watermark = min(high_watermark, end.offset)

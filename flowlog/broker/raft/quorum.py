@@ -418,7 +418,7 @@ class Quorum:
         if address is None or node_id == self.node_id:  # Our own id, with a lost directory.
             return
         try:
-            answer = await self._ask(self._peers.at(address), node_id, message)
+            answer = await self._call(self._peers.at(address), node_id, message)
         except PeerError as error:
             logger.debug("%s to node %d: %s", type(message).__name__, node_id, error)
             return
@@ -428,7 +428,7 @@ class Quorum:
             self.machine.on_answer(answer, self._now_ms())
         self._settle()
 
-    async def _ask(self, peer: Peer, node_id: int, message: Message) -> Answer:
+    async def _call(self, peer: Peer, node_id: int, message: Message) -> Answer:
         here = self.leader_address if self.machine.is_leader else None
         api_key, version, request = _request(self.cluster_id, node_id, message, here)
         response = await peer.call(api_key, version, request, timeout_s=REQUEST_S)
@@ -652,25 +652,25 @@ class Quorum:
         replica = Key(request.replica_id, wanted.replica_directory_id)
         if wanted.current_leader_epoch == self.machine.epoch and self._needs_snapshot(position):
             assert self.snapshots.newest is not None
-            self.machine.hear(replica, self._now_ms())
+            self.machine.note_alive(replica, self._now_ms())
             row = FetchPartitionResult(wanted.index, snapshot_id=self.snapshots.newest)
             row.current_leader = self.machine.leader_id, self.machine.epoch
             row.high_watermark = self.machine.high_watermark
             row.log_start_offset = self.log.log_start_offset
             return row
         while True:
-            told = self.machine.on_fetch(
+            outcome = self.machine.on_fetch(
                 replica, wanted.current_leader_epoch, position, self._now_ms()
             )
             self._settle()
-            row = FetchPartitionResult(wanted.index, told.error)
+            row = FetchPartitionResult(wanted.index, outcome.error)
             row.current_leader = self.machine.leader_id, self.machine.epoch
-            if told.error is not ErrorCode.none:
+            if outcome.error is not ErrorCode.none:
                 return row
             row.high_watermark = self.machine.high_watermark
             row.log_start_offset = self.log.log_start_offset
-            if told.diverging is not None:
-                row.diverging_epoch = told.diverging
+            if outcome.diverging is not None:
+                row.diverging_epoch = outcome.diverging
                 return row
             has_more = wanted.fetch_offset < self.log.log_end_offset
             if has_more:

@@ -91,9 +91,9 @@ class Pattern:
         is_word = bool(WORD & bit)
         here = self._closure(state, at_end=False, before_word=is_word)
         steps = (self._steps[i] for i in here)
-        there = frozenset(s.then for s in steps if isinstance(s, Read) and s.mask & bit)
-        following = self._transitions[key] = (there, False, is_word)
-        self._cached_positions += 1 + len(there)
+        reached = frozenset(s.then for s in steps if isinstance(s, Read) and s.mask & bit)
+        following = self._transitions[key] = (reached, False, is_word)
+        self._cached_positions += 1 + len(reached)
         return following
 
     def _closure(self, state: State, *, at_end: bool, before_word: bool) -> set[int]:
@@ -221,7 +221,7 @@ class MatchingTopics:
         self._pattern = pattern
         self._names: frozenset[str] = frozenset()  # the names of the last complete pass
         self._matching: frozenset[str] = frozenset()
-        self._looked_at: set[str] = set()  # names checked since that pass
+        self._checked_names: set[str] = set()  # names checked since that pass
         self._found: set[str] = set()
 
     def among(self, names: frozenset[str], budget: StepBudget) -> frozenset[str] | None:
@@ -232,15 +232,15 @@ class MatchingTopics:
             return None
         pattern = cached_pattern(self._pattern)
         budget.left -= pattern.size * COMPILING_COST
-        for name in names - self._names - self._looked_at:
+        for name in names - self._names - self._checked_names:
             if budget.left <= 0:
                 return None
             before = pattern.steps_taken
             if pattern.matches(name):
                 self._found.add(name)
-            self._looked_at.add(name)
+            self._checked_names.add(name)
             budget.left -= pattern.steps_taken - before
         self._matching = names & (self._matching | self._found)
         self._names = names
-        self._looked_at, self._found = set(), set()
+        self._checked_names, self._found = set(), set()
         return self._matching

@@ -34,7 +34,7 @@ _NOTHING: Final[_SentOffsets] = (-1, -1, -1)
 class FetchSession:
     """The partitions of one client, in the order in which they are read."""
 
-    __slots__ = ("_told", "_wanted", "epoch", "last_used_ms", "session_id", "uses_topic_ids")
+    __slots__ = ("_sent", "_wanted", "epoch", "last_used_ms", "session_id", "uses_topic_ids")
 
     def __init__(self, session_id: int, request: FetchRequest, now_ms: int) -> None:
         self.session_id = session_id
@@ -42,7 +42,7 @@ class FetchSession:
         self.last_used_ms = now_ms
         self.uses_topic_ids = uses_topic_ids(request)
         self._wanted: dict[TopicKey, dict[int, FetchPartition]] = {}
-        self._told: dict[tuple[TopicKey, int], _SentOffsets] = {}
+        self._sent: dict[tuple[TopicKey, int], _SentOffsets] = {}
         self.update(request)
 
     def __len__(self) -> int:
@@ -64,7 +64,7 @@ class FetchSession:
             rows = self._wanted.get(key, {})
             for index in forgotten.partitions:
                 rows.pop(index, None)
-                self._told.pop((key, index), None)
+                self._sent.pop((key, index), None)
             if not rows:
                 self._wanted.pop(key, None)
 
@@ -92,16 +92,16 @@ class FetchSession:
         return changed
 
     def _has_changed(self, key: TopicKey, row: FetchPartitionResult) -> bool:
-        told = (row.high_watermark, row.last_stable_offset, row.log_start_offset)
+        offsets = (row.high_watermark, row.last_stable_offset, row.log_start_offset)
         is_error = (
             row.error_code != 0
             or row.diverging_epoch is not None
             or row.preferred_read_replica != NO_REPLICA
         )
-        before = self._told.get((key, row.index), _NOTHING)
+        before = self._sent.get((key, row.index), _NOTHING)
         # Always send the partition after an error: the client may have reset it.
-        self._told[key, row.index] = _NOTHING if is_error else told
-        return is_error or bool(row.records) or told != before
+        self._sent[key, row.index] = _NOTHING if is_error else offsets
+        return is_error or bool(row.records) or offsets != before
 
     def _read_later(self, key: TopicKey, indexes: Sequence[int]) -> None:
         if not indexes or key not in self._wanted:

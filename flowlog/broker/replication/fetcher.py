@@ -272,17 +272,17 @@ class ReplicaFetcher:
     async def _handle_out_of_range(self, peer: Peer, followed: Followed) -> None:
         """Recover when the replica ends after the leader's log end or before its log start."""
         log = followed.log
-        latest = await self._ask_offset(peer, followed, LATEST)
+        latest = await self._list_offset(peer, followed, LATEST)
         if latest < log.log_end_offset:
             followed.truncate_to(latest)
             return
-        earliest = await self._ask_offset(peer, followed, EARLIEST)
+        earliest = await self._list_offset(peer, followed, EARLIEST)
         logger.info("%s is reset to its leader's log start offset %d", log.name, earliest)
         log.truncate_fully_and_start_at(earliest)
         followed.high_watermark = earliest
         followed.close_reader()
 
-    async def _ask_offset(self, peer: Peer, followed: Followed, timestamp: int) -> int:
+    async def _list_offset(self, peer: Peer, followed: Followed, timestamp: int) -> int:
         m = messages.list_offsets.request
         partition = m.ListOffsetsPartition(
             partition_index=followed.index,

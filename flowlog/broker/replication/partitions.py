@@ -275,8 +275,8 @@ class Partitions:
         A crash between a metadata record and its work on disk leaves partitions without a log.
         """
         for key in self.directories.strays():
-            is_there = self.directories.has(*key) or self.directories.is_lost(*key)
-            if self._is_known(*key) and not is_there:
+            exists = self.directories.has(*key) or self.directories.is_lost(*key)
+            if self._is_known(*key) and not exists:
                 name = self.name(*key)
                 logger.warning(
                     "storage.stray: the topic of %s is known again; its log is served", name

@@ -43,7 +43,7 @@ class Replicas:
 
     __slots__ = (
         "_followers",
-        "_is_asked",
+        "_is_in_flight",
         "_joining",
         "_me",
         "epoch_start",
@@ -60,7 +60,7 @@ class Replicas:
         self.partition_epoch = partition.partition_epoch
         self.proposed: frozenset[int] | None = None
         """The ISR proposed to the controller and not rejected: it may already be in effect."""
-        self._is_asked = False
+        self._is_in_flight = False
         self._joining: set[int] = set()
         """Followers outside the ISR that keep up. Commits wait for them: under a steady load they
         would never reach the high watermark otherwise."""
@@ -159,9 +159,9 @@ class Replicas:
         """
         self._joining.clear()
         if self.proposed is not None:
-            if self._is_asked:
+            if self._is_in_flight:
                 return None
-            self._is_asked = True
+            self._is_in_flight = True
             return self.proposed
         wanted = {self._me}
         for node, follower in self._followers.items():
@@ -185,19 +185,19 @@ class Replicas:
                     self._joining.add(node)
         if wanted == self.isr:
             return None
-        self.proposed, self._is_asked = frozenset(wanted), True
+        self.proposed, self._is_in_flight = frozenset(wanted), True
         return self.proposed
 
     def propose_handover(self) -> frozenset[int] | None:
         """The ISR without this leader; None if that is empty or another proposal is pending."""
         if self.proposed is not None or len(self.isr) == 1:
             return None
-        self.proposed, self._is_asked = self.isr - {self._me}, True
+        self.proposed, self._is_in_flight = self.isr - {self._me}, True
         return self.proposed
 
     def unanswered(self) -> None:
         """The proposal's outcome is unknown: it stays pending, and is sent again."""
-        self._is_asked = False
+        self._is_in_flight = False
 
     def refused(self) -> None:
         """The controller rejected the proposal."""

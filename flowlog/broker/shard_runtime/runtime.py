@@ -264,7 +264,7 @@ class ShardRuntime(Generic[M]):
         return wait_committed(self._uncommitted[-1], response)
 
     def on_timer(self) -> None:
-        """Let the machine do what is due, and write what it decides."""
+        """Run the machine's expired timers, and write the resulting records."""
         if self.state is not ShardState.ACTIVE:
             return
         for decision in self.machine.on_timer(self.now()):

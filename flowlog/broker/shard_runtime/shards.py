@@ -23,7 +23,7 @@ from .runtime import ShardRuntime, ShardState
 logger = logging.getLogger(__name__)
 
 FAILED_TIMER_PAUSE_S: Final = 1.0
-STOOD_STILL_MS: Final = 200
+PAUSED_MS: Final = 200
 """A timer this late indicates that the whole process was paused."""
 READ_FIRST_S: Final = 0.2
 
@@ -158,7 +158,7 @@ class Shards(Generic[M]):
 
     async def _serve_deadlines(self) -> None:
         while True:
-            if await self._timer.wait() > STOOD_STILL_MS:
+            if await self._timer.wait() > PAUSED_MS:
                 # Members whose heartbeats wait in their sockets are alive: read those first.
                 await anyio.sleep(READ_FIRST_S)
             now_ms = self._clock.monotonic_ms()

@@ -57,7 +57,7 @@ class SharedRecords:
 
 
 @dataclass(slots=True)
-class _Look:
+class _Snapshot:
     """A snapshot of the fetch's partitions."""
 
     live: list[SharePartitionRuntime] = field(default_factory=list)
@@ -83,21 +83,21 @@ class ShareFetch:
         if self._wanted.max_records <= 0 or self._wanted.max_bytes <= 0:
             return []
         while True:
-            look = await self._look()
+            snapshot = await self._snapshot()
             left_ms = self._deadline_ms - self._service.clock.monotonic_ms()
             is_last = (
                 min(left_ms, self._wanted.min_bytes) <= 0
-                or bool(look.rows)
-                or not look.live
+                or bool(snapshot.rows)
+                or not snapshot.live
                 or self._must_end
             )
-            if is_last or look.size_bytes >= self._wanted.min_bytes:
-                rows = await self._take(look)
+            if is_last or snapshot.size_bytes >= self._wanted.min_bytes:
+                rows = await self._take(snapshot)
                 if is_last or rows:
-                    return [*look.rows.values(), *rows]
+                    return [*snapshot.rows.values(), *rows]
                 await anyio.lowlevel.checkpoint()
                 continue  # the read had no deliverable records: look for more
-            await self._wait(look.live, self._wanted.min_bytes - look.size_bytes, left_ms)
+            await self._wait(snapshot.live, self._wanted.min_bytes - snapshot.size_bytes, left_ms)
 
     @property
     def _must_end(self) -> bool:
@@ -105,34 +105,34 @@ class ShareFetch:
 
     # Waiting.
 
-    async def _look(self) -> _Look:
-        look = _Look()
-        unread = [wanted for wanted in self._order if not self._see(wanted, look)]
+    async def _snapshot(self) -> _Snapshot:
+        snapshot = _Snapshot()
+        unread = [wanted for wanted in self._order if not self._add_partition(wanted, snapshot)]
         if unread:  # All at once: another broker may have their states.
             async with anyio.create_task_group() as tasks:
                 for wanted in unread:
-                    tasks.start_soon(self._load, wanted, look)
-        return look
+                    tasks.start_soon(self._load, wanted, snapshot)
+        return snapshot
 
-    def _see(self, wanted: TopicPartition, look: _Look) -> bool:
-        """Add a partition to `look`; return False if its state must be loaded first."""
+    def _add_partition(self, wanted: TopicPartition, snapshot: _Snapshot) -> bool:
+        """Add a partition to `snapshot`; return False if its state must be loaded first."""
         try:
             live = self._service.find(SharePartitionKey(self._session.group_id, *wanted))
             if live is None:
                 return False
-            look.size_bytes += self._readable_bytes(live)
-            look.live.append(live)
+            snapshot.size_bytes += self._readable_bytes(live)
+            snapshot.live.append(live)
         except (KafkaError, OSError) as error:
-            look.rows[wanted] = self._failed(wanted, error)
+            snapshot.rows[wanted] = self._failed(wanted, error)
         return True
 
-    async def _load(self, wanted: TopicPartition, look: _Look) -> None:
+    async def _load(self, wanted: TopicPartition, snapshot: _Snapshot) -> None:
         try:
             await self._service.load(SharePartitionKey(self._session.group_id, *wanted))
         except (KafkaError, OSError) as error:
-            look.rows[wanted] = self._failed(wanted, error)
+            snapshot.rows[wanted] = self._failed(wanted, error)
         else:
-            self._see(wanted, look)
+            self._add_partition(wanted, snapshot)
 
     def _readable_bytes(self, live: SharePartitionRuntime) -> int:
         offset = live.fetch_offset
@@ -159,11 +159,11 @@ class ShareFetch:
 
     # Acquiring.
 
-    async def _take(self, look: _Look) -> list[SharedRecords]:
+    async def _take(self, snapshot: _Snapshot) -> list[SharedRecords]:
         """Read and acquire, partition by partition, within the request's overall limits."""
         rows: list[SharedRecords] = []
         left_bytes, left_records = self._wanted.max_bytes, self._wanted.max_records
-        for live in look.live:
+        for live in snapshot.live:
             if left_records <= 0 or left_bytes <= 0 or self._must_end:
                 break
             row = await self._take_from(live, left_bytes, left_records, is_first=not rows)

@@ -78,7 +78,7 @@ def default_share_settings(group_id: str) -> ShareSettings:
 
 logger = logging.getLogger(__name__)
 
-_NOT_THERE: Final = (ErrorCode.unknown_topic_id, ErrorCode.unknown_topic_or_partition)
+_NOT_FOUND: Final = (ErrorCode.unknown_topic_id, ErrorCode.unknown_topic_or_partition)
 
 
 class SharePartitions:

@@ -12,7 +12,7 @@
                                          up to where the log was flushed, and its id or -
     partition-directories.new            ... of logs made since it was written
     clock-ahead                          beside the metadata log: the time that was trusted when the
-                                         clock last went far ahead, and what the clock said then
+                                         clock last went far ahead, and the clock's time then
     shutdown-epoch                       beside the metadata log, in a cluster: see shutdown_epoch.py
     .kafka_cleanshutdown                 there after a clean stop, gone while serving: topic id,
                                          partition, and what segments there are (`encode_closed`), or

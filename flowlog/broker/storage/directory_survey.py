@@ -53,7 +53,7 @@ class FoundDirectory:
         return self.error is None and self.identity is None and not self.was_used
 
 
-def look(files: FileSystem, path: str) -> FoundDirectory:
+def inspect_directory(files: FileSystem, path: str) -> FoundDirectory:
     """Raises ConfigError if `meta.properties` is damaged."""
     try:
         entries = files.list_dir(path)
@@ -80,7 +80,7 @@ class DirectorySurvey:
         self._files = files
         self._paths = paths
         self._starts_anew = starts_anew
-        self._found = {path: look(files, path) for path in paths}
+        self._found = {path: inspect_directory(files, path) for path in paths}
 
     def check_consistent(self) -> list[FoundDirectory]:
         """Check and return the directories, the one with the metadata log first.
@@ -156,7 +156,7 @@ class DirectorySurvey:
             yield
         finally:
             lock.release()
-        self._found[path] = look(self._files, path)
+        self._found[path] = inspect_directory(self._files, path)
 
 
 class DirectoriesError(ConfigError):

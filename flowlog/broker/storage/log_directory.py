@@ -117,7 +117,7 @@ def _log_kept(path: str, error: OSError) -> None:
     logger.warning("storage.delete: %s stays until the next start: %s", path, error)
 
 
-SAY_INTERVAL_MS: Final = 5_000
+PROGRESS_INTERVAL_MS: Final = 5_000
 LOCK: Final = ".lock"
 METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
 
@@ -187,7 +187,7 @@ class LogDirectory:
         """Offline logs, which are neither served nor modified."""
         self.strays: dict[df.LogKey, StrayLog] = {}
         """The newest stray log of each partition."""
-        self.on_made: Callable[[df.LogKey], None] = _nothing
+        self.on_created: Callable[[df.LogKey], None] = _nothing
         """Called when a log gets its first files."""
         self.on_cut: Callable[[df.LogKey], None] = _nothing
         """Called before a log is truncated, and when it is recreated."""
@@ -201,7 +201,7 @@ class LogDirectory:
         self._deleted = DeletedLogs(environment.files, clock)
         self._is_flushed = False
         self._starts_lock = anyio.Lock()
-        self._starts_asked = self._starts_kept = 0
+        self._starts_requested = self._starts_kept = 0
         """The number of requests to persist log start offsets, and the last one fulfilled."""
 
     @classmethod
@@ -319,7 +319,7 @@ class LogDirectory:
             self._note_cut(key)
             self._gone.remove(key)
         else:
-            self.on_made(key)
+            self.on_created(key)
 
     def _adopt(self, log: PartitionLog) -> PartitionLog:
         key = log.topic_id, log.partition
@@ -458,12 +458,12 @@ class LogDirectory:
             logger.error("storage.older: %s is an older copy of the data last served", self.path)
         if self._written.is_older_copy or not self._checkpoints.has_recovery_points:
             closed = None
-        said_ms = started_ms
+        reported_ms = started_ms
         for entry in sorted(self.files.list_dir(self.path), key=lambda entry: entry.name):
             if not entry.is_directory:
                 continue
-            if self._clock.monotonic_ms() - said_ms > SAY_INTERVAL_MS:
-                said_ms = self._clock.monotonic_ms()
+            if self._clock.monotonic_ms() - reported_ms > PROGRESS_INTERVAL_MS:
+                reported_ms = self._clock.monotonic_ms()
                 logger.info("storage.open: %d logs so far in %s", len(self._logs), self.path)
             path = f"{self.path}/{entry.name}"
             key = parse_directory_name(entry.name)
@@ -524,8 +524,8 @@ class LogDirectory:
         )
         try:
             if (identity.topic_id, identity.partition) != key:
-                whose, identity = identity, _unnamed(key)
-                what = f"it is the folder of partition {whose.partition} of {whose.topic}"
+                owner, identity = identity, _unnamed(key)
+                what = f"it is the folder of partition {owner.partition} of {owner.topic}"
                 raise DamagedLogError(path, f"{what}, under another name")
             with _links_named(path):
                 try:
@@ -545,10 +545,10 @@ class LogDirectory:
                     # Crash recovery skips flushed data; a full scan may recover more of it.
                     log = recover(reads_all=True).open(identity)
             self._adopt(log)
-            had = max(
+            expected_end = max(
                 checkpointed.recovery_point, self._written.given_up.get(key, NOT_KNOWN).end_offset
             )
-            if self._starts_anew and log.log_end_offset < had:
+            if self._starts_anew and log.log_end_offset < expected_end:
                 self.accept_log_end(key)
         except DamagedLogError as error:
             logger.error(
@@ -558,8 +558,8 @@ class LogDirectory:
                 error.strerror,
             )
             self.damaged[key] = DamagedLog(path, identity, str(error.strerror))
-            had = max(checkpointed.recovery_point, written.end_offset)
-            self._checkpoints.damaged[key] = replace(checkpointed, recovery_point=had)
+            expected_end = max(checkpointed.recovery_point, written.end_offset)
+            self._checkpoints.damaged[key] = replace(checkpointed, recovery_point=expected_end)
 
     def _read_identity(self, path: str) -> PartitionMetadata | None:
         """Read the folder's `partition.metadata`; None if it is missing or invalid."""
@@ -609,12 +609,12 @@ class LogDirectory:
 
         Callers that arrive during a write share the next one. Raises StorageError.
         """
-        self._starts_asked += 1
-        asked = self._starts_asked
+        self._starts_requested += 1
+        requested = self._starts_requested
         async with self._starts_lock:
-            if self._starts_kept < asked:
+            if self._starts_kept < requested:
                 self.health.check()
-                kept = self._starts_asked
+                kept = self._starts_requested
                 job = self._checkpoints.begin_log_starts(self._logs)
                 await to_thread.run_sync(self._checkpoints.run, job)
                 self._starts_kept = kept

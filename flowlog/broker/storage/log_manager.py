@@ -63,7 +63,7 @@ class LogManager:
         self._missing = list(missing)
         self._writes_places = anyio.Lock()
         for directory in self._directories:
-            directory.on_made = partial(self._note_created, directory)
+            directory.on_created = partial(self._note_created, directory)
             directory.on_cut = partial(self._note_cut, directory)
         first = self._directories[METADATA_DIRECTORY]
         self.files = first.files
@@ -329,25 +329,25 @@ class LogManager:
         first = self._directories[METADATA_DIRECTORY]
         return Reserve(first.files, first.path)
 
-    def believed_ms(self, now_ms: int) -> int:
+    def trusted_time_ms(self, now_ms: int) -> int:
         """The latest trusted time before this start; 0 if no broker ran here.
 
         Normally the time of the last checkpoint. If the clock jumped ahead less than an hour ago,
         checkpoints carry untrusted times, and a restart must not make them trusted.
         """
-        return self._believed_ahead_ms(now_ms) or max(d.last_used_ms for d in self._directories)
+        return self._trusted_ahead_ms(now_ms) or max(d.last_used_ms for d in self._directories)
 
-    def _believed_ahead_ms(self, now_ms: int) -> int | None:
+    def _trusted_ahead_ms(self, now_ms: int) -> int | None:
         first = self._directories[METADATA_DIRECTORY]
-        believed_ms, noted_ms = df.read_clock_ahead(first.files, first.path) or (0, 0)
+        trusted_time_ms, noted_ms = df.read_clock_ahead(first.files, first.path) or (0, 0)
         passed_ms = now_ms - noted_ms
-        return believed_ms + passed_ms if 0 <= passed_ms < PATIENCE_MS else None
+        return trusted_time_ms + passed_ms if 0 <= passed_ms < PATIENCE_MS else None
 
-    def note_clock_ahead(self, *, believed_ms: int, now_ms: int) -> None:
+    def note_clock_ahead(self, *, trusted_time_ms: int, now_ms: int) -> None:
         """Remember for the next start that the clock is not trusted; in any thread."""
-        if self._believed_ahead_ms(now_ms) is not None:
+        if self._trusted_ahead_ms(now_ms) is not None:
             return  # The one-hour pause began before a restart.
-        data = encode_checkpoint([(believed_ms, now_ms)])
+        data = encode_checkpoint([(trusted_time_ms, now_ms)])
         self._directories[METADATA_DIRECTORY].write_note(df.CLOCK_AHEAD, data)
 
     @property

@@ -84,9 +84,9 @@ def has_grown(names: dict[str, DirEntry], closed: str) -> bool:
 
 def put_back(names: dict[str, DirEntry], closed: str) -> int | None:
     """The first segment that was not there when the log was `closed`, and is between others now."""
-    there = [segment.base_offset for segment in decode_closed(closed)]
-    new = (found.base_offset for found in _found(names) if found.base_offset not in there)
-    return next((base for base in new if base < max(there, default=0)), None)
+    listed = [segment.base_offset for segment in decode_closed(closed)]
+    new = (found.base_offset for found in _found(names) if found.base_offset not in listed)
+    return next((base for base in new if base < max(listed, default=0)), None)
 
 
 def find_foreign(
@@ -122,14 +122,16 @@ def find_lost(
     """
     lost = _read_notes(files, directory, names)
     if closed and closed != encode_closed(_found(names)):
-        were_there = decode_closed(closed)
-        for base_offset, _, aborted_bytes in were_there:
+        listed_segments = decode_closed(closed)
+        for base_offset, _, aborted_bytes in listed_segments:
             name = file_name(base_offset, TRANSACTION_INDEX)
             if _size(names, name) < aborted_bytes:
                 lost.unindexed.add(base_offset)
                 if names.pop(name, None) is not None:
                     files.remove(f"{directory}/{name}")
-        for base_offset, size_bytes, _ in were_there[:-1]:  # The end offset checks the last one.
+        for base_offset, size_bytes, _ in listed_segments[
+            :-1
+        ]:  # The end offset checks the last one.
             entry = names.get(file_name(base_offset, LOG))
             is_short = (0 if entry is None else entry.size_bytes) < size_bytes
             if is_short and base_offset not in lost.size_bytes:

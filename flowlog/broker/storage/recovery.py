@@ -157,8 +157,8 @@ class LogRecovery:
             clean_end_offset=end_offset if self._is_clean or self._is_new else NEVER_CLEAN,
         )
         for segment in segments:
-            is_there = segment.is_sealed and not segment.lost_bytes
-            if is_there and segment.next_offset >= recovery_point and not self._is_clean:
+            exists = segment.is_sealed and not segment.lost_bytes
+            if exists and segment.next_offset >= recovery_point and not self._is_clean:
                 log.flusher.note_sealed(segment)
         self._load_transactions(log)
         for path in self._lost.notes_to_remove:
@@ -169,9 +169,9 @@ class LogRecovery:
 
     def _check_end(self, end_offset: int, log_start_offset: int) -> None:
         """Raise DamagedLogError if the log's end contradicts what was written or flushed."""
-        had = max(self._written_to, self._closed_at)
-        if end_offset < had > log_start_offset:
-            raise self._damaged(_is_too_short(end_offset, had))
+        expected_end = max(self._written_to, self._closed_at)
+        if end_offset < expected_end > log_start_offset:
+            raise self._damaged(_is_too_short(end_offset, expected_end))
         if self._closed_at and end_offset != self._closed_at:
             raise self._damaged(
                 f"the log ends at {end_offset}, but was closed at {self._closed_at}"
@@ -368,18 +368,20 @@ class LogRecovery:
         if self._reads_all:
             good_to = 0
         good = [s for s in segments[:-1] if s.next_offset < good_to]
-        doubtful = segments[len(good) :]
-        ends = [segment.base_offset for segment in doubtful[1:]]
-        self._epochs.truncate_from_end(doubtful[0].base_offset)
+        unverified = segments[len(good) :]
+        ends = [segment.base_offset for segment in unverified[1:]]
+        self._epochs.truncate_from_end(unverified[0].base_offset)
         epochs = ScannedEpochs(self._epochs)
         scans = [
             self._scan(segment, epochs, end_offset)
-            for segment, end_offset in zip(doubtful, [*ends, self._closed_at or None], strict=True)
+            for segment, end_offset in zip(
+                unverified, [*ends, self._closed_at or None], strict=True
+            )
         ]
         epochs.finish()
-        self._rescanned = list(doubtful)
-        if not good and not any(segment.size_bytes for segment in doubtful):
-            self._check_flushed(doubtful[0].base_offset, scans[0].reason)
+        self._rescanned = list(unverified)
+        if not good and not any(segment.size_bytes for segment in unverified):
+            self._check_flushed(unverified[0].base_offset, scans[0].reason)
         while len(scans) > 1 and self._is_lost(scans[-1]):
             if spare is not None:
                 spare.remove()
@@ -446,13 +448,13 @@ class LogRecovery:
         elif end_offset < spare_offset <= self._flushed_to:
             end_offset = segment.next_offset = spare_offset  # Compaction left the gap.
         is_followed = spare_offset == end_offset
-        files_go = segment.transactions.has_any
+        removes_files = segment.transactions.has_any
         if spare is not None and not is_followed:
             spare.remove()
-            spare, files_go = None, True
+            spare, removes_files = None, True
         if not segment.damaged and not is_followed:
             segment.transactions.clear()
-            if files_go:
+            if removes_files:
                 self._environment.files.sync_dir(self._directory)
             return [segment]
         self._seal(segment)
@@ -559,8 +561,8 @@ class LogRecovery:
         return snapshots
 
 
-def _is_too_short(end_offset: int, had: int) -> str:
+def _is_too_short(end_offset: int, expected_end: int) -> str:
     return (
-        f"the log ends at {end_offset}, but once reached {had}. Put the newer files back, and start again;"
+        f"the log ends at {end_offset}, but once reached {expected_end}. Put the newer files back, and start again;"
         f" or, to accept the loss, start once with -X {START_ANEW}=true"
     )

@@ -52,7 +52,7 @@ def must_roll(
 
 @dataclass(frozen=True, slots=True)
 class SegmentFacts:
-    """What retention looks at. `largest_timestamp_ms` falls back on the file's own time."""
+    """The inputs of a retention decision. `largest_timestamp_ms` falls back on the file's own time."""
 
     end_offset: int
     size_bytes: int

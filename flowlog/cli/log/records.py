@@ -122,24 +122,24 @@ def decode_control(record: Record) -> Mapping[str, Any]:
 def decode_offsets(record: Record) -> Mapping[str, Any]:
     """A record of `__consumer_offsets`."""
     try:
-        meant = decode(CoordinatorRecord(record.key or b"", record.value))
+        decoded = decode(CoordinatorRecord(record.key or b"", record.value))
     except ValueError as error:
         return {"type": "unreadable", "reason": str(error)}
-    if meant is None:
+    if decoded is None:
         return {"type": "other", "key": (record.key or b"").hex()}
-    if isinstance(meant, GroupRecord):
-        return {"type": "group", "group": meant.group_id, **_group(meant)}
-    if not isinstance(meant, OffsetRecord):
-        return _part_of_group(meant)
+    if isinstance(decoded, GroupRecord):
+        return {"type": "group", "group": decoded.group_id, **_group(decoded)}
+    if not isinstance(decoded, OffsetRecord):
+        return _part_of_group(decoded)
     head = {
         "type": "offset",
-        "group": meant.group_id,
-        "topic": meant.topic,
-        "partition": meant.partition,
+        "group": decoded.group_id,
+        "topic": decoded.topic,
+        "partition": decoded.partition,
     }
-    if meant.committed is None:
+    if decoded.committed is None:
         return {**head, "offset": None}
-    committed = meant.committed
+    committed = decoded.committed
     return {
         **head,
         "offset": committed.offset,
@@ -149,11 +149,11 @@ def decode_offsets(record: Record) -> Mapping[str, Any]:
     }
 
 
-def _part_of_group(meant: Any) -> Mapping[str, Any]:
+def _part_of_group(decoded: Any) -> Mapping[str, Any]:
     """The type and fields of a consumer group or share group record."""
-    fields: dict[str, Any] = meant._asdict()
+    fields: dict[str, Any] = decoded._asdict()
     group = fields.pop("group_id")
-    return {"type": _kind(meant), "group": group, **{k: v and str(v) for k, v in fields.items()}}
+    return {"type": _kind(decoded), "group": group, **{k: v and str(v) for k, v in fields.items()}}
 
 
 def _kind(record: object) -> str:
@@ -161,8 +161,8 @@ def _kind(record: object) -> str:
     return re.sub(r"(?<!^)(?=[A-Z])", "-", type(record).__name__.removesuffix("Record")).lower()
 
 
-def _group(meant: GroupRecord) -> Mapping[str, Any]:
-    stored = meant.stored
+def _group(decoded: GroupRecord) -> Mapping[str, Any]:
+    stored = decoded.stored
     if stored is None:
         return {"generation": None}
     return {

@@ -16,7 +16,7 @@ from flowlog.broker.storage.files.names import (
     parse_stray_name,
 )
 from flowlog.broker.storage.inspect.directory_facts import read_facts
-from flowlog.broker.storage.inspect.findings import Circumstances, Finding, Tally
+from flowlog.broker.storage.inspect.findings import Finding, PartitionContext, Tally
 from flowlog.broker.storage.inspect.scan import ReadableFiles, ReadOnlyFiles
 from flowlog.broker.storage.inspect.verify import data_directory_of, verify_path
 from flowlog.cli.options import Options
@@ -41,7 +41,7 @@ def findings(
 ) -> Iterator[Finding]:
     """Findings at absolute paths. Raises OSError for a path that cannot be listed."""
     files = ReadOnlyFiles()
-    common = Circumstances(
+    common = PartitionContext(
         decode_records=decode_records,
         is_compacted=is_compacted,
         tally=tally,

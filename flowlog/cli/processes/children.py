@@ -168,14 +168,14 @@ class Child:
 
     def stop(self, timeout_s: float = STOP_SECONDS) -> None:
         """Send SIGTERM, wait, and kill it after the timeout."""
-        self.ask_to_stop()
+        self.request_stop()
         try:
             self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             self.kill()
         self._close()
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         """Send SIGTERM."""
         with suppress(ProcessLookupError):
             self._process.terminate()
@@ -216,12 +216,12 @@ class Child:
 def stop_signals(events: Events) -> Iterator[None]:
     """While inside, Ctrl-C, SIGTERM and a closed terminal become `StopRequested` events."""
 
-    def ask(_number: int, _frame: object) -> None:
+    def on_signal(_number: int, _frame: object) -> None:
         events.put(StopRequested())
 
     names = ("SIGINT", "SIGTERM", "SIGHUP")
     numbers = [getattr(signal, name) for name in names if hasattr(signal, name)]
-    before = {number: signal.signal(number, ask) for number in numbers}
+    before = {number: signal.signal(number, on_signal) for number in numbers}
     try:
         yield
     finally:

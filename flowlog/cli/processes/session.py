@@ -106,7 +106,7 @@ class DevSession:
         try:
             self.stop_worker()
             for broker in self._brokers.values():
-                broker.ask_to_stop()
+                broker.request_stop()
             for broker in self._brokers.values():
                 broker.stop()
         finally:
@@ -171,20 +171,20 @@ class DevSession:
             FlowlogError: it exited first, or was not ready in time; includes its output.
             KeyboardInterrupt: a stop was requested.
         """
-        said: list[str] = []
+        lines: list[str] = []
         deadline = time.monotonic() + READY_SECONDS
         while (left_s := deadline - time.monotonic()) > 0:
             event = wait_event(self.events, left_s)
             if isinstance(event, StopRequested):
                 raise KeyboardInterrupt
             if isinstance(event, ChildExited):
-                raise broker_failed(said, self._port)
+                raise broker_failed(lines, self._port)
             if isinstance(event, ChildLine):
-                said.append(event.text)
+                lines.append(event.text)
                 if event.text.startswith("ready"):
                     return address_in(event.text) or f"127.0.0.1:{self._port}"
         raise FlowlogError(
-            "the broker is not ready", code="TIMED_OUT", hint=said[-1] if said else ""
+            "the broker is not ready", code="TIMED_OUT", hint=lines[-1] if lines else ""
         )
 
 
@@ -201,10 +201,10 @@ def address_in(text: str) -> str | None:
     return match[0] if match else None
 
 
-def broker_failed(said: list[str], port: int) -> FlowlogError:
+def broker_failed(lines: list[str], port: int) -> FlowlogError:
     """Why the broker ended, from its own error lines."""
     found: dict[str, str] = {}
-    for line in said:
+    for line in lines:
         match = re.fullmatch(r"(error\[(?P<code>\w+)\]|hint|try): (?P<text>.*)", line)
         if match:
             found[match[1].partition("[")[0]] = match["text"]
@@ -218,7 +218,7 @@ def broker_failed(said: list[str], port: int) -> FlowlogError:
             try_command=f"flowlog dev --port {port + 1}",
         )
     return FlowlogError(
-        found.get("error") or (said[-1] if said else "the broker exited before it was ready"),
+        found.get("error") or (lines[-1] if lines else "the broker exited before it was ready"),
         code=code,
         hint=found.get("hint", ""),
         try_command=found.get("try", ""),

@@ -44,7 +44,7 @@ def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]
         arguments = ["broker", *plans[number]]
         return Child(f"broker-{number + 1}", arguments, events, read_errors=True)
 
-    def tell(line: ChildLine) -> None:
+    def on_line(line: ChildLine) -> None:
         """Print a single `ready` line once all brokers are ready."""
         if not line.text.startswith("ready"):
             say(f"{line.name}: {line.text}")
@@ -56,7 +56,9 @@ def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]
             say(f"ready: {count} brokers as one cluster on {plans[0][-1].partition('@')[2]}")
 
     with stop_signals(events):
-        return Supervisor(start, count, events, say=say, on_line=tell, stops_first_last=True).run()
+        return Supervisor(
+            start, count, events, say=say, on_line=on_line, stops_first_last=True
+        ).run()
 
 
 def say(text: str) -> None:
@@ -75,10 +77,10 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
         plan = ["--node-id", str(first + number), "--listen", f"{host}:{ports[number]}"]
         plan += ["--data-dir", _folders(settings.get("log.dirs") or DEFAULT_DIR, number)]
         if settings.get("advertised.listeners"):
-            told_host, told_port = _split(settings["advertised.listeners"])
+            advertised_host, advertised_port = _split(settings["advertised.listeners"])
             plan += [
                 "--advertise",
-                f"{told_host}:{told_port + number if told_port else ports[number]}",
+                f"{advertised_host}:{advertised_port + number if advertised_port else ports[number]}",
             ]
         if number == 0:
             plan += ["--voters", f"{first}@{own_host}:{ports[0]}"]

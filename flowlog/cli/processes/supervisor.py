@@ -129,6 +129,6 @@ class Supervisor:
     def _stop(self, slots: list[_Slot]) -> None:
         running = [slot.child for slot in slots if slot.child is not None]
         for child in running:
-            child.ask_to_stop()
+            child.request_stop()
         for child in running:
             child.stop()

@@ -135,7 +135,7 @@ class AsOfJoin:
         return self._writes.flush()
 
     def written(self) -> None:
-        """The store now holds what was flushed: empty the cache if it is too large."""
+        """Called once the flushed changes are stored: empty the cache if it is too large."""
         if self._cached_count > self.cache_entries and not self._writes:
             self._versions.clear()
             self._cached_count = 0

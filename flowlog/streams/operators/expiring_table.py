@@ -19,7 +19,7 @@ from flowlog.streams.state.entry import Entry, Flushed, unpack_value
 from .keyed_table import KeyedTable
 from .rows import Row
 
-LOOKS_PER_TTL: Final = 10
+SWEEPS_PER_TTL: Final = 10
 
 
 def read_at(
@@ -98,7 +98,7 @@ class ExpiringTable(KeyedTable):
     def _end_old_keys(self, before_ms: int) -> None:
         """Expire all keys that were last changed before `before_ms`."""
         if before_ms > self._noted_ms:
-            self._noted_ms = before_ms + self._ttl_ms // LOOKS_PER_TTL
+            self._noted_ms = before_ms + self._ttl_ms // SWEEPS_PER_TTL
             self._aging = [
                 (timestamp_ms, key)
                 for key, stored in self._store.scan(b"", None)

@@ -199,7 +199,7 @@ class Subscriptions:
         return flushed
 
     def written(self) -> None:
-        """The store now holds what was flushed. Nothing is cached: each flush reads the store."""
+        """Called once the flushed changes are stored. Nothing is cached: each flush reads the store."""
 
     def _answer(self, flushed: Flushed, row: Row) -> None:
         foreign_key, (left_key, encoded, version, _), left_ms, _, _ = row
@@ -308,7 +308,7 @@ class ForeignKeyResults:
         return flushed
 
     def written(self) -> None:
-        """The store now holds what was flushed."""
+        """Called once the flushed changes are stored."""
         self._stored.written(self.cache_entries)
 
     def _version_of(self, key: bytes) -> Version | None:

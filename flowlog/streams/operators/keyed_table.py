@@ -125,7 +125,7 @@ class KeyedTable:
         return flushed
 
     def written(self) -> None:
-        """The store now holds what was flushed: forget the least recently used."""
+        """Called once the flushed changes are stored: evict the least recently used."""
         if len(self._young) > self.cache_entries // 2:
             self._is_complete = self._is_complete and not self._old
             self._old, self._young = self._young, {}

@@ -80,7 +80,7 @@ class Schedule:
         return self._writes.flush()
 
     def written(self) -> None:
-        """The store now holds what was flushed."""
+        """Called once the flushed changes are stored."""
         if not self._writes:
             self._unwritten.clear()
         if len(self._heap) > 2 * len(self._due_ms) + _STALE_ENTRIES:

@@ -149,8 +149,8 @@ class SessionTable(SpanTable):
         session.end_ms = max(session.end_ms, other.end_ms)
         session.timestamp_ms = max(session.timestamp_ms, other.timestamp_ms)
         session.stored += other.stored
-        session.handed_on += other.handed_on
-        other.stored = other.handed_on = ()
+        session.emitted_before += other.emitted_before
+        other.stored = other.emitted_before = ()
         other.is_gone = True
         self._remove(other)
         since_ms = self._waiting.forget(other)

@@ -58,31 +58,31 @@ class SlidingTable(SpanTable):
         near = spans[first : bisect_right(spans, timestamp_ms + 1, lo=first, key=_START)]
         wanted = self._wanted(near, timestamp_ms, open_from_ms)
         known = {span.start_ms for span in near}
-        made = [self._make(key, start_ms, near) for start_ms in wanted if start_ms not in known]
-        taking = [
+        created = [self._make(key, start_ms, near) for start_ms in wanted if start_ms not in known]
+        containing = [
             span
-            for span in (*near, *made)
+            for span in (*near, *created)
             if span.start_ms <= timestamp_ms <= span.end_ms and span.end_ms >= open_from_ms
         ]
-        for span in taking:
+        for span in containing:
             self._state_of(span)
-        before = self._snapshot(taking)
+        before = self._snapshot(containing)
         try:
             if self._fold.bind is not None:
                 self._fold.bind(message, key, timestamp_ms)
-            states = [self._next_state(span.value, value) for span in taking]
+            states = [self._next_state(span.value, value) for span in containing]
             if any(state is Tombstone for state in states):
                 raise TypeError(f"{self._fold.name}: a sliding window cannot be deleted")
         except Exception as error:
-            self._fail(error, row, taking, before)
+            self._fail(error, row, containing, before)
             return
-        for span, state in zip(taking, states, strict=True):
+        for span, state in zip(containing, states, strict=True):
             span.value = state
             span.timestamp_ms = max(span.timestamp_ms, timestamp_ms)
-        for span in made:
+        for span in created:
             self._insert(span)
-        changed = {*taking, *made}
-        for span in sorted((*near, *made), key=_START):
+        changed = {*containing, *created}
+        for span in sorted((*near, *created), key=_START):
             if span.is_hidden and wanted.get(span.start_ms, False):
                 span.is_hidden = False
                 changed.add(span)
@@ -111,13 +111,13 @@ class SlidingTable(SpanTable):
 
     def _make(self, key: bytes, start_ms: int, near: list[Span]) -> Span:
         """A window as it would be without the current record."""
-        made = Span(key, start_ms, start_ms + self._size_ms)
-        made.is_hidden = True  # until the record is in it
+        created = Span(key, start_ms, start_ms + self._size_ms)
+        created.is_hidden = True  # until the record is in it
         before = [span for span in near if span.start_ms < start_ms]
         if before and before[-1].timestamp_ms >= start_ms:
-            made.value = self._copy(self._state_of(before[-1]))
-            made.timestamp_ms = before[-1].timestamp_ms
-        return made
+            created.value = self._copy(self._state_of(before[-1]))
+            created.timestamp_ms = before[-1].timestamp_ms
+        return created
 
     def _readers_key(self, span: Span) -> bytes:
         return span.key + pack_start(span.start_ms)

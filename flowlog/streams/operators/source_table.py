@@ -35,7 +35,7 @@ class SourceTable:
         self._latest: dict[bytes, tuple[bytes | None, int]] = {}
         # Flushed, and perhaps not in the store yet.
         self._flushed: dict[bytes, tuple[bytes | None, int]] = {}
-        # What was looked up, as of the last flush.
+        # Cached lookups, as of the last flush.
         self._looked_up: dict[bytes, tuple[bytes | None, int]] = {}
         # Decoded lookups, cached only for immutable values.
         self._decoded: dict[bytes, tuple[Any, int]] = {}
@@ -90,7 +90,7 @@ class SourceTable:
         return flushed
 
     def written(self) -> None:
-        """The store now holds what was flushed."""
+        """Called once the flushed changes are stored."""
         self._flushed = {}
 
     def _look_up(self, key: bytes) -> tuple[bytes | None, int]:

@@ -46,18 +46,18 @@ class Span(Entry):
     """A window [start, end] of a key.
 
     stored: the store keys of this window, or of the windows that it replaces.
-    handed_on: the keys under which it, or the windows that it replaces, were emitted.
+    emitted_before: the keys under which it, or the windows that it replaces, were emitted.
     is_gone: merged into another, or deleted by its fold.
     is_hidden: kept only to build others from.
     """
 
-    __slots__ = ("end_ms", "handed_on", "is_gone", "is_hidden", "stored")
+    __slots__ = ("emitted_before", "end_ms", "is_gone", "is_hidden", "stored")
 
     def __init__(self, key: bytes, start_ms: int, end_ms: int, value: Any = UNSET) -> None:
         super().__init__(key, value, start_ms=start_ms)
         self.end_ms = end_ms
         self.stored: tuple[bytes, ...] = ()
-        self.handed_on: tuple[bytes, ...] = ()
+        self.emitted_before: tuple[bytes, ...] = ()
         self.is_gone = False
         self.is_hidden = False
 
@@ -186,14 +186,14 @@ class SpanTable(WindowedFold):
     def _updates_of(self, span: Span) -> Iterator[Update]:
         """Yield tombstones for the emitted windows that this one replaces, then its update."""
         key = b"" if span.is_gone else self._readers_key(span)
-        for old in span.handed_on:
+        for old in span.emitted_before:
             if old != key:
                 yield old, Tombstone, span.timestamp_ms, None, None
         if span.is_gone:
-            span.handed_on = ()
+            span.emitted_before = ()
         else:
             self._state_of(span)
-            span.handed_on = (key,)
+            span.emitted_before = (key,)
             yield self._update(key, span)
 
     # Commits
@@ -258,11 +258,11 @@ class SpanTable(WindowedFold):
         notes: dict[bytes, tuple[int, bytes]] = {}
         for span, since_ms in self._waiting.items():
             key = flagged(span_store_key(span.key, span.start_ms, span.end_ms), WAITING)
-            handed_on = b"".join(_LENGTH.pack(len(old)) + old for old in span.handed_on)
+            emitted_before = b"".join(_LENGTH.pack(len(old)) + old for old in span.emitted_before)
             if key in notes:  # one was deleted by its fold, and another came in its place
                 other_ms, other = notes[key]
-                since_ms, handed_on = min(other_ms, since_ms), other + handed_on
-            notes[key] = since_ms, handed_on
+                since_ms, emitted_before = min(other_ms, since_ms), other + emitted_before
+            notes[key] = since_ms, emitted_before
         return notes
 
     def _expire(self, stream_time_ms: int) -> None:
@@ -288,7 +288,7 @@ class SpanTable(WindowedFold):
                 span.stored = (stored_key,)
                 span.is_hidden = first != begin
                 if not span.is_hidden and self._emit.when in (When.COMMIT, When.TIME):
-                    span.handed_on = (self._readers_key(span),)
+                    span.emitted_before = (self._readers_key(span),)
                 self._spans.setdefault(key, []).append(span)
                 if end_ms < open_from_ms:
                     self._closed.append(span)
@@ -300,7 +300,7 @@ class SpanTable(WindowedFold):
         self._closed = deque(sorted(self._closed, key=_by_end))
         for noted_key, (since_ms, note) in self._noted.items():
             span = found.get(unflagged(noted_key)) or self._unlisted(unflagged(noted_key))
-            span.handed_on = tuple(_split(note))
+            span.emitted_before = tuple(_split(note))
             self._waiting.note(span, since_ms)
 
     def _unlisted(self, stored_key: bytes) -> Span:
@@ -315,7 +315,7 @@ class SpanTable(WindowedFold):
         else:
             span.timestamp_ms, _ = unpack_value(stored)
         if not span.is_hidden:
-            span.handed_on = (self._readers_key(span),)
+            span.emitted_before = (self._readers_key(span),)
         return span
 
 

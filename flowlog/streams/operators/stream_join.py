@@ -106,7 +106,7 @@ class StreamJoin:
         self._advanced_ms = self._seen_ms = stream_time_ms
 
     def process(self, side: int, rows: Iterable[Row]) -> list[Joined]:
-        """Join the rows of one side with what is buffered of the other, and buffer them.
+        """Join the rows of one side with the other side's buffered rows, and buffer them.
 
         Late rows are added to `late`: take them before the other side's come. A row for which
         `join` raises goes to `on_failure`: it gives no result and is not buffered.
@@ -142,7 +142,7 @@ class StreamJoin:
             if partners and partners[0][0] < timestamp_ms - before_ms:
                 partners = partners[_first(partners, timestamp_ms - before_ms) :]
             result_count = len(results)
-            met = []
+            matches = []
             try:
                 encoded = encode(value)
                 for partner_ms, partner_sequence, _, partner in partners:
@@ -151,7 +151,7 @@ class StreamJoin:
                     if partner_sequence in other_alone:
                         if partner_ms + other_wait_ms < stream_time_ms:
                             continue  # The next `advance` emits it unmatched.
-                        met.append(partner_sequence)
+                        matches.append(partner_sequence)
                     if value is UNSET:
                         value = decode(encoded)
                     if is_left:
@@ -167,8 +167,8 @@ class StreamJoin:
                     del buffers[key]
                 self._on_failure(error, row)
                 continue
-            if met:
-                other_alone.difference_update(met)
+            if matches:
+                other_alone.difference_update(matches)
             sequence += 1
             buffered = (timestamp_ms, sequence, key, encoded)
             own = buffer[side]
@@ -195,16 +195,16 @@ class StreamJoin:
         To be called after every run and before a flush, with the stream time of its last row.
         """
         self._advanced_ms = stream_time_ms
-        lonely: list[tuple[int, int, bytes, int]] = []
+        unmatched_rows: list[tuple[int, int, bytes, int]] = []
         for side in (LEFT, RIGHT):
             queue, alone, wait_ms = self._queues[side], self._alone[side], self._wait_ms[side]
             while queue and queue[0][0] + wait_ms < stream_time_ms:
                 timestamp_ms, sequence, key = heappop(queue)
                 if sequence in alone:
                     alone.discard(sequence)
-                    lonely.append((timestamp_ms, sequence, key, side))
+                    unmatched_rows.append((timestamp_ms, sequence, key, side))
         results: list[Joined] = []
-        for timestamp_ms, sequence, key, side in sorted(lonely):
+        for timestamp_ms, sequence, key, side in sorted(unmatched_rows):
             value = self._serdes[side].decode(self._take(side, timestamp_ms, sequence, key))
             self._emit_unmatched(side, (key, value, timestamp_ms, None, stream_time_ms), results)
         for side in (LEFT, RIGHT):
@@ -255,7 +255,7 @@ class StreamJoin:
         return flushed
 
     def written(self) -> None:
-        """The store now holds what was flushed: forget rows if there are too many."""
+        """Called once the flushed changes are stored: evict rows if there are too many."""
         if self._row_count <= self.cache_entries:
             return
         changed = {row[2] for rows in (*self._new, *self._deleted) for row in rows}
@@ -345,7 +345,7 @@ class StreamJoin:
         return self._slices[side].setdefault(begin_ms, set())
 
     def _restore(self, stream_time_ms: int) -> None:
-        """Read the whole store: what is buffered, when it expires, and which rows are alone."""
+        """Read the whole store: the buffered rows, their expiry, and which are unmatched."""
         for key, stored in groupby(self._store.scan(b"", None), lambda item: _key_of(item[0])):
             buffer = _buffer_of(stored)
             for side in (LEFT, RIGHT):

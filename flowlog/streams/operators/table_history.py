@@ -97,7 +97,7 @@ class TableHistory:
         return self._writes.flush()
 
     def written(self) -> None:
-        """The store now holds what was flushed."""
+        """Called once the flushed changes are stored."""
 
     def _add(self, replaced_ms: int, key: bytes, row: bytes) -> None:
         self._rows.setdefault(key, []).append((replaced_ms, row))

@@ -89,18 +89,18 @@ class TableJoin:
                 self._on_failure(error, (key, rows, -1, None, -1))
                 continue
             before = self._results.get(key)
-            handed_on = None if before is None else before[TIMESTAMP_BYTES:]
-            if encoded == handed_on:
+            emitted_before = None if before is None else before[TIMESTAMP_BYTES:]
+            if encoded == emitted_before:
                 continue
             stored = None if encoded is None else pack_value(timestamp_ms, encoded)
             self._results.put(key, stored)
             flushed.changes.append((key, stored))
             flushed.changelog.append((key, encoded, timestamp_ms))
             update = Tombstone if encoded is None else result
-            flushed.updates.append((key, update, timestamp_ms, encoded, handed_on))
+            flushed.updates.append((key, update, timestamp_ms, encoded, emitted_before))
         self._changed.clear()
         return flushed
 
     def written(self) -> None:
-        """The store now holds what was flushed."""
+        """Called once the flushed changes are stored."""
         self._results.written(self.cache_entries)

@@ -32,7 +32,7 @@ class Timers:
         self._names = names
         self._now_ms = stream_time_ms
         self._firing_ms = -1
-        self._asked: list[tuple[bytes, int | None, int]] = []
+        self._requests: list[tuple[bytes, int | None, int]] = []
 
     def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None:
         """Set a timer, or cancel it where `at_ms` is None.
@@ -44,20 +44,20 @@ class Timers:
             raise _unhandled(name)
         if at_ms is not None and at_ms <= self._firing_ms:
             raise ValueError(f'timer "{name}" must be later than the timer that sets it')
-        self._asked.append((_stored_key(name, key), at_ms, every_ms))
+        self._requests.append((_stored_key(name, key), at_ms, every_ms))
 
     def dispatcher(self, on_record: Call, on_timer: Mapping[str, Call]) -> Call:
         """Build the step's function, which handles both record values and timers."""
 
         def call(value: Any) -> Sequence[Any]:
-            self._asked.clear()
+            self._requests.clear()
             if type(value) is not Fired:
                 results = on_record(value)
             elif value.name in on_timer:
                 results = on_timer[value.name]()
             else:  # An earlier version of the app set it.
                 raise _unhandled(value.name)
-            for key, at_ms, every_ms in self._asked:
+            for key, at_ms, every_ms in self._requests:
                 if at_ms is None:
                     self._schedule.remove(key)
                 else:

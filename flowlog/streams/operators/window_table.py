@@ -1,7 +1,7 @@
 """Folds records into one state per key and window, for tumbling and hopping windows.
 
-Stream time comes with every row, so what is late does not depend on how records are batched. Open
-windows are dictionaries by start; closing is looked at once per batch.
+Stream time comes with every row, so lateness does not depend on how records are batched. Open
+windows are dictionaries by start; they are checked for closing once per batch.
 """
 
 from __future__ import annotations
@@ -289,7 +289,7 @@ class WindowTable(WindowedFold):
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
-        """The store now holds what was flushed: forget closed windows, and others if too many."""
+        """Called once the flushed changes are stored: evict closed and excess windows."""
         self._stored_starts.update(self._windows)
         for start_ms in [s for s in self._windows if self._window.is_closed(s, stream_time_ms)]:
             self._forget(start_ms)

@@ -122,15 +122,15 @@ class Sandbox:
         for sub_topology in self._topology.sub_topologies:
             for partition in range(self.partition_count(sub_topology)):
                 self._start_task(sub_topology, partition)
-        self.look_for_backlogs()
+        self.detect_backlogs()
 
-    def look_for_backlogs(self) -> None:
+    def detect_backlogs(self) -> None:
         """Tell the tasks which writers have a backlog, as a starting worker does."""
         counts = {name: len(logs) for name, logs in self._logs.items()}
         behind = tasks_behind(self._topology, counts, self._has_more)
         for task in self._tasks.values():
             ends = {topic: len(self._logs[topic][task.partition]) for topic in task.upstream.topics}
-            task.doubt_marks(behind, ends)
+            task.invalidate_marks(behind, ends)
 
     def _has_more(self, topic: str, partition: int) -> bool:
         committed = self._committed.offsets.get((topic, partition), 0)

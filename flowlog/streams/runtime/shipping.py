@@ -96,14 +96,14 @@ def _struct_parts(found: type[msgspec.Struct]) -> tuple[Any, ...]:
         (field.name, field.type, field.default, field.default_factory, field.encode_name)
         for field in msgspec.structs.fields(found)
     ]
-    made_anew = {
+    recreated = {
         "__slots__",
         "__annotations__",
         "__dict__",
         "__weakref__",
         *found.__struct_fields__,
     }
-    namespace = {name: value for name, value in vars(found).items() if name not in made_anew}
+    namespace = {name: value for name, value in vars(found).items() if name not in recreated}
     config = found.__struct_config__
     options = {name: getattr(config, name) for name in _STRUCT_OPTIONS}
     return found.__name__, fields, found.__bases__, namespace, options
@@ -117,11 +117,11 @@ def _struct(
     options: dict[str, Any],
 ) -> type[msgspec.Struct]:
     field: Any = msgspec.field
-    made = [
+    created = [
         (name, kind, field(default=default, default_factory=factory, name=encoded))
         for name, kind, default, factory, encoded in fields
     ]
-    return msgspec.defstruct(name, made, bases=bases, namespace=namespace, **options)
+    return msgspec.defstruct(name, created, bases=bases, namespace=namespace, **options)
 
 
 def _typed_dict(name: str, fields: dict[str, Any], required: frozenset[str]) -> Any:

@@ -56,7 +56,7 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalReader, Global
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
-from flowlog.streams.runtime.tasks.backlogs import Recency, look_for_backlogs
+from flowlog.streams.runtime.tasks.backlogs import Recency, detect_backlogs
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES
 from flowlog.streams.runtime.tasks.outputs import Sender
@@ -175,7 +175,7 @@ class Worker:
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
         self._recency: dict[TaskId, Recency] = {}
-        self._asks_since_s: float | None = None
+        self._queries_failing_since_s: float | None = None
         """When the steps' table queries started failing."""
         self._restoring_parts: dict[TaskId, list[TopicPart]] = {}
         self._full_parts: set[TopicPart] = set()
@@ -320,7 +320,7 @@ class Worker:
 
     def _step(self) -> None:
         self._last_step_s = time.monotonic()
-        self._guard.look()
+        self._guard.poll()
         if self._topics.maybe_check():
             self._reader.rejoin()
         for task in self._tasks.take_restored():
@@ -342,7 +342,7 @@ class Worker:
             if self._has_new_tasks:
                 # Commit the new tasks' positions before there is work to lose.
                 self._has_new_tasks = False
-                look_for_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
+                detect_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
                 self._commit()
             self._give(self._guard.admit(polled, self._has_task))
             self._work()
@@ -428,7 +428,9 @@ class Worker:
                 if count:
                     self._pace.note(task.id, count, time.monotonic() - started_s)
                     is_busy = True
-                    self._asks_since_s = None if task.asks_tables else self._asks_since_s
+                    self._queries_failing_since_s = (
+                        None if task.queries_tables else self._queries_failing_since_s
+                    )
                     task.outputs.drain(self._outlet)
         self._has_more_work = False
         for part in [part for part in self._full_parts if self._has_room(part)]:
@@ -442,10 +444,10 @@ class Worker:
         needs this thread. Writers of repartition topics should not get too far ahead of each other.
         """
         tasks = list(self._tasks.running.values())
-        hasty = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
+        writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
-            tasks = [task for task in tasks if not task.asks_tables or task.inputs.is_loading]
-        return [task for task in tasks if task.id not in hasty]
+            tasks = [task for task in tasks if not task.queries_tables or task.inputs.is_loading]
+        return [task for task in tasks if task.id not in writers_ahead]
 
     def _has_room(self, part: TopicPart) -> bool:
         task = self._task_of(part)
@@ -477,9 +479,9 @@ class Worker:
         for task, tables in self._idleness.idle_tables(idle, now_s * 1000):
             task.close_idle_windows(tables)
             task.outputs.drain(self._outlet)
-        if self._guard.asked:
+        if self._guard.drain_request:
             for task in self._tasks.running.values():
-                task.finish(self._guard.asked)
+                task.finish(self._guard.drain_request)
 
     def _is_recent(self, task: Task, now_s: float) -> bool:
         topics = task.inputs.unfinished()
@@ -488,7 +490,7 @@ class Worker:
         if len(ends) < len(topics):
             return False  # nothing was fetched yet
         named = {topic: end for (topic, _), end in ends.items()}
-        return recency.look(task.next_offsets, named, now_s)
+        return recency.poll(task.next_offsets, named, now_s)
 
     # Commits
 
@@ -512,9 +514,9 @@ class Worker:
 
         def give_up() -> bool:
             self._last_step_s = time.monotonic()
-            gives_all = bool(released) and not self._protocol.is_incremental
+            releases_all = bool(released) and not self._protocol.is_incremental
             is_late = time.monotonic() > started_s + STOP_WAIT_S
-            return is_late and (gives_all or self._stop.is_set())
+            return is_late and (releases_all or self._stop.is_set())
 
         running = self._tasks.running.values()
         tasks = [task for task in running if task.is_dirty or task.id in released]
@@ -610,8 +612,8 @@ class Worker:
             TableMovingError: a table that a step queries has been unavailable for too long.
         """
         if isinstance(error, TableMovingError):
-            self._asks_since_s = self._asks_since_s or time.monotonic()
-            if time.monotonic() - self._asks_since_s > TABLE_AWAY_MAX_S:
+            self._queries_failing_since_s = self._queries_failing_since_s or time.monotonic()
+            if time.monotonic() - self._queries_failing_since_s > TABLE_AWAY_MAX_S:
                 raise error
         log.warning("%s: %s; its tasks restart from the last commit", self._topology.app, error)
         self._topics.check()  # else the next commit may fail for the same reason

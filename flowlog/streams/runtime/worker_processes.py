@@ -112,7 +112,7 @@ class Workers:
         self._app.set_query_service(None)
         children, self._children = self._children, []
         for child in children:
-            child.ask_to_stop()
+            child.request_stop()
         return [failure for child in children if (failure := child.wait())]
 
 
@@ -142,10 +142,10 @@ class _Child:
 
     def wait_until_ready(self) -> None:
         if self._output.readline() != READY:
-            self.ask_to_stop()
+            self.request_stop()
             raise FlowlogError(self.wait() or f"{self.name} ended", code="WORKER_FAILED")
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         with suppress(BrokenPipeError):
             self._input.close()
 
@@ -186,7 +186,7 @@ def work() -> None:
             state_memory=order.state_memory,
         )
         threading.Thread(target=_stop_at_end, args=(stop,), daemon=True).start()
-        threading.Thread(target=_say_ready, args=(worker, stop, ready), daemon=True).start()
+        threading.Thread(target=_report_ready, args=(worker, stop, ready), daemon=True).start()
         worker.run(stop)
     except FlowlogError as error:
         hint = f" ({error.hint})" if error.hint else ""
@@ -200,7 +200,7 @@ def _stop_at_end(stop: threading.Event) -> None:
     stop.set()
 
 
-def _say_ready(worker: Worker, stop: threading.Event, ready: IO[bytes]) -> None:
+def _report_ready(worker: Worker, stop: threading.Event, ready: IO[bytes]) -> None:
     while not worker.own_address or worker.unready_reason() is not None:
         if stop.wait(READY_CHECK_S):
             return

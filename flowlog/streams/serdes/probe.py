@@ -40,27 +40,27 @@ class Probe:
         field_type = _field_type(self._type, name)
         if field_type is UNSET:
             raise AttributeError(name)
-        return _stand_in(field_type)
+        return _placeholder(field_type)
 
     def __getitem__(self, item: Any) -> Any:
         if typing.is_typeddict(self._type):
-            return _stand_in(_hints(self._type)[item])
+            return _placeholder(_hints(self._type)[item])
         arguments = typing.get_args(self._type)
         if typing.get_origin(self._type) is tuple and Ellipsis not in arguments:
-            return _stand_in(arguments[item])
+            return _placeholder(arguments[item])
         if typing.get_origin(self._type) is dict:
-            return _stand_in(arguments[1])
+            return _placeholder(arguments[1])
         raise TypeError(item)
 
 
-def _stand_in(value_type: Any) -> Any:
+def _placeholder(value_type: Any) -> Any:
     return _SAMPLES[value_type] if value_type in _SAMPLES else Probe(value_type)
 
 
 def key_type_of(function: Callable[..., Any], argument_type: Any) -> Any:
     """The function's return type for this argument type; UNSET if it cannot be inferred."""
     try:
-        result = function(_stand_in(argument_type))
+        result = function(_placeholder(argument_type))
     except Exception:  # the user's function does not work on a probe
         return UNSET
     return _type_of(result)

@@ -126,6 +126,6 @@ class StoreCache:
         self._young[key] = stored
 
     def written(self, cache_entries: int) -> None:
-        """The store now holds what was flushed: forget the least recently used."""
+        """Called once the flushed changes are stored: evict the least recently used."""
         if len(self._young) > cache_entries // 2:
             self._old, self._young = self._young, {}

@@ -187,12 +187,12 @@ class RocksStore:
                 return  # the write will say what is wrong, as with a full disk
             time.sleep(0.005)
 
-    def _failure(self, error: Exception, doing: str) -> StateError:
+    def _failure(self, error: Exception, action: str) -> StateError:
         """The error to raise; damage is noted for the next time the store is opened."""
         if isinstance(error, self._closed_error) or str(error) == _CLOSING:
             return StoreClosedError(f"store {self.path} is closed")
         if not _is_damage(error):
-            return StateError(f"store {self.path} cannot be {doing}: {error}")
+            return StateError(f"store {self.path} cannot be {action}: {error}")
         (self.path / _DAMAGED_FILE).touch()
         return StateError(
             f"store {self.path} is damaged: {error}",

@@ -24,7 +24,7 @@ from .nodes import Node, TableKeyNode
 Given = tuple[str, Any]
 """Where a value comes from, and its type (UNSET: not known)."""
 
-_SPELLED: Final = {Ctx: "fl.Ctx", State: "fl.State[T]"}
+_ANNOTATIONS: Final = {Ctx: "fl.Ctx", State: "fl.State[T]"}
 _POSITIONAL: Final = (
     inspect.Parameter.POSITIONAL_ONLY,
     inspect.Parameter.POSITIONAL_OR_KEYWORD,
@@ -74,7 +74,7 @@ def class_of(value_type: Any) -> type | None:
 
 
 def check_arguments(
-    function: Function, given: Sequence[Given], *, asks_for: Sequence[type] = (Ctx,)
+    function: Function, given: Sequence[Given], *, injectable: Sequence[type] = (Ctx,)
 ) -> None:
     """Check that a function can be called with these values and its injected parameters.
 
@@ -93,7 +93,7 @@ def check_arguments(
             hint=f"def {function.name}({', '.join(_parameter(source) for source, _ in given)})",
         )
     _check_types(function, values, given)
-    _check_others(function, [p for p in function.parameters if p not in values], asks_for)
+    _check_others(function, [p for p in function.parameters if p not in values], injectable)
 
 
 def _check_types(function: Function, values: Sequence[Parameter], given: Sequence[Given]) -> None:
@@ -113,7 +113,7 @@ def _check_types(function: Function, values: Sequence[Parameter], given: Sequenc
 
 
 def _check_others(
-    function: Function, parameters: Sequence[Parameter], asks_for: Sequence[type]
+    function: Function, parameters: Sequence[Parameter], injectable: Sequence[type]
 ) -> None:
     """Check the parameters after the values: each is injected by annotation or has a default."""
     may_follow, seen = True, set[Any]()
@@ -124,15 +124,15 @@ def _check_others(
             may_follow = False
             continue
         kind = typing.get_origin(parameter.type) or parameter.type
-        if kind not in asks_for:
-            ways = [f"{parameter.name}: {_SPELLED[known]}" for known in asks_for]
+        if kind not in injectable:
+            suggestions = [f"{parameter.name}: {_ANNOTATIONS[known]}" for known in injectable]
             raise ConfigError(
                 f"{function.name}: nothing can fill its parameter {parameter.name}",
-                hint=" or ".join([*ways, "give it a default"]),
+                hint=" or ".join([*suggestions, "give it a default"]),
             )
         if kind in seen:
             raise ConfigError(
-                f"{function.name} asks for {_SPELLED[kind]} twice",
+                f"{function.name} asks for {_ANNOTATIONS[kind]} twice",
                 hint="combine both in one class",
             )
         if not may_follow or parameter.kind not in _POSITIONAL:

@@ -253,13 +253,13 @@ def _connected(roots: Sequence[Root], repartitions: Repartitions) -> list[list[R
         stores: set[Node] = {node for node in nodes if isinstance(node, StoreNode)}
         stores |= {table for node in nodes for table in tables_read(node)}
         own: tuple[list[Root], set[Node]] = ([root], stores)
-        apart = []
+        separated = []
         for part in parts:
             if part[1].isdisjoint(own[1]):
-                apart.append(part)
+                separated.append(part)
             else:
                 own = part[0] + own[0], part[1] | own[1]
-        parts = [*apart, own]
+        parts = [*separated, own]
     order = {root: at for at, root in enumerate(roots)}
     found = [sorted(part, key=lambda root: order[root]) for part, _ in parts]
     return sorted(found, key=lambda part: order[part[0]])
@@ -290,7 +290,7 @@ def _sub_topology(
                 root, is_repartition=root in readers, moves_time=moves_time[root]
             ),
             is_repartition=root in readers,
-            is_one_by_one=_looks_itself_up(found[root]),
+            is_one_by_one=_joins_own_table(found[root]),
             is_looked_up=not looked_up.isdisjoint(found[root]),
             moves_time=moves_time[root],
         )
@@ -329,7 +329,7 @@ def _has_stream(node: Node) -> bool:
     return isinstance(node, SourceNode) or any(map(_has_stream, node.parents))
 
 
-def _looks_itself_up(nodes: Sequence[Node]) -> bool:
+def _joins_own_table(nodes: Sequence[Node]) -> bool:
     """Whether records are joined with a table that they have changed themselves just before."""
     return any(
         table in nodes for node in nodes if isinstance(node, MapNode) for table in tables_read(node)
@@ -371,13 +371,15 @@ def _repartition_topics(
     for sub_topology in sub_topologies:
         own = [source for source in sub_topology.sources if source.is_repartition]
         writers = [readers[source.node] for source in own if isinstance(source.node, SourceNode)]
-        beside = [source.topic.name for source in sub_topology.sources if not source.is_repartition]
+        direct_topics = [
+            source.topic.name for source in sub_topology.sources if not source.is_repartition
+        ]
         given = [
             writer.partitions
             for writer in writers
             if isinstance(writer, KeyNode | TableKeyNode) and writer.partitions is not None
         ]
-        like = beside or list(
+        like = direct_topics or list(
             dict.fromkeys(name for writer in writers for name in upstream[writer])
         )
         for source in own:

@@ -27,7 +27,7 @@ WRITERS_MAX: Final = 200
 
 _SIGNATURE: Final = struct.Struct(">4sH")
 _MAGIC: Final = b"\0flw"
-NOBODY: Final = 2**16 - 1
+UNKNOWN_WRITER: Final = 2**16 - 1
 """The writer of records without a signature: older versions write none."""
 
 
@@ -40,7 +40,7 @@ def take_signature(message: Any) -> int:
     """Strip the signature from the message's value and return the writer's number."""
     value = message.value()
     if value is None or value[-6:-2] != _MAGIC:
-        return NOBODY
+        return UNKNOWN_WRITER
     message.set_value(value[:-6])
     return value[-2] << 8 | value[-1]  # type: ignore[no-any-return]
 
@@ -52,9 +52,9 @@ class Progress:
         self._times = [-1] * writer_count
         self.time_ms = -1
         """Nothing earlier is on its way; `EVERYTHING` once all writers have sent all there is."""
-        self.heard_count = 0
+        self.slowest_mark_count = 0
         """How many marks have come from a writer that was furthest behind then."""
-        self._doubted: dict[int, int] = {}
+        self._stale_until: dict[int, int] = {}
         """Writers that have received more input since their last mark, and the offset at which
         their newer marks begin."""
 
@@ -63,15 +63,15 @@ class Progress:
         writer, _, state = read_mark(message.value())
         self._make_room(writer)
         if self._times[writer] == self.time_ms:
-            self.heard_count += 1
-        is_old = message.offset() < self._doubted.get(writer, 0)
+            self.slowest_mark_count += 1
+        is_old = message.offset() < self._stale_until.get(writer, 0)
         self._times[writer] = message.timestamp()[1] if state == BEHIND or is_old else EVERYTHING
         self.time_ms = min(self._times)
 
-    def doubt(self, writer: int, end_offset: int) -> None:
+    def invalidate(self, writer: int, end_offset: int) -> None:
         """A writer has more input: treat its marks before this offset as stale."""
         self._make_room(writer)
-        self._doubted[writer] = end_offset
+        self._stale_until[writer] = end_offset
         self._times[writer] = self.time_ms = -1
 
     def last_writers(self) -> list[int]:

@@ -93,7 +93,7 @@ class WriterTimes:
         self._is_idle = [False] * writer_count
         self._holding: set[int] = set()
         self._moves_time = moves_time
-        self._doubted: dict[int, int] = {}
+        self._stale_until: dict[int, int] = {}
         """Writers with new input since their last mark, and the offset where newer marks begin."""
 
     @property
@@ -108,16 +108,16 @@ class WriterTimes:
             self._times += [-1] * (writer + 1 - len(self._times))
             self._is_idle += [False] * (writer + 1 - len(self._is_idle))
         self._times[writer] = max(self._times[writer], time_ms)
-        if offset >= self._doubted.get(writer, 0):
-            self._doubted.pop(writer, None)
-        self._is_idle[writer] = state == IDLE and writer not in self._doubted
+        if offset >= self._stale_until.get(writer, 0):
+            self._stale_until.pop(writer, None)
+        self._is_idle[writer] = state == IDLE and writer not in self._stale_until
         self._holding.discard(writer)
-        if state == HOLDING and writer not in self._doubted:
+        if state == HOLDING and writer not in self._stale_until:
             self._holding.add(writer)
 
-    def doubt(self, writer: int, end_offset: int) -> None:
+    def invalidate(self, writer: int, end_offset: int) -> None:
         """A writer has more input: ignore the idle state in its marks before this offset."""
-        self._doubted[writer] = end_offset
+        self._stale_until[writer] = end_offset
         self._holding.discard(writer)
         self._is_idle[writer] = False
 
@@ -127,11 +127,11 @@ class WriterTimes:
             if reached_ms < time_ms:
                 self._is_idle[writer] = False
 
-    def end_doubts(self) -> None:
-        """Mark the doubted writers idle again: they sent nothing after all."""
-        for writer in self._doubted:
+    def restore_idle(self) -> None:
+        """Mark the invalidated writers idle again: they sent nothing after all."""
+        for writer in self._stale_until:
             self._is_idle[writer] = True
-        self._doubted.clear()
+        self._stale_until.clear()
 
     @property
     def time_ms(self) -> int | None:
@@ -237,14 +237,14 @@ class StreamTime:
             part._move()
         return self._move()
 
-    def doubt(self, topic: str, writer: int, end_offset: int) -> None:
+    def invalidate(self, topic: str, writer: int, end_offset: int) -> None:
         """See `WriterTimes`."""
-        self._writers[topic].doubt(writer, end_offset)
+        self._writers[topic].invalidate(writer, end_offset)
 
-    def end_doubts(self) -> None:
+    def restore_idle(self) -> None:
         """See `WriterTimes`."""
         for writers in self._writers.values():
-            writers.end_doubts()
+            writers.restore_idle()
 
     def seen(self, timestamp_ms: int) -> int:
         """Record the greatest timestamp of a batch from other topics; return the stream time."""

@@ -166,7 +166,7 @@ async def test_an_offline_candidate_is_waited_for_until_the_operator_gives_it_up
     everybody_crashes(image)
     apply(image, list(fence(image, 3)))
     assert lead_with_longest(image, TOPIC, 0, {2: (0, 90)}) is None
-    await LeaderSearch(1, Mock(image=image), lambda _: None).look()
+    await LeaderSearch(1, Mock(image=image), lambda _: None).elect_leaders()
     assert "flowlog cluster unregister 3" in caplog.text
     if consent == "unregister":
         apply(image, decide_unregistration(image, node_id=3))

@@ -52,7 +52,7 @@ def test_a_commit_without_a_generation_brings_a_group_into_being(world: World) -
     ],
 )
 def test_a_commit_with_a_generation_does_not(world: World, hears: bool, error: ErrorCode) -> None:
-    assert world.commit("m", 3, hears_of_missing_groups=hears).error is error
+    assert world.commit("m", 3, supports_group_not_found=hears).error is error
     assert world.state == "Dead"
 
 

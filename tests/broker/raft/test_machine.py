@@ -271,12 +271,14 @@ def test_a_leader_announces_itself_to_voters_that_do_not_fetch() -> None:
 
 
 @pytest.mark.parametrize(
-    ("heard_ms", "end_ms"), [([], 3_100), ([900], 3_100), ([500, 900, 700], 3_700)]
+    ("last_contact_ms", "end_ms"), [([], 3_100), ([900], 3_100), ([500, 900, 700], 3_700)]
 )
-def test_a_leader_resigns_when_a_majority_is_silent(heard_ms: list[int], end_ms: int) -> None:
+def test_a_leader_resigns_when_a_majority_is_silent(
+    last_contact_ms: list[int], end_ms: int
+) -> None:
     machine = leader(voters=5)
-    for node_id, now_ms in enumerate(heard_ms, 2):
-        machine.hear(named(node_id), now_ms)
+    for node_id, now_ms in enumerate(last_contact_ms, 2):
+        machine.note_alive(named(node_id), now_ms)
     machine.on_timer(end_ms - 1)
     assert (machine.role, machine.next_timer_ms()) == (Role.LEADER, end_ms)
     machine.on_timer(end_ms)
@@ -307,7 +309,7 @@ def test_a_rejected_fetch_acknowledges_nothing(
 ) -> None:
     machine = leader()
     assert machine.on_fetch(named(2), epoch, position, 200) == answer
-    assert machine.progress[Key(2)] == Progress(told_ms=100)
+    assert machine.progress[Key(2)] == Progress(notified_ms=100)
 
 
 def test_only_voters_with_their_data_commit_records() -> None:

@@ -10,10 +10,10 @@ from collections.abc import Callable
 import pytest
 
 from flowlog.broker.storage.files.environment import (
+    CHECK_INTERVAL_BYTES,
+    CHECK_INTERVAL_MS,
+    CHECK_INTERVAL_WHILE_FULL_MS,
     FLOOR_MAX_BYTES,
-    LOOK_INTERVAL_BYTES,
-    LOOK_INTERVAL_MS,
-    LOOK_INTERVAL_WHILE_FULL_MS,
     FreeSpace,
     StorageEnvironment,
 )
@@ -47,9 +47,9 @@ def test_the_file_system_is_not_asked_for_each_append(files: CountingFiles) -> N
     for _ in range(1000):
         space.take(100, NOW_MS)
     assert files.asked == 1
-    space.take(LOOK_INTERVAL_BYTES, NOW_MS)
+    space.take(CHECK_INTERVAL_BYTES, NOW_MS)
     assert files.asked == 2, "after so many bytes"
-    space.take(1, NOW_MS + LOOK_INTERVAL_MS)
+    space.take(1, NOW_MS + CHECK_INTERVAL_MS)
     assert files.asked == 3, "after so long"
 
 
@@ -67,7 +67,7 @@ def test_appends_below_the_floor_are_refused_and_taken_again_when_space_returns(
             assert error.value.errno == errno.ENOSPC
         assert files.asked == 2, "nor is it asked for each append that is refused"
         files.free = 1 << 30
-        space.take(101, NOW_MS + LOOK_INTERVAL_WHILE_FULL_MS)
+        space.take(101, NOW_MS + CHECK_INTERVAL_WHILE_FULL_MS)
     assert [record.message.partition(":")[0] for record in caplog.records] == [
         "storage.full", "storage.room"
     ], "one line each"  # fmt: skip

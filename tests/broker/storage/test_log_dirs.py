@@ -95,15 +95,17 @@ async def test_a_clock_that_went_ahead_is_believed_after_an_hour_also_across_res
 ) -> None:
     ahead_ms = time.time_ns() // 1_000_000 + 30 * JUMP_MS
     directories = _open(FaultyFiles(), tmp_path)
-    assert directories.believed_ms(ahead_ms) == 0, "nobody was here before"
-    directories.note_clock_ahead(believed_ms=1000, now_ms=ahead_ms)
+    assert directories.trusted_time_ms(ahead_ms) == 0, "nobody was here before"
+    directories.note_clock_ahead(trusted_time_ms=1000, now_ms=ahead_ms)
     later_ms = ahead_ms + PATIENCE_MS - 1
-    directories.note_clock_ahead(believed_ms=5000, now_ms=later_ms)
+    directories.note_clock_ahead(trusted_time_ms=5000, now_ms=later_ms)
     directories.close()
     directories = LogManager.open([tmp_path / "one"], starts_anew=True)
-    assert directories.believed_ms(later_ms) == 1000 + PATIENCE_MS - 1
+    assert directories.trusted_time_ms(later_ms) == 1000 + PATIENCE_MS - 1
     for now_ms in (later_ms + 1, ahead_ms - 1):
-        assert ahead_ms > directories.believed_ms(now_ms) > 1000 + PATIENCE_MS, "as the files say"
+        assert ahead_ms > directories.trusted_time_ms(now_ms) > 1000 + PATIENCE_MS, (
+            "as the files say"
+        )
     directories.close(clean=False)
 
 
@@ -112,7 +114,7 @@ async def test_a_broker_that_was_killed_before_its_first_checkpoint_was_here(
 ) -> None:
     root = tmp_path / "one"
     directories = LogManager.open([root])
-    assert directories.believed_ms(0) == 0, "nobody was here before"
+    assert directories.trusted_time_ms(0) == 0, "nobody was here before"
     log = directories.create("t", METADATA_TOPIC_ID, 0)
     log.append_as_leader(BATCH, leader_epoch=0, now_ms=1)
     directories.close(clean=False)
@@ -120,7 +122,7 @@ async def test_a_broker_that_was_killed_before_its_first_checkpoint_was_here(
         assert "checkpoint" not in path.name
         os.utime(path, (1000 + number, 1000 + number))
     directories = LogManager.open([root])
-    assert 1_000_000 <= directories.believed_ms(0) < 2_000_000
+    assert 1_000_000 <= directories.trusted_time_ms(0) < 2_000_000
     directories.close(clean=False)
 
 
@@ -135,7 +137,7 @@ async def test_the_last_checkpoint_tells_when_a_broker_was_here(tmp_path: Path) 
         time_s = 1000 if path.name in (*CHECKPOINTS, CLEAN_MARKER) else 2000
         os.utime(path, (time_s, time_s))
     directories = LogManager.open([root])
-    assert directories.believed_ms(0) == 1_000_000
+    assert directories.trusted_time_ms(0) == 1_000_000
     directories.close(clean=False)
 
 
@@ -146,6 +148,6 @@ async def test_a_full_disk_does_not_keep_a_broker_with_the_clock_ahead_from_star
     directories = _open(files, tmp_path)
     full = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     files.fail_when(lambda operation, path: full if operation == "write" else None)
-    directories.note_clock_ahead(believed_ms=1000, now_ms=2000 + JUMP_MS)
+    directories.note_clock_ahead(trusted_time_ms=1000, now_ms=2000 + JUMP_MS)
     assert not any(status.is_offline for status in directories.statuses())
     directories.close(clean=False)

@@ -62,13 +62,13 @@ class SlowIds:
         self.error: ErrorCode | None = None
         self.at_hand: list[int] = []
         self._next = 1_000
-        self._one_taker = anyio.Lock()
+        self._allocation_lock = anyio.Lock()
 
     def take(self) -> int | None:
         return self.at_hand.pop() if self.at_hand else None
 
     async def refill(self) -> None:
-        async with self._one_taker:
+        async with self._allocation_lock:
             if self.at_hand:
                 return
             await anyio.sleep(0.01)

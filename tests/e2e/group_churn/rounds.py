@@ -17,7 +17,7 @@ REST_S: Final = 5.0
 """A group must be stable so long after its last change."""
 PRESENT: Final = 0.8
 """About so many of the places are taken, once a while has passed."""
-_LOOK_S: Final = 0.02
+_POLL_INTERVAL_S: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ class Churn:
                 settled_s = None
             elif settled_s is None:
                 settled_s = time.monotonic()
-            await anyio.sleep(_LOOK_S)
+            await anyio.sleep(_POLL_INTERVAL_S)
         return None if settled_s is None else max(0.0, settled_s - self._last_change_s)
 
     def _unsettled(self, rest_s: float | None) -> list[str]:

@@ -264,18 +264,18 @@ class Driven:
 
     def run(self, batches: Sequence[Batch]) -> list[list[HandedOn]]:
         """What each batch, and the commit after it, hands on."""
-        handed_on: list[list[HandedOn]] = []
+        emitted_before: list[list[HandedOn]] = []
         late: list[int] = []
         committed, crashed = 0, set()
-        while len(handed_on) < len(batches):
-            at = len(handed_on)
+        while len(emitted_before) < len(batches):
+            at = len(emitted_before)
             batch = batches[at]
             self.table.process(batch.rows)
             updates = list(self.table.advance(batch.stream_time_ms))
             self.write(crashes=batch.step.crash and at not in crashed)
             if batch.step.crash and at not in crashed:
                 crashed.add(at)
-                del handed_on[committed:]
+                del emitted_before[committed:]
                 self.start()
                 continue
             if batch.step.commit:
@@ -286,9 +286,9 @@ class Driven:
                 committed = at + 1
                 if batch.step.restart:
                     self.start()
-            handed_on.append([self.readable(update) for update in updates])
+            emitted_before.append([self.readable(update) for update in updates])
         self.late = late + self.late_numbers()
-        return handed_on
+        return emitted_before
 
     def commit(self, stream_time_ms: int) -> list[Update]:
         flushed = self.table.flush()

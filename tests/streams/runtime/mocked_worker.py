@@ -38,7 +38,7 @@ FUNCTIONS = (
     "committed_positions",
     "end_offsets",
     "end_transaction_of",
-    "look_for_backlogs",
+    "detect_backlogs",
     "prepare_group",
     "prepare_topics",
 )
@@ -76,7 +76,7 @@ class MockedWorker:
             admit=lambda polled, _: polled,
             held_count=lambda _: 0,
             query_refusal_reason=lambda: None,
-            asked=0,
+            drain_request=0,
         )
         mocks.reader.configure_mock(
             member_id=lambda: "member",

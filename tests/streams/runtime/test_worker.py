@@ -115,7 +115,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
     worker._reader = SimpleNamespace(poll=poll)
     worker._restorer = SimpleNamespace()
     worker._guard = SimpleNamespace(
-        look=lambda: None, admit=lambda polled, _: polled, may_idle=lambda _: False, asked=0
+        poll=lambda: None, admit=lambda polled, _: polled, may_idle=lambda _: False, drain_request=0
     )
     worker._outlet = RefusedSender()
     for _ in range(2):
@@ -146,7 +146,7 @@ def test_commits_are_further_apart_only_while_there_is_a_backlog(
 def test_backlogs_are_checked_again_after_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
     """Recreated tasks would trust old idle marks, and run ahead of writers with a backlog."""
     check = MagicMock()
-    monkeypatch.setattr("flowlog.streams.runtime.worker.look_for_backlogs", check)
+    monkeypatch.setattr("flowlog.streams.runtime.worker.detect_backlogs", check)
     worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
     for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender":
         setattr(worker, part, MagicMock())

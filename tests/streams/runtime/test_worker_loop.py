@@ -74,11 +74,11 @@ def test_a_restored_task_commits_its_owner_before_it_works(start: Start) -> None
     finished, run.mocks.restorer.finished_jobs = run.mocks.restorer.finished_jobs, list
     run.step()
     assert run.worker.unready_reason()
-    assert run.calls("commit", "resume", "look") == ["guard.look"]
+    assert run.calls("commit", "resume", "guard.poll") == ["guard.poll"]
     run.mocks.restorer.finished_jobs = finished
     run.step({FIRST: 2, SECOND: 1})
     run.step()
-    assert run.calls("commit", "backlogs") == ["look_for_backlogs", "sender.commit"]
+    assert run.calls("commit", "backlogs") == ["detect_backlogs", "sender.commit"]
     run.mocks.reader.resume.assert_called_once_with([FIRST])
     position = run.position(FIRST)
     assert (position.producer, position.member, position.topic_id) == ("producer", "member", "id")
@@ -174,7 +174,7 @@ def test_a_worker_waits_two_minutes_for_a_moving_table(start: Start) -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_incremental", "is_revoked", "is_stopping", "gives_up"),
+    ("is_incremental", "is_revoked", "is_stopping", "should_give_up"),
     [
         (True, True, False, False),
         (False, True, False, True),
@@ -183,15 +183,15 @@ def test_a_worker_waits_two_minutes_for_a_moving_table(start: Start) -> None:
     ],
 )
 def test_a_commit_gives_up_only_if_all_tasks_are_leaving(
-    start: Start, is_incremental: bool, is_revoked: bool, is_stopping: bool, gives_up: bool
+    start: Start, is_incremental: bool, is_revoked: bool, is_stopping: bool, should_give_up: bool
 ) -> None:
     def commit(offsets: Any, reader: Any, give_up: Callable[[], bool]) -> bool:
         run.now_s += module.STOP_WAIT_S
         assert not give_up()
         run.now_s += 100
-        assert give_up() == gives_up
+        assert give_up() == should_give_up
         assert not run.worker.is_stuck()
-        return not gives_up
+        return not should_give_up
 
     run = start(counting(), FIRST, SECOND, is_incremental=is_incremental)
     run.step({FIRST: 1})
@@ -199,8 +199,8 @@ def test_a_commit_gives_up_only_if_all_tasks_are_leaving(
     run.mocks.sender.commit.side_effect = commit
     if is_stopping:
         run.stop.set()
-    assert run.worker._commit(released=[TaskId(0, 0)] if is_revoked else []) != gives_up
-    assert (store.get(b"k") is None) == (not run.worker.running()) == gives_up
+    assert run.worker._commit(released=[TaskId(0, 0)] if is_revoked else []) != should_give_up
+    assert (store.get(b"k") is None) == (not run.worker.running()) == should_give_up
 
 
 # Rebalances
@@ -308,7 +308,7 @@ def test_a_task_is_idle_after_a_second_without_input(start: Start, obstacle: str
     assert not run.position(FIRST).is_idle
     run.step(after_s=0.25)
     assert run.position(FIRST).is_idle == (not obstacle)
-    run.mocks.guard.asked = 7
+    run.mocks.guard.drain_request = 7
     run.step(after_s=0.75)
     assert run.position(FIRST).is_idle == (obstacle != "upgrade")
     assert run.position(FIRST).finished == 7
@@ -485,7 +485,7 @@ def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start: Start) 
     app.topic("in", value=int).to("out")
     run = start(app, FIRST, OTHER)
     for task in run.worker.running().values():
-        task.asks_tables = True
+        task.queries_tables = True
     run.step({FIRST: 1, OTHER: 1}, after_s=1)
     assert run.sent == [("copy", b"1")]
     run.mocks.restorer.finished_jobs = list

@@ -7,7 +7,7 @@ import pytest
 from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.topology.progress import (
     EVERYTHING,
-    NOBODY,
+    UNKNOWN_WRITER,
     Progress,
     signature,
     take_signature,
@@ -21,7 +21,11 @@ def mark(writer: int, time_ms: int, state: int = BEHIND, offset: int = 0) -> Mes
 
 @pytest.mark.parametrize(
     ("sent", "writer", "value"),
-    [(b"v" + signature(258), 258, b"v"), (b"unsigned", NOBODY, b"unsigned"), (None, NOBODY, None)],
+    [
+        (b"v" + signature(258), 258, b"v"),
+        (b"unsigned", UNKNOWN_WRITER, b"unsigned"),
+        (None, UNKNOWN_WRITER, None),
+    ],
 )
 def test_a_signature_is_read_and_removed(
     sent: bytes | None, writer: int, value: bytes | None
@@ -35,7 +39,7 @@ def test_the_slowest_writer_sets_the_progress() -> None:
     assert (progress.time_ms, progress.last_writers()) == (-1, [0, 1])
     for message in (mark(0, 5), mark(1, 7), mark(1, 9)):
         progress.note(message)
-    assert (progress.time_ms, progress.last_writers(), progress.heard_count) == (5, [0], 2)
+    assert (progress.time_ms, progress.last_writers(), progress.slowest_mark_count) == (5, [0], 2)
     assert [progress.is_ahead(n) for n in range(3)] == [False, True, False]
     progress.forget(0)
     assert progress.time_ms == 9
@@ -46,13 +50,13 @@ def test_the_slowest_writer_sets_the_progress() -> None:
 def test_writers_of_added_partitions_are_waited_for() -> None:
     progress = Progress(1)
     progress.note(mark(2, 5))
-    progress.doubt(4, 0)
+    progress.invalidate(4, 0)
     assert progress.last_writers() == [0, 1, 3, 4]
 
 
 def test_an_end_mark_counts_only_from_the_offset_where_the_backlog_was_seen() -> None:
     progress = Progress(1)
-    progress.doubt(0, 3)
+    progress.invalidate(0, 3)
     progress.note(mark(0, 5, AT_END, offset=2))
     assert progress.time_ms == 5
     progress.note(mark(0, 5, AT_END, offset=3))

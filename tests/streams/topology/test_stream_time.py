@@ -127,7 +127,7 @@ def test_a_writer_with_more_to_read_is_waited_for_whatever_it_said_before() -> N
     time = StreamTime(-1, {TOPIC: WriterTimes(TOPIC, 2)})
     time.marked(TOPIC, pack_mark(0, 100, True), 1)
     assert time.marked(TOPIC, pack_mark(1, 100, True), 2) == 100
-    time.doubt(TOPIC, 1, 50)
+    time.invalidate(TOPIC, 1, 50)
     assert time.marked(TOPIC, pack_mark(1, 100, True), 49) == 100, "an old mark"
     assert time.marked(TOPIC, pack_mark(0, 900, False), 60) == 100
     assert time.marked(TOPIC, pack_mark(1, 300, False), 61) == 300
@@ -137,9 +137,9 @@ def test_a_writer_with_more_to_read_is_waited_for_whatever_it_said_before() -> N
 
 def test_a_writer_of_which_nothing_comes_is_not_waited_for_for_ever() -> None:
     time = StreamTime(-1, {TOPIC: WriterTimes(TOPIC, 2)})
-    time.doubt(TOPIC, 1, 50)
+    time.invalidate(TOPIC, 1, 50)
     assert time.marked(TOPIC, pack_mark(0, 900, False), 60) == -1
-    time.end_doubts()
+    time.restore_idle()
     time.marked(TOPIC, pack_mark(0, 901, False), 61)
     assert settled(time) == 901
 
@@ -173,13 +173,13 @@ def test_a_commit_rounds_a_writers_lead_down_to_a_power_of_two(
 def test_a_doubt_ends_with_the_first_newer_mark(state: int) -> None:
     writers = WriterTimes(TOPIC, 1)
     writers.note(pack_mark(0, 5, state))
-    writers.doubt(0, 3)
+    writers.invalidate(0, 3)
     for offset in 2, 3:
         assert not writers.are_idle
         writers.note(pack_mark(0, 5, state), offset)
     assert writers.are_idle
     writers.note(pack_mark(0, 5, BEHIND), 4)
-    writers.end_doubts()
+    writers.restore_idle()
     assert not writers.are_idle
 
 

@@ -68,7 +68,7 @@ def _remove_one(group: ClassicGroup, leaving: LeavingMember) -> ErrorCode:
 
 
 def on_timer(group: ClassicGroup, now: Now) -> Records:
-    """Do what is due at `now`; nothing when it is called too early."""
+    """Handle the deadlines that have passed at `now`."""
     return (
         *_expire_pending(group, now),
         *_expire_sessions(group, now),

@@ -95,8 +95,8 @@ def _subscription(draft: ConsumerDraft, request: Join) -> Subscription:
     """Raises `KafkaError`: INCONSISTENT_GROUP_PROTOCOL."""
     state = draft.state
     classics = [m.classic for m in state.members.values() if m.classic is not None]
-    spoken = ({protocol.name for protocol in classic.protocols} for classic in classics)
-    common = {protocol.name for protocol in request.protocols}.intersection(*spoken)
+    supported = ({protocol.name for protocol in classic.protocols} for classic in classics)
+    common = {protocol.name for protocol in request.protocols}.intersection(*supported)
     if request.protocol_type == CONSUMER_PROTOCOL_TYPE and common:
         try:
             return decode_subscription(request.protocols[0].metadata)

@@ -130,7 +130,7 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
             self.add(RegexRecord(self.group.kind, self.group_id, regex, resolved))
         return True
 
-    def look_at_topics(self) -> bool:
+    def check_topics(self) -> bool:
         """Whether the topics that the group consumes changed since its epoch was last raised."""
         if self.group.topics_version != self.topics.version:
             regexes = dict.fromkeys(member.regex for member in self.state.members.values())

@@ -175,7 +175,7 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         member = self.state.members.get(commit.member_id)
         if member is None:
             return ErrorCode.unknown_member_id
-        knows_epochs = commit.hears_of_missing_groups or commit.is_transactional
+        knows_epochs = commit.supports_group_not_found or commit.is_transactional
         if member.classic is None and not knows_epochs:
             return ErrorCode.unsupported_version
         current = self.state.held_by(commit.member_id)

@@ -233,12 +233,12 @@ def heartbeat(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDeci
     settings = draft.group.context.settings(draft.group_id)
     draft.extend_session(member_id, settings.consumer_session_timeout_ms)
     assigned = partitions_of(current.assigned)
-    is_news = request.is_full or assigned != partitions_of(held.assigned)
+    has_changed = request.is_full or assigned != partitions_of(held.assigned)
     return draft.decision(
         member_id,
         current.member_epoch,
         interval_ms=settings.consumer_heartbeat_interval_ms,
-        assignment=assigned if is_news else None,
+        assignment=assigned if has_changed else None,
     )
 
 
@@ -301,9 +301,9 @@ def update_member(draft: ConsumerDraft, member_id: str, metadata: MemberMetadata
     changed = not (before or MemberMetadata()).is_subscribed_as(metadata)
     name = metadata.instance_id or member_id
     if changed:
-        draft.look_at_topics()
+        draft.check_topics()
         draft.raise_epoch(f"{name} joins" if before is None else f"{name} changed its subscription")
-    elif draft.group.topics_version != draft.topics.version and draft.look_at_topics():
+    elif draft.group.topics_version != draft.topics.version and draft.check_topics():
         draft.raise_epoch("the subscribed topics changed")
     return changed
 

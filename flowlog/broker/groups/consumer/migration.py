@@ -166,19 +166,19 @@ def downgrade(draft: ConsumerDraft, *, reason: str, rebalances: bool = True) -> 
 def _downgraded_member(
     draft: ConsumerDraft, member_id: str, metadata: MemberMetadata, partitions: ByName
 ) -> ClassicMember:
-    spoken = metadata.classic
-    assert spoken is not None, f"{member_id} does not speak the classic protocol"
-    version = subscription_version(spoken.protocols)
+    classic_metadata = metadata.classic
+    assert classic_metadata is not None, f"{member_id} does not speak the classic protocol"
+    version = subscription_version(classic_metadata.protocols)
     return ClassicMember(
         member_id=member_id,
         group_instance_id=metadata.instance_id,
         client_id=metadata.client_id,
         client_host=metadata.client_host,
         rebalance_timeout_ms=metadata.rebalance_timeout_ms,
-        session_timeout_ms=spoken.session_timeout_ms,
-        protocols=spoken.protocols,
+        session_timeout_ms=classic_metadata.session_timeout_ms,
+        protocols=classic_metadata.protocols,
         assignment=encode_assignment(partitions, version),
-        session_deadline_ms=draft.now.monotonic_ms + spoken.session_timeout_ms,
+        session_deadline_ms=draft.now.monotonic_ms + classic_metadata.session_timeout_ms,
     )
 
 

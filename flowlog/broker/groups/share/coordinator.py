@@ -213,20 +213,20 @@ class ShareGroupCoordinator:
         self, shard: Shard, group_id: str, wanted: Sequence[TopicOffsets], epoch: int
     ) -> Altered:
         rows: dict[tuple[str, int], ErrorCode] = {}
-        made: dict[UUID, NamedPartitions] = {}
-        for asked in wanted:
-            topic = self._topics.named(asked.topic)
-            for partition, offset in asked.offsets.items():
-                row = asked.topic, partition
+        created: dict[UUID, NamedPartitions] = {}
+        for requested in wanted:
+            topic = self._topics.named(requested.topic)
+            for partition, offset in requested.offsets.items():
+                row = requested.topic, partition
                 if topic is None or not 0 <= partition < topic.partition_count:
                     rows[row] = ErrorCode.unknown_topic_or_partition
                     continue
                 key = SharePartitionKey(group_id, topic.topic_id, partition)
                 rows[row] = await self._set_start(key, epoch, offset)
                 if rows[row] is ErrorCode.none:
-                    _add(made, topic, partition)
-        if made:
-            await self._decide(shard, group_id, lambda draft: states.initialized(draft, made))
+                    _add(created, topic, partition)
+        if created:
+            await self._decide(shard, group_id, lambda draft: states.initialized(draft, created))
         return Altered(ErrorCode.none, None, rows)
 
     async def _set_start(self, key: SharePartitionKey, epoch: int, offset: int) -> ErrorCode:
@@ -302,20 +302,20 @@ class ShareGroupCoordinator:
         )
 
 
-def _add(made: dict[UUID, NamedPartitions], topic: Topic, partition: int) -> None:
-    before = made.get(topic.topic_id, NamedPartitions(topic.name, frozenset()))
-    made[topic.topic_id] = before._replace(partitions=before.partitions | {partition})
+def _add(created: dict[UUID, NamedPartitions], topic: Topic, partition: int) -> None:
+    before = created.get(topic.topic_id, NamedPartitions(topic.name, frozenset()))
+    created[topic.topic_id] = before._replace(partitions=before.partitions | {partition})
 
 
 async def gather_results(
-    keys: Iterable[SharePartitionKey], ask: Callable[[SharePartitionKey], Awaitable[R]]
+    keys: Iterable[SharePartitionKey], call: Callable[[SharePartitionKey], Awaitable[R]]
 ) -> dict[SharePartitionKey, R | KafkaError]:
     """Collect each key's result or error, concurrently: the states may be on another broker."""
     answers: dict[SharePartitionKey, R | KafkaError] = {}
 
     async def one(key: SharePartitionKey) -> None:
         try:
-            answers[key] = await ask(key)
+            answers[key] = await call(key)
         except KafkaError as error:
             answers[key] = error
 

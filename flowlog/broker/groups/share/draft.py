@@ -88,17 +88,17 @@ def keys(group_id: str, topics: TopicStates) -> list[SharePartitionKey]:
     ]
 
 
-def initialized(draft: ShareDraft, made: TopicStates) -> StatesDecision:
+def initialized(draft: ShareDraft, created: TopicStates) -> StatesDecision:
     """Record that these share states are initialised."""
     before = draft.state.states
     ready = dict(before.initialized)
-    for topic_id, (name, numbers) in made.items():
+    for topic_id, (name, numbers) in created.items():
         ready[topic_id] = NamedPartitions(name, numbers | partitions_in(ready, topic_id))
     draft.put_states(
         StatePartitions(
-            initializing=_without(before.initializing, made),
+            initializing=_without(before.initializing, created),
             initialized=ready,
-            deleting={t: name for t, name in before.deleting.items() if t not in made},
+            deleting={t: name for t, name in before.deleting.items() if t not in created},
         )
     )
     return Decision(None, tuple(draft.records))
@@ -168,10 +168,10 @@ def _all(states: StatePartitions) -> dict[UUID, NamedPartitions]:
     return found
 
 
-def _without(topics: TopicStates, made: TopicStates) -> TopicStates:
-    """The partitions of `topics` that are not in `made`."""
+def _without(topics: TopicStates, created: TopicStates) -> TopicStates:
+    """The partitions of `topics` that are not in `created`."""
     left = {
-        topic_id: NamedPartitions(name, numbers - partitions_in(made, topic_id))
+        topic_id: NamedPartitions(name, numbers - partitions_in(created, topic_id))
         for topic_id, (name, numbers) in topics.items()
     }
     return {topic_id: named for topic_id, named in left.items() if named.partitions}

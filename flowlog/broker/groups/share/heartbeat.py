@@ -193,12 +193,12 @@ def heartbeat(draft: ShareDraft, request: ShareHeartbeat) -> HeartbeatDecision:
     settings = draft.group.context.settings(draft.group_id)
     draft.extend_session(member_id, settings.share_session_timeout_ms)
     is_full = request.member_epoch == JOIN_EPOCH or request.topics is not None
-    is_news = is_full or current.assigned != held.assigned
+    has_changed = is_full or current.assigned != held.assigned
     return draft.decision(
         member_id,
         current.member_epoch,
         interval_ms=settings.share_heartbeat_interval_ms,
-        assignment=current.assigned if is_news else None,
+        assignment=current.assigned if has_changed else None,
     )
 
 

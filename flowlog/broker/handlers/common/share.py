@@ -205,21 +205,21 @@ async def run_per_partition(
         render: builds a partition's row from the result of `operation`.
     """
 
-    async def answer(topic_id: Any, asked: Any, rows: list[Any], place: int) -> None:
+    async def answer(topic_id: Any, requested: Any, rows: list[Any], place: int) -> None:
         try:
-            key = _key(request.group_id, topic_id, asked.partition)
-            rows[place] = render(asked.partition, await operation(key, asked))
+            key = _key(request.group_id, topic_id, requested.partition)
+            rows[place] = render(requested.partition, await operation(key, requested))
         except KafkaError as error:
             message = error.message or message_for(error.error_code)
-            rows[place] = render_error(asked.partition, error.error_code, message)
+            rows[place] = render_error(requested.partition, error.error_code, message)
 
     topics: list[tuple[Any, list[Any]]] = []
     async with anyio.create_task_group() as tasks:
         for topic in request.topics if request.group_id else ():
             rows: list[Any] = [None] * len(topic.partitions)
             topics.append((topic.topic_id, rows))
-            for place, asked in enumerate(topic.partitions):
-                tasks.start_soon(answer, topic.topic_id, asked, rows, place)
+            for place, requested in enumerate(topic.partitions):
+                tasks.start_soon(answer, topic.topic_id, requested, rows, place)
     return [(topic_id, tuple(rows)) for topic_id, rows in topics]
 
 

@@ -90,7 +90,7 @@ class BatchVerification:
         self._gate = gate
         self._version = version
         self._admissions: dict[BatchKey, Admission] = {}
-        self._asked: dict[BatchKey, tuple[TopicPartition, Verification]] = {}
+        self._pending: dict[BatchKey, tuple[TopicPartition, Verification]] = {}
         self._producers: set[tuple[int, int]] = set()
 
     def add(self, key: BatchKey, partition: Partition, records: memoryview) -> None:
@@ -111,16 +111,16 @@ class BatchVerification:
         verification = partition.begin_verification(batch, is_implicit=is_implicit)
         self._admissions[key] = verification
         if verification is not ONGOING:
-            self._asked[key] = (partition.topic, partition.index), verification
+            self._pending[key] = (partition.topic, partition.index), verification
 
-    async def ask(self, transactional_id: str) -> Admissions:
+    async def verify(self, transactional_id: str) -> Admissions:
         """Verify all pending partitions in one call to the coordinator."""
         if len(self._producers) > 1:
             what = "transactional records of several producers"
             return dict.fromkeys(
                 self._admissions, KafkaError(ErrorCode.invalid_producer_id_mapping, what)
             )
-        if not self._asked:
+        if not self._pending:
             return self._admissions
         if self._gate is None:
             return dict.fromkeys(self._admissions, KafkaError(ErrorCode.coordinator_not_available))
@@ -129,10 +129,10 @@ class BatchVerification:
             transactional_id,
             producer_id=producer_id,
             producer_epoch=producer_epoch,
-            partitions=[partition for partition, _ in self._asked.values()],
+            partitions=[partition for partition, _ in self._pending.values()],
             is_implicit=self._version >= IMPLICIT_SINCE,
         )
-        for key, (partition, verification) in self._asked.items():
+        for key, (partition, verification) in self._pending.items():
             self._admissions[key] = self._admission(errors[partition], verification)
         return self._admissions
 

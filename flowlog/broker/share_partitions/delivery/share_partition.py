@@ -143,7 +143,7 @@ class SharePartition:
         self._changes = NO_CHANGE  # the number of the last one
         self._writing: int | None = None  # the last change of the write that is under way
         self._immediate: list[StateBatch] = []  # applied changes that are not yet written
-        self._is_doubtful = False
+        self._needs_full_write = False
         """Whether a write failed, perhaps partially, so the next must include the full state."""
         self._locks_end_ms: int | None = None
 
@@ -256,7 +256,7 @@ class SharePartition:
         """Whether `begin_write` has changes to write."""
         return (
             bool(self._immediate)
-            or self._is_doubtful
+            or self._needs_full_write
             or self.start_offset > self._written_start
             or any(run.change != NO_CHANGE for run in self.runs)
         )
@@ -266,7 +266,7 @@ class SharePartition:
         assert self._writing is None, "one write at a time"
         self._writing = self._changes
         changing = [run for run in self.runs if run.change != NO_CHANGE]
-        settled = self._settled() if self._is_doubtful else self._immediate
+        settled = self._settled() if self._needs_full_write else self._immediate
         batches = (*settled, *(run.batch(run.outcome) for run in changing))
         self._immediate = []
         start_offset, complete_count = self._when_written()
@@ -299,7 +299,7 @@ class SharePartition:
         assert self._writing is not None, "no write was begun"
         last, self._writing = self._writing, None
         freed = False
-        self._is_doubtful = not is_written
+        self._needs_full_write = not is_written
         for run in self.runs:
             if NO_CHANGE < run.change <= last:
                 if is_written:

@@ -119,7 +119,7 @@ class Window:
 
     @property
     def end_offset(self) -> int:
-        """The next offset to be looked at (exclusive)."""
+        """The next offset to scan (exclusive)."""
         return self.runs[-1].last + 1 if self.runs else self.start_offset
 
     def __len__(self) -> int:

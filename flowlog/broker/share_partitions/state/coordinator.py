@@ -196,7 +196,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                 decision = shard.machine.forget_topic(topic_id)
                 await result_of(shard.write(decision))
                 for record in decision.records:
-                    self._tell(record.key)
+                    self._notify(record.key)
 
     async def rewind_to_ends(self, ends: Mapping[tuple[UUID, int], int]) -> None:
         """Truncate states that exceed `ends`, the log end offsets by topic id and index."""
@@ -220,7 +220,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
                 key, state_epoch=state_epoch, start_offset=start_offset, now=now
             ),
         )
-        self._tell(key)
+        self._notify(key)
 
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
         return await self._execute(
@@ -232,7 +232,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
 
     async def delete(self, key: SharePartitionKey) -> None:
         await self._execute(key, lambda shard, _: shard.delete(key))
-        self._tell(key)
+        self._notify(key)
 
     async def summary(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareStateSummary:
         shard = await self._loaded_shard(key)
@@ -261,6 +261,6 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
         await self._shards.wait_loaded(index)
         return self._shards.get(index)
 
-    def _tell(self, key: SharePartitionKey) -> None:
+    def _notify(self, key: SharePartitionKey) -> None:
         for listener in self._reset_listeners:
             listener(key)

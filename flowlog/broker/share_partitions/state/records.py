@@ -47,7 +47,7 @@ Batches: TypeAlias = tuple[StateBatch, ...]
 
 
 def combine(before: Batches, updates: Sequence[StateBatch], start_offset: int) -> Batches:
-    """The batches after an update, without what lies before the start offset (-1: none is cut).
+    """The batches after an update, trimmed to the start offset (-1: no trimming).
 
     `updates` may overlap each other; only the part of `before` that they touch is looked at.
     """

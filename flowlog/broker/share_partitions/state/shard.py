@@ -105,7 +105,7 @@ class ShareStateShard:
         self._updates: dict[SharePartitionKey, int] = {}  # count since the latest snapshot
         self._snapshot_at: dict[SharePartitionKey, int] = {}  # how many records were before it
         self._record_count = 0
-        self._look_at_cold_ms: int | None = None
+        self._cold_check_ms: int | None = None
 
     # The log.
 
@@ -132,15 +132,15 @@ class ShareStateShard:
         self._record_count += 1
 
     def on_loaded(self, now: Now) -> None:
-        self._look_at_cold_ms = now.monotonic_ms + self.config.cold_snapshot_interval_ms
+        self._cold_check_ms = now.monotonic_ms + self.config.cold_snapshot_interval_ms
 
     def on_unloaded(self) -> None:
-        self._look_at_cold_ms = None
+        self._cold_check_ms = None
 
     # Time.
 
     def next_deadline_ms(self) -> int | None:
-        return self._look_at_cold_ms if self._has_superseded else None
+        return self._cold_check_ms if self._has_superseded else None
 
     @property
     def _has_superseded(self) -> bool:
@@ -152,9 +152,9 @@ class ShareStateShard:
 
     def on_timer(self, now: Now) -> Iterable[Decision[None, StateRecord]]:
         interval_ms = self.config.cold_snapshot_interval_ms
-        if self._look_at_cold_ms is None or now.monotonic_ms < self._look_at_cold_ms:
+        if self._cold_check_ms is None or now.monotonic_ms < self._cold_check_ms:
             return
-        self._look_at_cold_ms = now.monotonic_ms + interval_ms
+        self._cold_check_ms = now.monotonic_ms + interval_ms
         for key in list(self._cold(now.wall_ms - interval_ms)):
             state = self.states[key]
             again = state._replace(snapshot_epoch=state.snapshot_epoch + 1, written_ms=now.wall_ms)

@@ -59,7 +59,7 @@ class CleanedSegment:
         self._largest = NO_TIMESTAMP, base_offset
         self._bytes_since_index = 0
         self._pending = bytearray()
-        self._made: list[str] = []
+        self._created: list[str] = []
         self._log: File | None = self._make(LOG)
 
     def append(self, encoded: Buffer) -> None:
@@ -97,7 +97,7 @@ class CleanedSegment:
         """Remove the files written so far, since the cause may be a full disk."""
         with suppress(OSError):
             self._close_log()
-        for path in self._made:
+        for path in self._created:
             with suppress(OSError):
                 self._files.remove(path)
 
@@ -123,7 +123,7 @@ class CleanedSegment:
     def _make(self, suffix: str) -> File:
         path = f"{self._directory}/{file_name(self._base_offset, suffix)}{CLEANED}"
         file = self._files.open(path, create=True)
-        self._made.append(path)
+        self._created.append(path)
         file.truncate(0)
         return file
 

@@ -147,7 +147,7 @@ def _walked(records: bytes, position: int) -> Walked:
     return Walked(position, stop, timestamp_delta, after_timestamp, offset_delta, key, is_tombstone)
 
 
-NOT_THERE: Final = -1
+NOT_FOUND: Final = -1
 
 
 class OffsetMap:
@@ -197,7 +197,7 @@ class OffsetMap:
 
     def is_last(self, key: bytes, offset: int) -> bool:
         """Whether no later record of the key is known."""
-        return offset >= (self._latest.get(key, NOT_THERE) >> 1)
+        return offset >= (self._latest.get(key, NOT_FOUND) >> 1)
 
 
 def plain_records(batch: RecordBatchView, max_decompressed_bytes: int) -> bytes:

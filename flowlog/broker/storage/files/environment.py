@@ -20,9 +20,9 @@ FLOOR_SHARE: Final = 100
 """The default free-space floor is the file system's size divided by this."""
 FLOOR_MAX_BYTES: Final = 64 * 1024 * 1024
 """Upper bound on the default floor."""
-LOOK_INTERVAL_MS: Final = 1000
-LOOK_INTERVAL_WHILE_FULL_MS: Final = 100
-LOOK_INTERVAL_BYTES: Final = 4 * 1024 * 1024
+CHECK_INTERVAL_MS: Final = 1000
+CHECK_INTERVAL_WHILE_FULL_MS: Final = 100
+CHECK_INTERVAL_BYTES: Final = 4 * 1024 * 1024
 
 logger = logging.getLogger(__name__)
 
@@ -54,20 +54,20 @@ class FreeSpace:
         self._room_bytes -= size_bytes
         # If the clock is set back, the byte count still triggers the next check.
         if self._room_bytes < 0 or now_ms >= self._until_ms:
-            self._look(size_bytes, now_ms)
+            self._check(size_bytes, now_ms)
 
     def ran_out(self) -> None:
         """A write ran out of space despite the count; check again before the next one."""
         self._become(is_full=True)
         self._room_bytes, self._until_ms = -1, 0
 
-    def _look(self, size_bytes: int, now_ms: int) -> None:
-        is_recent = 0 <= self._until_ms - now_ms <= LOOK_INTERVAL_WHILE_FULL_MS
+    def _check(self, size_bytes: int, now_ms: int) -> None:
+        is_recent = 0 <= self._until_ms - now_ms <= CHECK_INTERVAL_WHILE_FULL_MS
         if not (self.is_full and is_recent and now_ms < self._until_ms):
             room_bytes = self._files.free_bytes(self._path) - self._floor_bytes - size_bytes
             self._become(is_full=room_bytes < 0)
-            self._room_bytes = min(room_bytes, LOOK_INTERVAL_BYTES)
-            interval_ms = LOOK_INTERVAL_WHILE_FULL_MS if self.is_full else LOOK_INTERVAL_MS
+            self._room_bytes = min(room_bytes, CHECK_INTERVAL_BYTES)
+            interval_ms = CHECK_INTERVAL_WHILE_FULL_MS if self.is_full else CHECK_INTERVAL_MS
             self._until_ms = now_ms + interval_ms
         if self.is_full:
             raise StorageError(

@@ -15,13 +15,13 @@ from flowlog.records.batch import Buffer
 
 from .file_system import File, FileSystem
 
-OPEN_FILES_MAX: Final = 512
+OPEN_FILES_DEFAULT: Final = 512
 
 
 class FilePool:
     """Holds at most `max_open` descriptors, give or take those that are pinned."""
 
-    def __init__(self, files: FileSystem, *, max_open: int = OPEN_FILES_MAX) -> None:
+    def __init__(self, files: FileSystem, *, max_open: int = OPEN_FILES_DEFAULT) -> None:
         assert max_open > 0, max_open
         self.files = files
         self._max_open = max_open

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from flowlog.broker.storage.epoch_cache import UNDEFINED_EPOCH, LeaderEpochCache
-from flowlog.broker.storage.inspect.findings import Circumstances, Finding
+from flowlog.broker.storage.inspect.findings import Finding, PartitionContext
 from flowlog.broker.storage.inspect.small_files import AbortedEntry, aborted_entries
 from flowlog.broker.storage.segment.index import RELATIVE_OFFSET_MAX
 from flowlog.records.batch import (
@@ -118,19 +118,17 @@ class OffsetCheck:
 class EpochCheck:
     """Checks that leader epochs never decrease and match the checkpoint."""
 
-    def __init__(
-        self, checkpoint: list[tuple[int, int]] | None, circumstances: Circumstances
-    ) -> None:
+    def __init__(self, checkpoint: list[tuple[int, int]] | None, context: PartitionContext) -> None:
         """`checkpoint`: entries (epoch, start offset); None: there is no readable one."""
         self._entries = checkpoint or []
         self._cache = None if checkpoint is None else LeaderEpochCache(checkpoint)
         self._first = checkpoint[0][0] if checkpoint else UNDEFINED_EPOCH
-        self._log_start_offset = circumstances.log_start_offset
-        self._is_in_use = circumstances.is_in_use
-        self._is_compacted = circumstances.is_compacted
+        self._log_start_offset = context.log_start_offset
+        self._is_in_use = context.is_in_use
+        self._is_compacted = context.is_compacted
         self._first_offsets: dict[int, int] = {}
         self._latest = UNDEFINED_EPOCH
-        self._said: tuple[int, int] | None = None
+        self._reported: tuple[int, int] | None = None
 
     def on_batch(self, header: RecordBatchView) -> str:
         """What is wrong with a batch's leader epoch; "" if nothing, or if just reported."""
@@ -142,11 +140,11 @@ class EpochCheck:
         for offset in (header.base_offset, header.last_offset):
             expected = self._expected(offset, epoch)
             if expected != epoch:
-                is_news = self._said != (epoch, expected)
-                self._said = epoch, expected
+                has_changed = self._reported != (epoch, expected)
+                self._reported = epoch, expected
                 what = f"leader epoch {epoch}, the checkpoint has {expected} for offset {offset}"
-                return what if is_news else ""
-        self._said = None
+                return what if has_changed else ""
+        self._reported = None
         return ""
 
     def finish(self, log_end_offset: int) -> Iterator[str]:

@@ -51,7 +51,7 @@ def _do_nothing() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
+class PartitionContext:
     """What is known of a partition from outside its folder. All but `is_in_use` may be unknown.
 
     While a broker runs, or after an unclean stop, the log is ahead of its auxiliary files: the
@@ -69,7 +69,7 @@ class Circumstances:
     decode_records: bool = False
     tally: Tally = field(default_factory=Tally)
     settle: Callable[[], None] = _do_nothing
-    """Wait a moment before the end of a growing log is looked at again."""
+    """Pause before rereading the end of a growing log."""
 
 
 Topics = Mapping[UUID, TopicFacts]

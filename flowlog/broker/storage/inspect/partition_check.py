@@ -24,7 +24,7 @@ from flowlog.broker.storage.files.names import (
     parse,
     parse_directory_name,
 )
-from flowlog.broker.storage.inspect.findings import Circumstances, Finding
+from flowlog.broker.storage.inspect.findings import Finding, PartitionContext
 from flowlog.broker.storage.inspect.small_files import (
     check_aborted,
     check_epochs,
@@ -41,10 +41,10 @@ PARTITION_SUFFIXES: Final = (*SEGMENT_SUFFIXES, PRODUCER_SNAPSHOT)
 class PartitionCheck:
     """Checks one folder; used once. `log_end_offset` is known when `findings` is exhausted."""
 
-    def __init__(self, files: ReadableFiles, directory: str, circumstances: Circumstances) -> None:
+    def __init__(self, files: ReadableFiles, directory: str, context: PartitionContext) -> None:
         self._files = files
         self._directory = directory
-        self._known = circumstances
+        self._known = context
         self._epochs: list[tuple[int, int]] | None = None
         self.log_end_offset: int | None = None
 

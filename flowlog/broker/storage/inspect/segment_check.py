@@ -14,7 +14,7 @@ from flowlog.broker.storage.files.names import (
     TRANSACTION_INDEX,
     file_name,
 )
-from flowlog.broker.storage.inspect.findings import Circumstances, Finding, LostOffsets
+from flowlog.broker.storage.inspect.findings import Finding, LostOffsets, PartitionContext
 from flowlog.broker.storage.next_batch import NextBatch
 from flowlog.records.batch import NO_TIMESTAMP, CorruptBatchError
 
@@ -147,8 +147,8 @@ class TimeIndexCheck:
         return Finding(self._path, entry.at, f"time index entry: {what}")
 
 
-TAIL_LOOKS: Final = 5
-"""How often the unreadable end of a growing log is looked at before it counts as damage."""
+TAIL_ATTEMPTS: Final = 5
+"""How often the unreadable end of a growing log is reread before it counts as damage."""
 OFFSET_MAX: Final = 2**63 - 1
 IN_MOTION: Final = " (the growing end of a log in use)"
 
@@ -162,17 +162,17 @@ class SegmentCheck:
         self,
         files: ReadableFiles,
         directory: str,
-        circumstances: Circumstances,
+        context: PartitionContext,
         *,
         epochs: list[tuple[int, int]] | None,
     ) -> None:
         """`epochs`: the leader epoch checkpoint's entries; None: there is no readable one."""
         self._files = files
         self._directory = directory
-        self._known = circumstances
-        self.epochs = EpochCheck(epochs, circumstances)
-        self.offsets = OffsetCheck(is_compacted=circumstances.is_compacted)
-        self._transactions = TransactionCheck(is_compacted=circumstances.is_compacted)
+        self._known = context
+        self.epochs = EpochCheck(epochs, context)
+        self.offsets = OffsetCheck(is_compacted=context.is_compacted)
+        self._transactions = TransactionCheck(is_compacted=context.is_compacted)
         self.has_unknown = False
         """There were batches whose headers cannot be trusted."""
 
@@ -261,15 +261,15 @@ class SegmentCheck:
         self, file: ReadableFile, size_bytes: int, is_growing: bool, position: int
     ) -> Iterator[ScannedBatch | Unreadable]:
         """Yield batches from `position` on; retry a growing file's partial tail a few times."""
-        looks = TAIL_LOOKS if is_growing else 1
-        for look in range(looks):
+        attempts = TAIL_ATTEMPTS if is_growing else 1
+        for attempt in range(attempts):
             for item in scan(file, size_bytes, start=position):
-                is_last_look = look == looks - 1
+                is_last_attempt = attempt == attempts - 1
                 if isinstance(item, Unreadable):
-                    if is_last_look:
+                    if is_last_attempt:
                         yield item
                     break
-                if not item.crc_ok and item.end >= size_bytes and not is_last_look:
+                if not item.crc_ok and item.end >= size_bytes and not is_last_attempt:
                     break  # May be half written yet.
                 yield item
                 position = item.end

@@ -123,8 +123,8 @@ def check_partition_metadata(
     try:
         metadata = decode_partition_metadata(data)
     except CorruptCheckpointError:
-        is_kafkas = data.startswith(b"version: 0\ntopic_id: ") and data.count(b"\n") in (1, 2)
-        return None, [] if is_kafkas else [Finding(path, None, "is incomplete")]
+        is_kafka_format = data.startswith(b"version: 0\ntopic_id: ") and data.count(b"\n") in (1, 2)
+        return None, [] if is_kafka_format else [Finding(path, None, "is incomplete")]
     return metadata, list(check_canonical(path, data, encode_partition_metadata(metadata)))
 
 
@@ -133,5 +133,7 @@ def check_canonical(path: str, data: bytes, expected: bytes) -> Iterator[Finding
     if data == expected:
         return
     pairs = enumerate(zip(data, expected, strict=False))
-    at = next((i for i, (there, wanted) in pairs if there != wanted), min(len(data), len(expected)))
+    at = next(
+        (i for i, (actual, wanted) in pairs if actual != wanted), min(len(data), len(expected))
+    )
     yield Finding(path, at, "is not in canonical form")

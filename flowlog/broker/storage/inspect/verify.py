@@ -29,7 +29,7 @@ from flowlog.broker.storage.inspect.directory_facts import (
     is_data_directory,
     read_facts,
 )
-from flowlog.broker.storage.inspect.findings import Circumstances, Finding, TopicFacts, Topics
+from flowlog.broker.storage.inspect.findings import Finding, PartitionContext, TopicFacts, Topics
 from flowlog.broker.storage.inspect.partition_check import PartitionCheck
 from flowlog.broker.storage.inspect.small_files import check_canonical
 from flowlog.broker.storage.log_directory import LOCK, METADATA_TOPIC_ID
@@ -54,9 +54,9 @@ KNOWN_FILES: Final = (
 METADATA_FACTS: Final = TopicFacts("__cluster_metadata")
 
 
-def circumstances_of(
-    facts: DirectoryFacts, key: df.LogKey, topics: Topics | None, common: Circumstances
-) -> Circumstances:
+def context_of(
+    facts: DirectoryFacts, key: df.LogKey, topics: Topics | None, common: PartitionContext
+) -> PartitionContext:
     """One partition's context, from its directory's files with `common` as the default."""
     default = METADATA_FACTS if key[0] == METADATA_TOPIC_ID else None
     topic = (topics or {}).get(key[0], default)
@@ -79,13 +79,13 @@ class DirectoryCheck:
         directory: str,
         *,
         topics: Topics | None = None,
-        common: Circumstances | None = None,
+        common: PartitionContext | None = None,
     ) -> None:
         """`topics`: what the metadata log says, by topic id; None: it is not known."""
         self._files = files
         self._directory = directory
         self._topics = topics
-        self._common = common or Circumstances()
+        self._common = common or PartitionContext()
         self._facts = read_facts(files, directory)
         self._ends: dict[df.LogKey, int] = {}
         self._strays: set[df.LogKey] = set()
@@ -154,7 +154,7 @@ class DirectoryCheck:
         return topic_id != METADATA_TOPIC_ID and topic_id not in self._topics
 
     def _check_partition(self, name: str, key: df.LogKey) -> Iterator[Finding]:
-        known = circumstances_of(self._facts, key, self._topics, self._common)
+        known = context_of(self._facts, key, self._topics, self._common)
         check = PartitionCheck(self._files, f"{self._directory}/{name}", known)
         try:
             yield from check.findings()
@@ -213,7 +213,7 @@ def verify_path(
     *,
     is_directory: bool,
     topics: Topics | None = None,
-    common: Circumstances | None = None,
+    common: PartitionContext | None = None,
 ) -> Iterator[Finding]:
     """Check an absolute path; a single file is also checked against its partition's others.
 
@@ -229,7 +229,7 @@ def verify_path(
         yield from _about(path, check.findings())
         return
     partition = PartitionCheck(
-        files, folder, _circumstances(files, folder, topics, common or Circumstances())
+        files, folder, _context(files, folder, topics, common or PartitionContext())
     )
     if is_directory:
         yield from partition.findings()
@@ -252,9 +252,9 @@ def _about(path: str, findings: Iterator[Finding]) -> Iterator[Finding]:
     return (finding for finding in findings if finding.path == path)
 
 
-def _circumstances(
-    files: ReadableFiles, folder: str, topics: Topics | None, common: Circumstances
-) -> Circumstances:
+def _context(
+    files: ReadableFiles, folder: str, topics: Topics | None, common: PartitionContext
+) -> PartitionContext:
     parent, _, name = folder.rpartition("/")
     key = parse_directory_name(name)
     if not is_data_directory(files, parent):
@@ -262,4 +262,4 @@ def _circumstances(
     facts: DirectoryFacts = read_facts(files, parent)
     if key is None:
         return replace(common, is_in_use=not facts.is_at_rest)
-    return circumstances_of(facts, key, topics, common)
+    return context_of(facts, key, topics, common)

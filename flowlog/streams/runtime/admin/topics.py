@@ -24,7 +24,7 @@ log: Final = logging.getLogger("flowlog.streams.topics")
 
 APPEAR_WAIT_S: Final = 30.0
 WATCH_S: Final = 5.0
-SURE_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is asked again
+RECHECK_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is asked again
 _NEWER: Final = "message.timestamp.after.max.ms"
 """Brokers before Kafka 3.6 neither support nor need this setting."""
 
@@ -171,7 +171,7 @@ class TopicWatch:
         self._app = topology.app
         self._topology = topology
         self._counts = counts
-        self._asked: Mapping[str, Future[Any]] = {}
+        self._pending: Mapping[str, Future[Any]] = {}
         self._next_s = time.monotonic() + WATCH_S
         self._missing = ""
         self._has_grown = False
@@ -183,28 +183,28 @@ class TopicWatch:
             StateError: TOPIC_DELETED, TOPIC_REPLACED.
             TopologyError: PARTITIONS_CHANGED, and the tables do not fit them.
         """
-        for is_sure in (False, True):
-            self._asked = self._ask()
-            wait(self._asked.values())
+        for is_final in (False, True):
+            self._pending = self._describe()
+            wait(self._pending.values())
             self._take_answers()
-            if is_sure or not self._missing:
+            if is_final or not self._missing:
                 return
-            time.sleep(SURE_AFTER_S)
+            time.sleep(RECHECK_AFTER_S)
 
     def maybe_check(self) -> bool:
         """Check periodically, without blocking. Raises the same errors as `check`.
 
         Returns whether there are new partitions since the last call.
         """
-        if self._asked:
-            if all(future.done() for future in self._asked.values()):
+        if self._pending:
+            if all(future.done() for future in self._pending.values()):
                 self._take_answers()
         elif time.monotonic() >= self._next_s:
-            self._asked = self._ask()
+            self._pending = self._describe()
         has_grown, self._has_grown = self._has_grown, False
         return has_grown
 
-    def _ask(self) -> Mapping[str, Future[Any]]:
+    def _describe(self) -> Mapping[str, Future[Any]]:
         from confluent_kafka import TopicCollection
 
         futures: Mapping[str, Future[Any]] = self._cluster.admin.describe_topics(
@@ -213,11 +213,11 @@ class TopicWatch:
         return futures
 
     def _take_answers(self) -> None:
-        asked, self._asked = self._asked, {}
+        pending, self._pending = self._pending, {}
         self._next_s = time.monotonic() + WATCH_S
         missing = ""
         before = dict(self._counts)
-        for name, future in asked.items():
+        for name, future in pending.items():
             error = future.exception()
             if error is None:
                 self._check_id(name, future.result().topic_id)
@@ -235,7 +235,7 @@ class TopicWatch:
             )
         self._missing = missing
         if missing:
-            self._next_s = time.monotonic() + SURE_AFTER_S
+            self._next_s = time.monotonic() + RECHECK_AFTER_S
 
     def _check_id(self, name: str, topic_id: Any) -> None:
         if self.ids[name] and str(topic_id) != self.ids[name]:

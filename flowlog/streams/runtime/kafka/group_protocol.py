@@ -71,17 +71,17 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
         ConfigError: the user asks for the new protocol, and the cluster has no fitting assignor.
     """
     properties = cluster.settings.properties
-    asked = properties.get("group.protocol", "")
-    if asked == GroupProtocol.CLASSIC.value:
+    requested = properties.get("group.protocol", "")
+    if requested == GroupProtocol.CLASSIC.value:
         return GroupProtocol.CLASSIC
     broker = _broker_settings(cluster)
     assignors = broker.get("group.consumer.assignors", "").split(",")
     if ASSIGNOR in assignors and broker.get("group.consumer.migration.policy") in _UPGRADING:
         _set_up(cluster, topology, broker)
         return GroupProtocol.CONSUMER
-    if asked:
+    if requested:
         raise ConfigError(
-            f"group.protocol={asked}: this cluster would give the topics of a task to several workers",
+            f"group.protocol={requested}: this cluster would give the topics of a task to several workers",
             hint="leave the setting out",
         )
     return GroupProtocol.CLASSIC
@@ -115,8 +115,8 @@ def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str]) -> 
         ",".join(sorted(names)) for names in topology.topic_sets()
     )
     known = describe_settings(cluster, ResourceKind.GROUP, topology.app)
-    there = {setting.name: setting.value for setting in known}
-    changes = {name: value for name, value in wanted.items() if there.get(name) != value}
+    current = {setting.name: setting.value for setting in known}
+    changes = {name: value for name, value in wanted.items() if current.get(name) != value}
     if changes:
         alter_settings(cluster, ResourceKind.GROUP, topology.app, to_set=changes)
 

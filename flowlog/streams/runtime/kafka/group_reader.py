@@ -31,7 +31,7 @@ RETRY_PAUSE_S: Final = 0.2
 GIVE_BACK_S: Final = 10.0
 OFFSET_BEGINNING: Final = -2
 OFFSET_UNKNOWN: Final = -1001
-_NOT_BEGUN: Final = ("_STATE", "_PREV_IN_PROGRESS")
+_NOT_FETCHING: Final = ("_STATE", "_PREV_IN_PROGRESS")
 """librdkafka's seek errors for a partition not yet fetched; it will start at its first offset."""
 _SETTINGS: Final = {
     "enable.auto.commit": False,
@@ -148,9 +148,9 @@ class GroupReader:
 
         for part, offset in offsets.items():
             try:
-                self.consumer.seek(self._beginning(TopicPartition(*part, offset)))
+                self.consumer.seek(self._start_position(TopicPartition(*part, offset)))
             except KafkaException as error:
-                if error.args[0].name() not in _NOT_BEGUN:
+                if error.args[0].name() not in _NOT_FETCHING:
                     raise client_error(error.args[0], f"read {part[0]} again") from None
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
@@ -201,14 +201,14 @@ class GroupReader:
 
         if not parts:
             return []
-        doing = "read the committed offsets"
+        action = "read the committed offsets"
         try:
             found = self.consumer.committed(_topic_partitions(parts), timeout=COMMITTED_TIMEOUT_S)
         except KafkaException as error:
-            raise client_error(error.args[0], doing) from None
+            raise client_error(error.args[0], action) from None
         for part in found:
             if part.error is not None:
-                raise client_error(part.error, doing)
+                raise client_error(part.error, action)
         return found  # type: ignore[no-any-return]
 
     def close(self) -> None:
@@ -278,11 +278,11 @@ class GroupReader:
                 Assigned(p.topic, p.partition, p.offset, p.metadata) for p in committed.values()
             ]
             waiting = set(self._on_assigned(assigned))
-            begun = [self._beginning(committed.get(part, new[part])) for part in new]
+            starts = [self._start_position(committed.get(part, new[part])) for part in new]
             if self._protocol.is_incremental:
-                consumer.incremental_assign(begun)
+                consumer.incremental_assign(starts)
             else:
-                consumer.assign(begun)
+                consumer.assign(starts)
             self.pause([part for part in new if part in waiting or part not in committed])
             earlier = committed.keys() - new.keys()
             self.read_again({part: committed[part].offset for part in earlier})
@@ -305,7 +305,7 @@ class GroupReader:
                     raise
                 log.warning("cannot start the assigned partitions yet: %s", error)
 
-    def _beginning(self, partition: Any) -> Any:
+    def _start_position(self, partition: Any) -> Any:
         """Read a table's topic from the start if it has no offset, whatever the reset policy."""
         if partition.offset < 0 and partition.topic in self._tables:
             partition.offset = OFFSET_BEGINNING

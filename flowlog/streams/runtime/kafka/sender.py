@@ -128,7 +128,7 @@ _LOST: Final = {
     "_ASSIGNMENT_LOST",
 }
 _TOPIC_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "INVALID_TIMESTAMP"}
-_PASSING: Final = {
+_TRANSIENT: Final = {
     "_MSG_TIMED_OUT",
     "_TIMED_OUT",
     "_TIMED_OUT_QUEUE",
@@ -385,7 +385,7 @@ class KafkaSender:
         name = getattr(problem, "name", str)()
         if name == "MSG_SIZE_TOO_LARGE":
             return RecordTooLargeError(topic, len(row[1] or b""))
-        if name in _PASSING:
+        if name in _TRANSIENT:
             self._serve(self._producer.poll, 0)
             self._raise_error()
             self._is_broken = self._is_broken or name in ("_FATAL", "_FENCED")
@@ -407,7 +407,7 @@ class KafkaSender:
         text = f"record for {topic}-{partition} refused: {error.str()}"
         if error.name() in _TOPIC_LIMITS:
             raise CommitRefusedError(text)  # on retry, the row is checked before it is sent
-        if error.name() in _PASSING or error.retriable():
+        if error.name() in _TRANSIENT or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
         raise SendError(text)
@@ -490,7 +490,7 @@ class TransactionalSender(KafkaSender):
     def _make_producer(self) -> Any:
         own = {"batch.size": self._batch_bytes}
         return _transactional_producer(
-            self._settings, self.transactional_id, own, gives_up=self._is_stopping
+            self._settings, self.transactional_id, own, should_give_up=self._is_stopping
         )
 
     def _begin(self) -> None:
@@ -546,9 +546,9 @@ def _transactional_producer(
     transactional_id: str,
     own: dict[str, Any],
     *,
-    gives_up: Callable[[], bool] = lambda: False,
+    should_give_up: Callable[[], bool] = lambda: False,
 ) -> Any:
-    """An initialized producer; waits up to `START_WAIT_S`, or until `gives_up` is true.
+    """An initialized producer; waits up to `START_WAIT_S`, or until `should_give_up` is true.
 
     Raises:
         CommitRefusedError: the cluster does not respond.
@@ -576,6 +576,6 @@ def _transactional_producer(
             raise SendError(
                 f"cannot initialize transactions for {transactional_id}: {problem.str()}"
             )
-        if time.monotonic() > deadline_s or gives_up():
+        if time.monotonic() > deadline_s or should_give_up():
             raise CommitRefusedError(f"no response for {transactional_id}: {problem.str()}")
         log.warning("cannot initialize transactions yet: %s", problem.str())

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 LIMIT_DEFAULT: Final = 100
 LIMIT_MAX: Final = 10_000
 ANSWER_BYTES: Final = 16 << 20
-PEOPLE: Final = 40
+CLIENT_THREADS: Final = 40
 WORKERS: Final = 8
 """Limits on concurrent queries from users and workers. User queries may wait for other workers."""
 KEY_PARAMETERS: Final = ("since", "until", "limit", "after", "wait", "stale_ok")
@@ -109,7 +109,7 @@ class _Routes:
     def __init__(self, worker: Worker, tables: RoutedTables) -> None:
         self._worker = worker
         self._tables = tables
-        self._people = _Threads(PEOPLE)
+        self._client_threads = _Threads(CLIENT_THREADS)
         self._workers = _Threads(WORKERS)
 
     def list_tables(self, _request: Request) -> Response:
@@ -128,33 +128,36 @@ class _Routes:
 
     async def scan(self, request: Request) -> Response:
         """Rows of all partitions."""
-        return await self._people.run(lambda: _refusing(self._scan, request))
+        return await self._client_threads.run(lambda: _refusing(self._scan, request))
 
     async def get(self, request: Request) -> Response:
         """A key's value, or its windows."""
-        return await self._people.run(lambda: _refusing(self._get, request))
+        return await self._client_threads.run(lambda: _refusing(self._get, request))
 
     def _scan(self, request: Request) -> Response:
         node = self._table(request)
-        asked = _Parameters(request, TABLE_PARAMETERS)
-        since_ms, until_ms = asked.times(node, self._worker.now_ms())
+        parameters = _Parameters(request, TABLE_PARAMETERS)
+        since_ms, until_ms = parameters.times(node, self._worker.now_ms())
         query = key_range_query(
             node,
-            asked.key_bytes("prefix"),
-            asked.key_bytes("from_key"),
-            asked.key_bytes("to_key"),
+            parameters.key_bytes("prefix"),
+            parameters.key_bytes("from_key"),
+            parameters.key_bytes("to_key"),
         )
-        limit, count = asked.limit(), self._worker.partition_count(self._tables.node(node.name)[0])
+        limit, count = (
+            parameters.limit(),
+            self._worker.partition_count(self._tables.node(node.name)[0]),
+        )
         query = msgspec.structs.replace(
             query,
             since_ms=since_ms,
             until_ms=until_ms,
             limit=min(PAGE_ROWS, max(10, 2 * limit // count)),
         )
-        if asked.flag("local"):
-            found = self._tables.scan_here(query, after=asked.after())
+        if parameters.flag("local"):
+            found = self._tables.scan_here(query, after=parameters.after())
         else:
-            found = self._tables.scan(query, asked.options(), after=asked.after())
+            found = self._tables.scan(query, parameters.options(), after=parameters.after())
         rows, after = _take(found, limit)
         entries = [
             {
@@ -174,13 +177,13 @@ class _Routes:
 
     def _get(self, request: Request) -> Response:
         node = self._table(request)
-        asked = _Parameters(request, KEY_PARAMETERS)
+        parameters = _Parameters(request, KEY_PARAMETERS)
         raw_key = request.scope["raw_path"].decode("ascii").split("/", 4)[4]
         key = key_from_text(node.state_key_serde, unquote(raw_key, errors="surrogateescape"))
-        since_ms, until_ms = asked.times(node, self._worker.now_ms())
+        since_ms, until_ms = parameters.times(node, self._worker.now_ms())
         query = key_query(node.name, key, since_ms=since_ms, until_ms=until_ms)
-        found = self._tables.find(query, asked.options(), after=asked.after())
-        rows, after = _take(found, asked.limit(default=LIMIT_MAX))
+        found = self._tables.find(query, parameters.options(), after=parameters.after())
+        rows, after = _take(found, parameters.limit(default=LIMIT_MAX))
         name = key_field(node.state_key_serde, key)
         if not rows and not window_of(node):
             return _json({"error": f"table {node.name} has no such key", **name}, 404)

@@ -136,7 +136,7 @@ def _own_host(brokers: Sequence[Address]) -> str:
     """The address by which this machine reaches the brokers; "" if it does not."""
     for broker in brokers:
         family = socket.AF_INET6 if ":" in broker.host else socket.AF_INET
-        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as asking:
-            asking.connect((broker.host, broker.port))  # sends nothing
-            return str(asking.getsockname()[0])
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((broker.host, broker.port))  # sends nothing
+            return str(probe.getsockname()[0])
     return ""

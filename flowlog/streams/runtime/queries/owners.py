@@ -11,7 +11,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, committed_positions
 from flowlog.streams.topology.topology import TaskId, Topology
 
-ASK_EVERY_S: Final = 0.2
+REFRESH_INTERVAL_S: Final = 0.2
 
 
 class Owners:
@@ -25,7 +25,7 @@ class Owners:
         self._topology = topology
         self._lock = threading.Lock()
         self._owners: dict[TaskId, str] = {}
-        self._asked_s = -ASK_EVERY_S
+        self._refreshed_s = -REFRESH_INTERVAL_S
 
     def get(self, task_id: TaskId) -> str | None:
         """The owner's cached HOST:PORT; "" if it serves no queries, None if unknown."""
@@ -35,17 +35,17 @@ class Owners:
         """All workers that are known."""
         return set(self._owners.values()) - {""}
 
-    def ask(self) -> None:
+    def refresh(self) -> None:
         """Refresh from the cluster, at most a few times a second."""
         with self._lock:
-            if time.monotonic() - self._asked_s < ASK_EVERY_S:
+            if time.monotonic() - self._refreshed_s < REFRESH_INTERVAL_S:
                 return
             try:
                 self._owners = self._find()
                 self.problem = ""
             except FlowlogError as error:
                 self.problem = str(error)
-            self._asked_s = time.monotonic()
+            self._refreshed_s = time.monotonic()
 
     def _find(self) -> dict[TaskId, str]:
         sources = set(self._topology.source_topics())

@@ -73,7 +73,7 @@ class Rows(Iterator[Row]):
         self.last: Cursor | None = after
         """The cursor of the last row returned."""
         self._read = read
-        self._question = query
+        self._query = query
         if first is not None:
             self.pages[first.partition] = replace(first, rows=[])
         pieces = (self._rows_of(partition, after, first) for partition in partitions)
@@ -86,12 +86,12 @@ class Rows(Iterator[Row]):
     def _rows_of(
         self, partition: int, after: Cursor | None, page: Page | None
     ) -> Iterator[tuple[Cursor, Row]]:
-        begin = self._question.begin
+        begin = self._query.begin
         if after is not None:  # two partitions may have the same key
             begin = after.at + b"\0" * (partition <= after.partition)
         while True:
             if page is None:
-                page = self._read(replace(self._question, begin=begin), partition)
+                page = self._read(replace(self._query, begin=begin), partition)
             self.pages[partition] = replace(page, rows=[])
             for row in page.rows:
                 yield Cursor(row.at, partition), row

@@ -20,7 +20,7 @@ from flowlog.streams.windows.stored import TIME_MAX_MS, find_windows
 
 PAGE_ROWS: Final = 1000
 PAGE_BYTES: Final = 256 << 10
-LOOKED_AT_MAX: Final = 50_000
+SCANNED_MAX: Final = 50_000
 """The most entries scanned per page, so that no query occupies a worker for long."""
 
 
@@ -108,8 +108,8 @@ def read_page(store: Store, node: StoreNode, query: Query) -> Page:
     """The next rows of a store."""
     rows: list[Row] = []
     size_bytes = 0
-    for looked_at, (at, row) in enumerate(_find_rows(store, node, query)):
-        if len(rows) == query.limit or size_bytes >= PAGE_BYTES or looked_at == LOOKED_AT_MAX:
+    for scanned, (at, row) in enumerate(_find_rows(store, node, query)):
+        if len(rows) == query.limit or size_bytes >= PAGE_BYTES or scanned == SCANNED_MAX:
             return Page(rows, at)
         if row is not None:
             rows.append(row)

@@ -111,7 +111,7 @@ class RoutedTables(LocalTables):
             if time.monotonic() + PAUSE_S >= deadline_s:
                 raise self._unavailable_error(options, query, partition, found)
             time.sleep(PAUSE_S)
-            self._worker.owners.ask()
+            self._worker.owners.refresh()
 
     def _read_standby(self, query: Query, partition: int) -> Page | None:
         """Read from the local standby, if there is one."""
@@ -135,7 +135,7 @@ class RoutedTables(LocalTables):
         task_id = TaskId(sub_topology.number, partition)
         owners = self._worker.owners
         if owners.get(task_id) is None:
-            owners.ask()
+            owners.refresh()
         owner = owners.get(task_id)
         request = Forwarded(
             self._worker.topology.app,

@@ -21,8 +21,8 @@ log: Final = logging.getLogger("flowlog.streams.global")
 BATCH_RECORDS: Final = 10_000
 POLL_S: Final = 0.2
 LOAD_WAIT_S: Final = 600.0
-LOOK_S: Final = 5.0
-SURE_AFTER_S: Final = 1.0
+POLL_INTERVAL_S: Final = 5.0
+RECHECK_AFTER_S: Final = 1.0
 _SETTINGS: Final = {
     "enable.auto.commit": False,
     "auto.offset.reset": "earliest",
@@ -113,7 +113,7 @@ class GlobalReader:
                     self._loaded.set()
                     return
                 log.error("global tables are out of date, reading them again: %s", error)
-                self._stop.wait(LOOK_S)
+                self._stop.wait(POLL_INTERVAL_S)
 
     def _read(self) -> None:
         """Read the topics from the start until one is deleted, recreated or expanded.
@@ -129,7 +129,7 @@ class GlobalReader:
         ]
         loading = {(p.topic, p.number): end for p, end in end_offsets(self._cluster, parts).items()}
         rows = GlobalRows(self._rows.tables)
-        next_look_s = time.monotonic() + LOOK_S
+        next_poll_s = time.monotonic() + POLL_INTERVAL_S
         consumer = Consumer(self._settings.librdkafka({**_SETTINGS, "group.id": "flowlog-global"}))
         try:
             consumer.assign([TopicPartition(name, number, 0) for name, number in loading])
@@ -150,10 +150,10 @@ class GlobalReader:
                     self._rows.become(rows)
                     rows = self._rows
                     self._loaded.set()
-                if time.monotonic() >= next_look_s:
+                if time.monotonic() >= next_poll_s:
                     if self._have_changed(topics):
                         return
-                    next_look_s = time.monotonic() + LOOK_S
+                    next_poll_s = time.monotonic() + POLL_INTERVAL_S
         finally:
             consumer.close()
 
@@ -163,7 +163,7 @@ class GlobalReader:
             now = describe_topics(self._cluster, [table.topic.name for table in self._rows.tables])
             if now == topics:
                 return False
-            self._stop.wait(SURE_AFTER_S)
+            self._stop.wait(RECHECK_AFTER_S)
             if describe_topics(self._cluster, now) != now:
                 return False  # a broker that has just started does not know all topics yet
         except ClientError as error:

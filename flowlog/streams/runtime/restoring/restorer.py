@@ -25,8 +25,8 @@ log: Final = logging.getLogger("flowlog.streams.restore")
 
 BATCH_RECORDS: Final = 5_000
 POLL_S: Final = 0.02  # the longest wait for a batch to fill
-BESIDE_RECORDS: Final = 1_000  # no other thread runs while the client makes a batch
-BESIDE_REST: Final = 4.0  # a restore's ratio of sleep to work while tasks are busy
+THROTTLED_RECORDS: Final = 1_000  # no other thread runs while the client makes a batch
+THROTTLED_SLEEP_RATIO: Final = 4.0  # a restore's ratio of sleep to work while tasks are busy
 IN_ORDER: Final = 0.9
 MANY_RECORDS: Final = 50_000  # bulk load threshold; a bulk load reopens the store twice
 _RETRY_PAUSE_S: Final = 0.2
@@ -76,7 +76,7 @@ class RestoreJob:
 
 
 class Restorer:
-    """Takes jobs; finished ones come out of `finished_jobs`."""
+    """Runs restore jobs; `finished_jobs` returns the completed ones."""
 
     def __init__(self, cluster: Cluster, settings: ClientSettings, group: str) -> None:
         self._cluster = cluster
@@ -176,8 +176,8 @@ class Restorer:
                 ]
             )
             while running:
-                began_s = time.thread_time()
-                limit = BESIDE_RECORDS if self.has_busy_tasks else BATCH_RECORDS
+                started_s = time.thread_time()
+                limit = THROTTLED_RECORDS if self.has_busy_tasks else BATCH_RECORDS
                 for part, messages in _split(consumer.consume(limit, POLL_S)).items():
                     if part in running:
                         running[part].apply(messages)
@@ -190,7 +190,7 @@ class Restorer:
                         if not any(other.job is one.job for other in running.values()):
                             self._finish(one.job)
                 if self.has_busy_tasks:
-                    time.sleep((time.thread_time() - began_s) * BESIDE_REST)
+                    time.sleep((time.thread_time() - started_s) * THROTTLED_SLEEP_RATIO)
         finally:
             consumer.close()
 

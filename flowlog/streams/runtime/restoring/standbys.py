@@ -35,7 +35,7 @@ from .restorer import RESTORE_SETTINGS
 
 log: Final = logging.getLogger("flowlog.streams.standby")
 
-LOOK_EVERY_S: Final = 3.0
+POLL_INTERVAL_S: Final = 3.0
 BATCH_RECORDS: Final = 10_000
 POLL_S: Final = 0.2
 
@@ -159,12 +159,12 @@ class Standbys:
 
         own = {**RESTORE_SETTINGS, "group.id": f"{self._topology.app}-standby"}
         consumer = Consumer(self._settings.librdkafka(own))
-        next_look_s = time.monotonic() + LOOK_EVERY_S
+        next_poll_s = time.monotonic() + POLL_INTERVAL_S
         try:
             while not self._stop.is_set():
-                if time.monotonic() >= next_look_s:
+                if time.monotonic() >= next_poll_s:
                     self._refresh(consumer)
-                    next_look_s = time.monotonic() + LOOK_EVERY_S
+                    next_poll_s = time.monotonic() + POLL_INTERVAL_S
                 if self._by_changelog:
                     self._apply(consumer.consume(BATCH_RECORDS, POLL_S))
                     self._note_ends(consumer)

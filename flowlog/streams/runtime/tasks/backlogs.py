@@ -36,16 +36,16 @@ class Recency:
 
     def __init__(self) -> None:
         self._ends: Mapping[str, int] = {}
-        self._asked_s = self._reached_s = -inf
+        self._sampled_s = self._reached_s = -inf
 
-    def look(self, read_to: Mapping[str, int], ends: Mapping[str, int], now_s: float) -> bool:
+    def poll(self, read_to: Mapping[str, int], ends: Mapping[str, int], now_s: float) -> bool:
         """Called periodically; `ends`: the end offsets of topics not yet fully read."""
         if all(read_to.get(topic, 0) >= self._ends.get(topic, 0) for topic in ends):
-            self._reached_s, self._asked_s, self._ends = self._asked_s, now_s, ends
+            self._reached_s, self._sampled_s, self._ends = self._sampled_s, now_s, ends
         return now_s - self._reached_s < RECENT_S
 
 
-def look_for_backlogs(
+def detect_backlogs(
     cluster: Cluster,
     topology: Topology,
     partition_counts: Mapping[str, int],
@@ -55,15 +55,19 @@ def look_for_backlogs(
     tasks = [task for task in running.values() if task.upstream.topics]
     if not tasks:
         return
-    told = [Partition(topic, task.partition) for task in tasks for topic in task.upstream.topics]
+    repartitions = [
+        Partition(topic, task.partition) for task in tasks for topic in task.upstream.topics
+    ]
     read = [
         Partition(topic, partition)
         for topic in topology.source_topics()
         for partition in range(partition_counts[topic])
     ]
-    told_ends: Mapping[Partition, int] = {}
+    repartition_ends: Mapping[Partition, int] = {}
     try:
-        told_ends = last_stable_offsets(cluster, told)  # first, so that later marks are trusted
+        repartition_ends = last_stable_offsets(
+            cluster, repartitions
+        )  # first, so that later marks are trusted
         entries = committed_entries(cluster, topology.app)
         ends = last_stable_offsets(cluster, read)
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
@@ -77,8 +81,12 @@ def look_for_backlogs(
         more = set(read)
     behind = tasks_behind(topology, partition_counts, lambda *part: Partition(*part) in more)
     for task in tasks:
-        own = {part.topic: end for part, end in told_ends.items() if part.number == task.partition}
-        task.doubt_marks(behind, own)
+        own = {
+            part.topic: end
+            for part, end in repartition_ends.items()
+            if part.number == task.partition
+        }
+        task.invalidate_marks(behind, own)
 
 
 def tasks_behind(

@@ -44,7 +44,7 @@ class PlacementCheck:
             if not source.is_repartition and leads_to_state(source.node)
         }
 
-    def look(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
+    def sample(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
         """Sample a batch."""
         sample = self._samples.get(topic)
         if sample and (problem := sample.find_problem(partition, messages)):
@@ -106,7 +106,7 @@ class CopartitionCheck:
         self._by_murmur2: list[str] = []
         self._otherwise: list[str] = []
 
-    def look(self, topic: str, messages: Sequence[Any], *, own_topics: Sequence[str]) -> None:
+    def sample(self, topic: str, messages: Sequence[Any], *, own_topics: Sequence[str]) -> None:
         """Sample a topic's messages, unless its partitioner is already known.
 
         Raises:

@@ -146,7 +146,7 @@ class Inputs:
         self._only = topics[0] if len(topics) == 1 else None
         self.is_held = False
         """Whether the last `take` was blocked by an earlier message still in flight."""
-        self.lets_settle = False
+        self.waits_to_settle = False
         """Whether messages wait a moment where another topic has none; see `settle`."""
         self.is_settling = False
         """Whether the last `take` was blocked only by that wait."""
@@ -233,7 +233,7 @@ class Inputs:
                 self.is_held = True
                 return None
         limit = first.widen(limit, concurrency)
-        if self.lets_settle and len(waiting) < len(self.topics):
+        if self.waits_to_settle and len(waiting) < len(self.topics):
             limit = min(limit, first.settled_count)
             if not limit:
                 self.is_settling = True

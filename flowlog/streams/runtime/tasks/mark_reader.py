@@ -105,17 +105,17 @@ class MarkReader:
             return now_ms
         return self.time.marked(topic, message.value(), message.offset())
 
-    def doubt(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
+    def invalidate(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
         """Distrust the marks below `end_offsets` from the `behind` tasks."""
         for topic, writers in self.writers.items():
             end_offset = end_offsets.get(topic, 0)
             for writer in (n for n, task_id in enumerate(writers) if task_id in behind):
                 if self.time is not None:
-                    self.time.doubt(topic, writer, end_offset)
+                    self.time.invalidate(topic, writer, end_offset)
                 if topic in self.progress:
-                    self.progress[topic].doubt(writer, end_offset)
+                    self.progress[topic].invalidate(writer, end_offset)
                 if topic in self.merged:
-                    self.merged[topic].progress.doubt(writer, end_offset)
+                    self.merged[topic].progress.invalidate(writer, end_offset)
 
     def writers_ahead(self) -> set[TaskId]:
         """The writers that should wait for slower ones: too much of their output is held here."""
@@ -133,7 +133,7 @@ class MarkReader:
         if is_restoring or not inputs.is_idle or self._idle_since_s == inf:
             self._idle_since_s = now_s
         elif self.time is not None and now_s - self._idle_since_s > PATIENCE_S:
-            self.time.end_doubts()
+            self.time.restore_idle()
         if self.time is not None and self._needs_time:
             self._maybe_warn_of_stall(self.time, now_s, is_restoring=is_restoring)
         for topic, merged in self.merged.items():

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final
 
-from flowlog.streams.topology.progress import EVERYTHING, NOBODY, Progress, take_signature
+from flowlog.streams.topology.progress import EVERYTHING, UNKNOWN_WRITER, Progress, take_signature
 from flowlog.streams.topology.stream_time import read_mark
 
 from .async_steps import Concurrency
@@ -95,7 +95,7 @@ class MergedInput(InputTopic):
                 self.progress.note(message)
                 writer, time_ms, _ = read_mark(message.value())
                 # Sort a mark after its writer's records; a sole writer's are unsigned.
-                sent_ms, _ = last.get(writer) or last.get(NOBODY, (-1, 0))
+                sent_ms, _ = last.get(writer) or last.get(UNKNOWN_WRITER, (-1, 0))
                 rows.append((max(time_ms, sent_ms), offset, _MARK, message))
                 continue
             writer, time_ms = take_signature(message), message.timestamp()[1]
@@ -186,9 +186,9 @@ class MergedInput(InputTopic):
         if (
             not is_held
             or self._stuck_since_s is None
-            or self._stuck_at != self.progress.heard_count
+            or self._stuck_at != self.progress.slowest_mark_count
         ):
-            self._stuck_at = self.progress.heard_count
+            self._stuck_at = self.progress.slowest_mark_count
             self._stuck_since_s = now_s if is_held else None
             return []
         if now_s - self._stuck_since_s < PATIENCE_S:

@@ -31,7 +31,7 @@ class Outputs:
     """Rows by topic, in the order in which they were made."""
 
     def __init__(self, refuse: Callable[[str, Refused], None]) -> None:
-        """`refuse` is told of rows that cannot be written, with their topic."""
+        """`refuse` is called for rows that cannot be written, with their topic."""
         self._refuse = refuse
         self._rows: dict[str, list[OutRow]] = {}
         self._pinned: dict[tuple[str, int], list[ChangelogRow]] = {}

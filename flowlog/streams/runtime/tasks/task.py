@@ -154,7 +154,7 @@ class Task:
             self._stages[stage.node] = build_stage(self, stage, then, runner)
         for stage in sub_topology.stages:
             self._followers[stage.node] = self._bind(stage.segment)
-        self.asks_tables = any(stage.may_suspend for stage in self._async_stages())
+        self.queries_tables = any(stage.may_suspend for stage in self._async_stages())
         """Whether a step may query any table and wait for the result."""
         self._concurrency = self._shared_concurrency()
         self._in_order = [
@@ -191,8 +191,8 @@ class Task:
                 return
         self._next_input[topic] = messages[-1].offset() + 1
         if self._copartition_check is not None:
-            self._copartition_check.look(topic, messages, own_topics=self._own_topics)
-        self._placement_check.look(topic, self.partition, messages)
+            self._copartition_check.sample(topic, messages, own_topics=self._own_topics)
+        self._placement_check.sample(topic, self.partition, messages)
         self.marks.note_input(topic)
         self._finished = 0
         self.inputs.add(topic, messages)
@@ -246,15 +246,15 @@ class Task:
         self._skip_markers()
         self._is_dirty |= self.marks.note_idle()
 
-    def finish(self, asked: int) -> None:
+    def finish(self, drain_request: int) -> None:
         """If all input is processed, report that in the next commit.
 
-        `asked`: the value to report; see `TaskPosition.finished`.
+        `drain_request`: the value to report; see `TaskPosition.finished`.
         """
         if self.inputs.is_idle:
             self._skip_markers()
-            self._is_dirty = self._is_dirty or self._finished != asked
-            self._finished = asked
+            self._is_dirty = self._is_dirty or self._finished != drain_request
+            self._finished = drain_request
 
     def _skip_markers(self) -> None:
         """Count the transaction markers at the end of a topic as consumed.
@@ -413,11 +413,11 @@ class Task:
 
     # Waiting for other tasks
 
-    def doubt_marks(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
+    def invalidate_marks(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
         """Distrust the marks below `end_offsets` from the `behind` tasks: they have a backlog."""
         if self.id in behind:
             self.marks.reset()
-        self.upstream.doubt(behind, end_offsets)
+        self.upstream.invalidate(behind, end_offsets)
 
     def note_held(self, now_s: float, *, is_restoring: bool) -> None:
         """Called periodically: advance time, and time out silent repartition writers.

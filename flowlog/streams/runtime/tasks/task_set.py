@@ -193,9 +193,9 @@ class TaskSet:
             if jobs:  # even if a later task failed to start: `drop` waits for these jobs
                 self._restorer.submit(jobs)
 
-    def _share_memory(self, coming: Collection[TaskId] = ()) -> None:
+    def _share_memory(self, incoming: Collection[TaskId] = ()) -> None:
         """Divide the memory budget among the stores of current and incoming tasks."""
-        tasks = {*self.running, *self._restoring, *coming}
+        tasks = {*self.running, *self._restoring, *incoming}
         counts = (len(self._topology.sub_topologies[one.sub_topology].stores) for one in tasks)
         self._memory.store_count = max(1, sum(counts))
 
@@ -478,7 +478,7 @@ class TaskSet:
             memory=self._memory,
             placement_check=self._placement_check,
         )
-        task.inputs.lets_settle = True
+        task.inputs.waits_to_settle = True
         task.announce()
         return task
 

@@ -33,7 +33,7 @@ from .log import VersionLog, VersionRole, Versions, role_of
 log: Final = logging.getLogger("flowlog.streams.versions")
 
 FOLLOW_S: Final = 0.2
-ASKED_MAX_S: Final = 30.0
+DRAIN_TIMEOUT_S: Final = 30.0
 """After waiting this long, the live version assumes the rebuild command died, and resumes."""
 _REQUEST_TIMEOUT_S: Final = 1.0
 
@@ -119,7 +119,7 @@ class VersionGuard:
         self._closes_by_clock = bool(tables_closed_by_clock(topology))
         self._role = VersionRole()
         self._applied_versions: Versions | None = None
-        self._asked_since_s = 0.0
+        self._draining_since_s = 0.0
         self._held = HeldBack()
         self._limits: dict[TopicPart, int] = {}
         """The live version's committed offset for each followed partition."""
@@ -151,13 +151,13 @@ class VersionGuard:
                 hint=f"leave out -X auto.offset.reset={reset}",
             )
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Poll for version changes without blocking. Raises StateError like `check`."""
-        self._log.look()
+        self._log.poll()
         self._update_role()
         if self._role.followed:
             self._follow()
-        if self._role.is_live and self._role.asked:
+        if self._role.is_live and self._role.drain_request:
             self._maybe_resume()
 
     def close(self) -> None:
@@ -176,7 +176,7 @@ class VersionGuard:
 
     def admit(self, polled: Polled, has_task: Callable[[TopicPart], bool]) -> Polled:
         """The newly polled and previously held messages that may be processed now."""
-        if not self._held and not self._role.followed and not self._role.asked:
+        if not self._held and not self._role.followed and not self._role.drain_request:
             return polled
         return self._held.admit(polled, self._limit, has_task)
 
@@ -196,7 +196,7 @@ class VersionGuard:
         and the live one's idleness is frozen once it is asked to finish.
         """
         if self._role.is_live:
-            return not self._role.asked and not self._held
+            return not self._role.drain_request and not self._held
         parts = [(topic, task.partition) for topic in task.topics]
         for part in parts:
             self._limit(part)  # also follow partitions that never had a record
@@ -206,12 +206,12 @@ class VersionGuard:
         )
 
     @property
-    def asked(self) -> int:
+    def drain_request(self) -> int:
         """The entry number that tasks must report once they have finished; 0 if none.
 
         Negative if they can never finish, because the wall clock keeps closing their windows.
         """
-        return -self._role.asked if self._closes_by_clock else self._role.asked
+        return -self._role.drain_request if self._closes_by_clock else self._role.drain_request
 
     def _limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit."""
@@ -219,7 +219,7 @@ class VersionGuard:
             return None
         if part[0] in self._role.followed:
             return self._limits.setdefault(part, 0)
-        return 0 if self._role.asked else None
+        return 0 if self._role.drain_request else None
 
     def _follow(self) -> None:
         """Periodically fetch the live version's committed offsets."""
@@ -267,7 +267,7 @@ class VersionGuard:
         During handover the version log is refreshed first: another worker may already know that
         this version is live, and have sent the records being processed here.
         """
-        if not self._role.is_live and self._role.asked:
+        if not self._role.is_live and self._role.drain_request:
             try:
                 self._log.refresh()
             except ClientError as error:
@@ -285,14 +285,14 @@ class VersionGuard:
         if self._role.is_live and not before.is_live:
             log.info("version %d of %s is live", self._version, self._app)
             self._stop_following()
-        if self._role.asked and not before.asked:
-            self._asked_since_s = time.monotonic()
+        if self._role.drain_request and not before.drain_request:
+            self._draining_since_s = time.monotonic()
             log.info("version %d of %s is finishing its in-flight work", self._version, self._app)
 
     def _maybe_resume(self) -> None:
-        if time.monotonic() < self._asked_since_s + ASKED_MAX_S:
+        if time.monotonic() < self._draining_since_s + DRAIN_TIMEOUT_S:
             return
-        self._asked_since_s = time.monotonic()
+        self._draining_since_s = time.monotonic()
         log.warning("the rebuild of %s was abandoned: this version resumes", self._app)
         try:
             self._log.append(self._log.versions.then(step="building"))

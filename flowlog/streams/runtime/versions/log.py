@@ -32,7 +32,7 @@ Step = Literal["", "building", "stopping", "handover"]
 next version reads up to where the live one stopped."""
 
 _SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
-_LOOK_S: Final = 2.0
+_POLL_INTERVAL_S: Final = 2.0
 
 
 class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -74,13 +74,13 @@ class VersionRole:
 
     is_live: it writes outputs and serves queries.
     followed: topics that it reads only as far as the live version has.
-    asked: the number of the entry that asks it to stop reading and to report when its in-flight
+    drain_request: the number of the entry that asks it to stop reading and to report when its in-flight
         work is done; 0 if none.
     """
 
     is_live: bool = True
     followed: frozenset[str] = frozenset()
-    asked: int = 0
+    drain_request: int = 0
 
 
 def role_of(app: str, version: int, versions: Versions) -> VersionRole:
@@ -90,11 +90,13 @@ def role_of(app: str, version: int, versions: Versions) -> VersionRole:
         StateError: APP_REPLACED or APP_NOT_REBUILT: the version may not run.
     """
     if version == versions.live:
-        is_asked = versions.step in ("stopping", "handover")
-        return VersionRole(asked=versions.number if is_asked else 0)
+        must_drain = versions.step in ("stopping", "handover")
+        return VersionRole(drain_request=versions.number if must_drain else 0)
     if version == versions.next:
-        asked = versions.number if versions.step == "handover" else 0
-        return VersionRole(is_live=False, followed=frozenset(versions.followed), asked=asked)
+        drain_request = versions.number if versions.step == "handover" else 0
+        return VersionRole(
+            is_live=False, followed=frozenset(versions.followed), drain_request=drain_request
+        )
     if version < versions.live:
         raise StateError(
             f"version {versions.live} of {app} has taken over from version {version}",
@@ -118,8 +120,8 @@ class VersionLog:
         self.topic = f"{app}.versions"
         self._cluster = cluster
         self._reader: RecordReader | None = None
-        self._asked: Future[Any] | None = None
-        self._next_look_s = 0.0
+        self._pending: Future[Any] | None = None
+        self._next_poll_s = 0.0
 
     def refresh(self) -> Versions:
         """Read the log to its current end.
@@ -139,7 +141,7 @@ class VersionLog:
                     self._take(item)
         raise ClientError(f"cannot read topic {self.topic} to its end", code=TIMED_OUT)
 
-    def look(self) -> Versions:
+    def poll(self) -> Versions:
         """The state according to the entries received so far; does not block."""
         try:
             if self._reader is None:
@@ -173,7 +175,7 @@ class VersionLog:
         return self.refresh() == entry
 
     def close(self) -> None:
-        """Close the reader; `look` reopens it."""
+        """Close the reader; `poll` reopens it."""
         if self._reader is not None:
             self._reader.close()
             self._reader = None
@@ -194,15 +196,15 @@ class VersionLog:
         """Start reading once the topic exists; most apps never have it."""
         from confluent_kafka import TopicCollection
 
-        if self._asked is not None:
-            if not self._asked.done():
+        if self._pending is not None:
+            if not self._pending.done():
                 return
-            is_there, self._asked = self._asked.exception() is None, None
-            if is_there:
+            exists, self._pending = self._pending.exception() is None, None
+            if exists:
                 self._reader = RecordReader(self._cluster, group=None, committed_only=True)
                 self._reader.assign({Partition(self.topic, 0): 0})
-        elif time.monotonic() >= self._next_look_s:
-            self._next_look_s = time.monotonic() + _LOOK_S
-            self._asked = self._cluster.admin.describe_topics(
+        elif time.monotonic() >= self._next_poll_s:
+            self._next_poll_s = time.monotonic() + _POLL_INTERVAL_S
+            self._pending = self._cluster.admin.describe_topics(
                 TopicCollection([self.topic]), request_timeout=self._cluster.timeout_s
             )[self.topic]

@@ -30,7 +30,7 @@ from flowlog.streams.topology.topology import Topology
 from .guard import reads_what_it_writes, tables_closed_by_clock
 from .log import Step, VersionLog, Versions, role_of
 
-LOOK_S: Final = 0.3
+POLL_INTERVAL_S: Final = 0.3
 GIVE_UP_S: Final = 20.0
 """The longest that the live version waits; the handover is then retried later."""
 AGREE_S: Final = 5.0
@@ -42,7 +42,7 @@ DISAGREEMENTS_MAX: Final = 3
 BACKLOG_S: Final = 3.0
 """Records newer than this do not count as backlog."""
 
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 Pause = Callable[[float], None]
 """Waits; raises if the rebuild has to end."""
 
@@ -215,12 +215,14 @@ class RebuildPlan:
 class Rebuild:
     """One run of the rebuild command."""
 
-    def __init__(self, cluster: Cluster, topology: Topology, state_dir: Path, say: Say) -> None:
-        """Does not connect yet; `say` receives progress messages."""
+    def __init__(
+        self, cluster: Cluster, topology: Topology, state_dir: Path, report: Report
+    ) -> None:
+        """Does not connect yet; `report` receives progress messages."""
         self._cluster = cluster
         self._topology = topology
         self._state_dir = state_dir
-        self._say = say
+        self._report = report
         self.app, self.version = name_and_version(topology.app)
         self._log = VersionLog(cluster, self.app)
         self._name = uuid4().hex
@@ -288,7 +290,7 @@ class Rebuild:
             followed=plan.sources,
         )
         if not self._log.append(entry):
-            raise self._overtaken()
+            raise self._superseded_error()
 
     def lead(self, pause: Pause) -> None:
         """Return when the new version is live.
@@ -297,30 +299,30 @@ class Rebuild:
             StateError: another run of the command has taken over, or the live version cannot stop.
         """
         before, before_s = ProgressPair(Progress(), Progress()), 0.0
-        since_s, said_s, step = time.monotonic(), time.monotonic(), ""
+        since_s, reported_s, step = time.monotonic(), time.monotonic(), ""
         while True:
-            pause(LOOK_S)
+            pause(POLL_INTERVAL_S)
             try:
                 versions = self._log.refresh()
                 if versions.live == self.version:
                     return
                 if versions.rebuild != self._name:
-                    raise self._overtaken()
+                    raise self._superseded_error()
                 if versions.step != step:
                     step, since_s = versions.step, time.monotonic()
-                    self._say(self._describe(versions))
+                    self._report(self._describe(versions))
                 now = self._take_step(versions, before, waited_s=time.monotonic() - since_s)
             except ClientError as error:
                 if not is_transient(error):
                     raise
-                self._say(f"waiting for the cluster: {error}")
+                self._report(f"waiting for the cluster: {error}")
                 self._connect_again()
                 continue
             if _is_over(before_s, BACKLOG_S):
                 before, before_s = now, time.monotonic()
-            if step == "building" and _is_over(said_s, 10):
-                said_s = time.monotonic()
-                self._say(self._describe_rest(versions, now))
+            if step == "building" and _is_over(reported_s, 10):
+                reported_s = time.monotonic()
+                self._report(self._describe_rest(versions, now))
 
     def abort(self, *, only_own: bool = False) -> int:
         """Abandon the version being built and delete its resources; return its number.
@@ -410,7 +412,7 @@ class Rebuild:
         pause_s = min(PAUSE_S * 2**self._try_count, PAUSE_MAX_S)
         self._next_try_s = time.monotonic() + pause_s
         self._log.append(versions.then(step="building"))
-        self._say(
+        self._report(
             f"the switch timed out: version {versions.live} resumes, next try in {pause_s:.0f} s"
         )
 
@@ -452,7 +454,7 @@ class Rebuild:
             topics = {part.topic for part in progress_of(self._cluster, app).offsets}
             if topics:
                 return topics
-            time.sleep(LOOK_S)  # the group is rebalancing
+            time.sleep(POLL_INTERVAL_S)  # the group is rebalancing
         return set()
 
     def _topics_of(self, app: str) -> tuple[str, ...]:
@@ -473,7 +475,7 @@ class Rebuild:
                     hint="stop them, and run this command again to finish the cleanup",
                     try_command=f"flowlog groups members {app}",
                 )
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
         inventory = take_inventory(self._cluster, app)
         known = inventory.partition_counts.keys()
         execute_reset(
@@ -488,7 +490,7 @@ class Rebuild:
             ),
         )
 
-    def _overtaken(self) -> StateError:
+    def _superseded_error(self) -> StateError:
         return StateError(
             f"another process has changed the versions of {self.app}",
             code="REBUILD_OVERTAKEN",

@@ -13,7 +13,7 @@ from tests.broker.groups.world import GROUP, World
 from tests.transcripts.mixed_group_story import MixedGroupStory
 
 IN_TRANSACTION = {"producer": RecordProducer(7, 0)}
-OLD_VERSION = {"hears_of_missing_groups": False}
+OLD_VERSION = {"supports_group_not_found": False}
 
 
 @pytest.fixture

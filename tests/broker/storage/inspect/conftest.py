@@ -11,7 +11,7 @@ import pytest
 
 from flowlog.broker.storage.files.file_system import read_file, write_file
 from flowlog.broker.storage.files.names import directory_name
-from flowlog.broker.storage.inspect.findings import Circumstances, Finding
+from flowlog.broker.storage.inspect.findings import Finding, PartitionContext
 from flowlog.broker.storage.inspect.verify import verify_path
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_directory import LogDirectory
@@ -38,7 +38,7 @@ class Place:
     def findings(self, path: str = ROOT, **known: object) -> list[Finding]:
         name = path.rpartition("/")[2]
         is_directory = name in ("data", "copy") or name == directory_name(TOPIC_ID, 0)
-        common = Circumstances(**known)  # type: ignore[arg-type]
+        common = PartitionContext(**known)  # type: ignore[arg-type]
         return list(verify_path(self.files, path, is_directory=is_directory, common=common))
 
     def names(self, suffix: str, directory: str = PARTITION) -> list[str]:

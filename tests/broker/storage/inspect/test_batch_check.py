@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from flowlog.broker.storage.inspect.batch_check import EpochCheck, OffsetCheck, check_content
-from flowlog.broker.storage.inspect.findings import Circumstances
+from flowlog.broker.storage.inspect.findings import PartitionContext
 
 
 def header(base_offset: int, **fields: int) -> Any:
@@ -103,7 +103,7 @@ def test_a_header_must_be_possible(fields: dict[str, int], is_finding: bool) -> 
 def test_epochs_must_match_the_checkpoint(
     checkpoint: dict[int, int] | None, known: dict[str, Any], epochs: str, checkpoint_findings: int
 ) -> None:
-    check = EpochCheck(list(checkpoint.items()) if checkpoint else None, Circumstances(**known))
+    check = EpochCheck(list(checkpoint.items()) if checkpoint else None, PartitionContext(**known))
     words = epochs.split()
     for n, word in enumerate(words):
         assert bool(check.on_batch(header(2 * n, leader_epoch=int(word[0])))) == word.endswith("!")

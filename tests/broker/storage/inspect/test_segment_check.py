@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flowlog.broker.storage.inspect import scan
-from flowlog.broker.storage.inspect.findings import Circumstances, Tally
+from flowlog.broker.storage.inspect.findings import PartitionContext, Tally
 from flowlog.broker.storage.inspect.partition_check import PartitionCheck
 from flowlog.broker.storage.inspect.segment_check import (
     OFFSET_ENTRY,
@@ -88,7 +88,7 @@ def test_any_unreadable_file_is_named(place: Place, operation: str) -> None:
 @pytest.mark.parametrize("is_in_use", [True, False])
 def test_files_may_come_and_go_only_while_the_log_is_in_use(place: Place, is_in_use: bool) -> None:
     def findings() -> list[str]:
-        check = PartitionCheck(place.files, PARTITION, Circumstances(is_in_use=is_in_use))
+        check = PartitionCheck(place.files, PARTITION, PartitionContext(is_in_use=is_in_use))
         return [one.path for one in check.findings()]
 
     for path in place.names(".snapshot")[0], place.names(".log")[-1]:

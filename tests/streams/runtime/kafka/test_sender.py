@@ -69,8 +69,8 @@ def calls(client: Mock) -> str:
     return names
 
 
-def commit(sender: KafkaSender, client: Mock, *, gives_up: bool = False) -> bool:
-    return sender.commit(["offset"], client, lambda: gives_up)
+def commit(sender: KafkaSender, client: Mock, *, should_give_up: bool = False) -> bool:
+    return sender.commit(["offset"], client, lambda: should_give_up)
 
 
 def report(client: Mock, problem: KafkaError | None) -> None:
@@ -172,7 +172,7 @@ def test_the_first_undelivered_row_fails_the_commit(
         report(client, reported)
     for client.flush.return_value in 1, 0:
         with pytest.raises(raised, match=problem.name()):
-            commit(sender, client, gives_up=True)
+            commit(sender, client, should_give_up=True)
     for client.produce.side_effect in [BufferError], [failure("_STATE")]:
         with pytest.raises(raised, match=problem.name()):
             sender.send("out", [ROW])
@@ -189,7 +189,7 @@ def test_a_stopping_worker_does_not_commit_unacknowledged_rows(
     sender: KafkaSender, client: Mock
 ) -> None:
     client.flush.return_value = 1
-    assert not commit(sender, client, gives_up=True)
+    assert not commit(sender, client, should_give_up=True)
     assert "commit" not in calls(client)
 
 
@@ -197,7 +197,7 @@ def test_a_stopping_worker_does_not_commit_unacknowledged_rows(
 def test_a_transaction_is_retried_unless_it_must_abort(client: Mock, step: str) -> None:
     sender, method = transactional(), getattr(client, step)
     method.side_effect = [failure("_TIMED_OUT", retriable=True)] * 2 + [None]
-    assert not commit(sender, client, gives_up=True)
+    assert not commit(sender, client, should_give_up=True)
     assert commit(sender, client)
     assert f"{step} sleep {step}" in calls(client)
     for flags in (
@@ -213,7 +213,7 @@ def test_a_transaction_is_retried_unless_it_must_abort(client: Mock, step: str) 
 def test_an_offset_commit_is_retried_unless_the_partitions_are_lost(client: Mock) -> None:
     sender = KafkaSender(SETTINGS)
     client.consumer.commit.side_effect = [failure("_TIMED_OUT")] * 2 + [[]]
-    assert not commit(sender, client, gives_up=True)
+    assert not commit(sender, client, should_give_up=True)
     assert commit(sender, client)
     assert calls(client).endswith("consumer.commit sleep consumer.commit")
     for problem in error("UNKNOWN_MEMBER_ID"), error("UNKNOWN", fatal=True):

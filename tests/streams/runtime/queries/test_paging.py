@@ -92,7 +92,7 @@ def test_pages_add_up_to_all_that_was_asked_for(
     found: list[tuple[bytes, int]] = []
     cursor: Cursor | None = None
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(query_module, "LOOKED_AT_MAX", looked_at_max)
+        patch.setattr(query_module, "SCANNED_MAX", looked_at_max)
         while True:
             after = None if cursor is None else Cursor.parse(str(cursor))
             piece = Rows(read, asked, range(3), after=after)

@@ -13,7 +13,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks import backlogs, mark_reader
-from flowlog.streams.runtime.tasks.backlogs import Recency, look_for_backlogs, tasks_behind
+from flowlog.streams.runtime.tasks.backlogs import Recency, detect_backlogs, tasks_behind
 from flowlog.streams.topology.topology import TaskId
 
 COUNTS = {"orders": 2, "customers": 2, "app-by-customer-repartition": 2}
@@ -70,7 +70,7 @@ def test_marks_from_before_a_backlog_are_not_trusted(
     sandbox.run()  # all say that they have nothing more
     sandbox.write("customers", (b"ada", b'"Ada"', 7, None, None), partition=1)
     cluster: Any = None
-    look_for_backlogs(cluster, sandbox.topology, COUNTS, sandbox.running())
+    detect_backlogs(cluster, sandbox.topology, COUNTS, sandbox.running())
     sandbox.run(commit=False)
     assert any(one.inputs.is_held for one in sandbox.running().values()) == is_held
     sandbox.close()
@@ -78,13 +78,13 @@ def test_marks_from_before_a_backlog_are_not_trusted(
 
 def test_a_task_is_recent_while_it_gets_to_where_its_topics_ended_a_moment_ago() -> None:
     recency = Recency()
-    assert not recency.look({"orders": 0}, {"orders": 100}, 10.0), "nobody knows yet"
-    assert not recency.look({"orders": 90}, {"orders": 150}, 10.2)
-    assert recency.look({"orders": 110}, {"orders": 170}, 10.4), "it was at 100 after 0.4 s"
-    assert recency.look({"orders": 120}, {"orders": 999}, 10.8)
-    assert not recency.look({"orders": 160}, {"orders": 9_999}, 11.5), "it falls behind"
-    assert not recency.look({"orders": 170}, {}, 99.0), "it slept"
-    assert recency.look({"orders": 170}, {}, 99.2), "and is at the end"
+    assert not recency.poll({"orders": 0}, {"orders": 100}, 10.0), "nobody knows yet"
+    assert not recency.poll({"orders": 90}, {"orders": 150}, 10.2)
+    assert recency.poll({"orders": 110}, {"orders": 170}, 10.4), "it was at 100 after 0.4 s"
+    assert recency.poll({"orders": 120}, {"orders": 999}, 10.8)
+    assert not recency.poll({"orders": 160}, {"orders": 9_999}, 11.5), "it falls behind"
+    assert not recency.poll({"orders": 170}, {}, 99.0), "it slept"
+    assert recency.poll({"orders": 170}, {}, 99.2), "and is at the end"
 
 
 def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
@@ -143,7 +143,7 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     reader = sandbox.topology.sub_topology_of("customers").number
     writer = sandbox.topology.sub_topology_of("orders").number
     held = sandbox.running()[TaskId(reader, 1)]
-    held.doubt_marks({TaskId(writer, 0)}, dict.fromkeys(held.upstream.topics, 10**6))
+    held.invalidate_marks({TaskId(writer, 0)}, dict.fromkeys(held.upstream.topics, 10**6))
     sandbox.run(commit=False)
     assert held.inputs.is_held
     for now_s, is_restoring in [(0.0, False), (31.0, True), (32.0, False), (61.0, False)]:

@@ -49,16 +49,16 @@ def test_a_custom_partitioner_is_not_reported() -> None:
 def test_joined_topics_with_different_partitioners_fail_after_a_full_sample() -> None:
     check = CopartitionCheck(1, 2, ["a", "b", "c"])
     for topic in "ab":
-        check.look(topic, placed(3, murmur2=False, crc=True), own_topics=[])
-        check.look(topic, placed(SAMPLE, murmur2=True, crc=True), own_topics=[])
+        check.sample(topic, placed(3, murmur2=False, crc=True), own_topics=[])
+        check.sample(topic, placed(SAMPLE, murmur2=True, crc=True), own_topics=[])
     *before, last = placed(SAMPLE, murmur2=True, crc=False)
-    check.look("c", [KEYLESS, *before], own_topics=[])
+    check.sample("c", [KEYLESS, *before], own_topics=[])
     with pytest.raises(StateError, match="topics a and c"):
-        check.look("c", [last], own_topics=[])
+        check.sample("c", [last], own_topics=[])
 
 
 def test_repartition_topics_need_no_sample() -> None:
     check, messages = CopartitionCheck(1, 2, ["a"]), placed(1, murmur2=False, crc=True)
-    check.look("own", messages, own_topics=["own"])
+    check.sample("own", messages, own_topics=["own"])
     with pytest.raises(StateError, match="topics a and own"):
-        check.look("a", messages, own_topics=["own"])
+        check.sample("a", messages, own_topics=["own"])

@@ -109,7 +109,7 @@ def test_runs_give_the_order_that_single_steps_give(topics: list[list[int]], lim
 def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
     """Records of two topics that were written together are fetched one after the other."""
     both = inputs("orders", "payments")
-    both.lets_settle = True
+    both.waits_to_settle = True
     for name in ("orders", "payments"):
         both.note_end(name)
     both.add("orders", [10, 20])
@@ -133,7 +133,7 @@ def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
 
 def test_cleared_inputs_behave_like_new_ones() -> None:
     both = inputs("a", "b")
-    both.lets_settle = True
+    both.waits_to_settle = True
     for time_ms in 9, 1:
         assert (both.unfinished(), both.is_held, both.is_settling) == (["a", "b"], False, False)
         both.add("a", [time_ms, 20])

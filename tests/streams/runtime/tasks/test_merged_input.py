@@ -111,7 +111,7 @@ def test_a_time_far_ahead_holds_up_only_what_waits_behind_it() -> None:
 def test_old_marks_of_a_writer_that_has_more_to_read_by_now_are_not_trusted() -> None:
     log, progress = Log(), Progress(1)
     log.mark(0, 7, AT_END)
-    progress.doubt(0, end_offset=1)
+    progress.invalidate(0, end_offset=1)
     progress.note(log.read()[0])
     assert progress.time_ms == 7, "it has come that far, though"
     log.mark(0, 9, AT_END)

@@ -56,7 +56,7 @@ def test_a_mark_is_written_when_it_says_something_new(joins: bool) -> None:
         task.note_end("in", 3)
         assert (task.is_dirty, commit(task)) == (is_new, [(9, AT_END, 9)] * is_new)
     for behind, is_new in ([], True), ([], False), ([task.id], True):
-        task.doubt_marks(behind, {})
+        task.invalidate_marks(behind, {})
         task.note_idle()
         assert (task.is_dirty, commit(task)) == (is_new, [(9, IDLE, 9)] * is_new)
     task.add("in", [sandbox.write("in", (b"k", b"1", 20, None, None), 1)])
@@ -73,7 +73,7 @@ def test_an_idle_reader_waits_thirty_seconds_for_a_writer_with_a_backlog(
 ) -> None:
     sandbox, writer, task = start(joins=False)
     [topic] = task.topics
-    task.doubt_marks([writer.id], {topic: 2})
+    task.invalidate_marks([writer.id], {topic: 2})
     marks = pack_mark(0, 500, IDLE), pack_mark(1, 5, IDLE)
     task.add(topic, [sandbox.write(topic, (None, mark, 0, None, None), 1) for mark in marks])
     task.process()

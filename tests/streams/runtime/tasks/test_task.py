@@ -55,9 +55,9 @@ def test_a_task_says_that_it_has_finished_until_more_comes() -> None:
         pass
     task.written()
     task.note_end("lines", 3)
-    for asked, is_news in ((7, True), (7, False), (8, True)):
+    for asked, has_changed in ((7, True), (7, False), (8, True)):
         task.finish(asked)
-        assert (task.position().finished, task.is_dirty) == (asked, is_news)
+        assert (task.position().finished, task.is_dirty) == (asked, has_changed)
         task.written()
     assert task.committed_offsets == {"lines": 3}, "what ends the topic are markers"
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])

@@ -41,8 +41,12 @@ def test_of_two_entries_with_one_number_the_first_counts_for_every_reader() -> N
     ("step", "live", "new"),
     [
         ("building", VersionRole(), VersionRole(False, frozenset({"orders"}))),
-        ("stopping", VersionRole(asked=1), VersionRole(False, frozenset({"orders"}))),
-        ("handover", VersionRole(asked=1), VersionRole(False, frozenset({"orders"}), asked=1)),
+        ("stopping", VersionRole(drain_request=1), VersionRole(False, frozenset({"orders"}))),
+        (
+            "handover",
+            VersionRole(drain_request=1),
+            VersionRole(False, frozenset({"orders"}), drain_request=1),
+        ),
     ],
 )
 def test_only_the_live_version_writes_and_both_stop_for_the_handover(

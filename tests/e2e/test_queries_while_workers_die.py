@@ -51,7 +51,7 @@ def has_counted_all(worker: RunningWorker) -> bool:
 
 @pytest.fixture
 def pair(flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
-    monkeypatch.setattr(standbys, "LOOK_EVERY_S", 0.2)
+    monkeypatch.setattr(standbys, "POLL_INTERVAL_S", 0.2)
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     file = tmp_path / "counting.py"
     file.write_text(APP.format(name=name))
