@@ -14,8 +14,8 @@ from flowlog.broker.storage.directory_files import LOG_STARTS
 from flowlog.testing.faulty_files import FaultyFiles
 from flowlog.wire import messages
 from tests.broker.disk_client import create, produce, read
+from tests.broker.node.test_failing_disks import serve
 from tests.broker.raw_client import RawClient
-from tests.broker.test_failing_disks import serve
 
 pytestmark = pytest.mark.anyio
 

@@ -18,13 +18,12 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
 from flowlog.wire.schema import api_name
-
-from .disk_client import CREATE_TOPICS, NOW_MS, PRODUCE, create
-from .local_broker import LocalBroker
-from .raw_client import RawClient
-from .test_data_folders import Running
-from .test_long_requests import LISTS, Turns, request_with, version_with
-from .test_slow_clients import connection_of
+from tests.broker.disk_client import CREATE_TOPICS, NOW_MS, PRODUCE, create
+from tests.broker.local_broker import LocalBroker
+from tests.broker.node.test_data_folders import Running
+from tests.broker.raw_client import RawClient
+from tests.broker.test_long_requests import LISTS, Turns, request_with, version_with
+from tests.broker.test_slow_clients import connection_of
 
 pytestmark = pytest.mark.anyio
 

@@ -17,12 +17,9 @@ from flowlog.errors import ConfigError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
-
-from .disk_client import NOW_MS, create, produce, read
-from .local_broker import LocalBroker
-from .raw_client import RawClient
-from .share_partitions.member import ACCEPT, jobs_again, jobs_in
-from .test_data_folders import (
+from tests.broker.disk_client import NOW_MS, create, produce, read
+from tests.broker.local_broker import LocalBroker
+from tests.broker.node.test_data_folders import (
     METADATA,
     NONE,
     RESTORE,
@@ -31,6 +28,8 @@ from .test_data_folders import (
     new_producer,
     send_idempotently,
 )
+from tests.broker.raw_client import RawClient
+from tests.broker.share_partitions.member import ACCEPT, jobs_again, jobs_in
 
 pytestmark = pytest.mark.anyio
 

@@ -24,9 +24,8 @@ from flowlog.errors import FlowlogError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
-
-from .disk_client import NOW_MS, create, delete, folders, produce, read
-from .raw_client import RawClient
+from tests.broker.disk_client import NOW_MS, create, delete, folders, produce, read
+from tests.broker.raw_client import RawClient
 
 pytestmark = pytest.mark.anyio
 

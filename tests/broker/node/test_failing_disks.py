@@ -20,9 +20,8 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.server import BrokerServer
 from flowlog.testing.faulty_files import FaultyFiles
 from flowlog.wire import messages
-
-from .disk_client import create, delete, fetch, folders, produce, read
-from .raw_client import RawClient
+from tests.broker.disk_client import create, delete, fetch, folders, produce, read
+from tests.broker.raw_client import RawClient
 
 pytestmark = pytest.mark.anyio
 

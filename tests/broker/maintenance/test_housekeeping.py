@@ -23,8 +23,7 @@ from flowlog.clock import ExpiryTime, SystemClock
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
-
-from .raw_client import RawClient
+from tests.broker.raw_client import RawClient
 
 pytestmark = pytest.mark.anyio
 

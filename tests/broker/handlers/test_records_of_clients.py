@@ -20,6 +20,8 @@ from flowlog.records.compression import compress_chunks
 from flowlog.records.record import Record
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.wire import messages
+from tests.broker.disk_client import create, fetch
+from tests.broker.raw_client import RawClient
 from tests.records.malformed import (
     GOOD,
     MALFORMED,
@@ -30,9 +32,6 @@ from tests.records.malformed import (
     changed,
     hostile,
 )
-
-from .disk_client import create, fetch
-from .raw_client import RawClient
 
 pytestmark = pytest.mark.anyio
 

@@ -12,8 +12,7 @@ from flowlog.broker.embedded import Broker
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
-
-from .raw_client import RawClient
+from tests.broker.raw_client import RawClient
 
 pytestmark = pytest.mark.anyio
 

@@ -12,9 +12,8 @@ import pytest
 
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.server import BrokerServer
-
-from .disk_client import create, delete, produce
-from .raw_client import RawClient
+from tests.broker.disk_client import create, delete, produce
+from tests.broker.raw_client import RawClient
 
 pytestmark = pytest.mark.anyio
 

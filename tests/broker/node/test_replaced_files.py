@@ -9,10 +9,9 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.maintenance import housekeeping
-
-from .disk_client import create, produce, read
-from .test_data_folders import METADATA, NONE, Running
-from .waiting import until
+from tests.broker.disk_client import create, produce, read
+from tests.broker.node.test_data_folders import METADATA, NONE, Running
+from tests.broker.waiting import until
 
 pytestmark = pytest.mark.anyio
 
