@@ -269,11 +269,12 @@ def _problem_rows(
     cluster: Any, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
     """The errors that would keep a worker from starting; needs the app's code."""
-    from flowlog.streams.runtime.admin.start_checks import moved_offsets, problems
+    from flowlog.streams.runtime.admin.start_checks import moved_offsets, problems, stranded_records
 
     if topology is None:
         return []
     found = [*problems(topology, inventory), *moved_offsets(cluster, topology, inventory)]
+    found += stranded_records(cluster, topology, inventory)
     return [
         {
             "code": error.code,

@@ -387,3 +387,25 @@ def test_what_a_running_app_gets_partition_by_partition_is_not_late(
             lambda: len(read_committed(bootstrap, f"{name}-closed")) == 3_600, "closed"
         )
     assert read_committed(bootstrap, f"{name}-late") == []
+
+
+def test_a_renamed_by_does_not_drop_the_records_in_flight(
+    bootstrap: str, name: str, tmp_path: Path
+) -> None:
+    def worker(step: str) -> RunningWorker:
+        app = fl.App(name, partitions=1)
+        app.topic(f"{name}-numbers", value=int).by(lambda _: "k", name=step).count(name="n")
+        return RunningWorker(app, bootstrap, tmp_path)
+
+    with worker("old") as running:
+        send_numbers(bootstrap, name, [1])
+        running.wait_until(lambda: running.table("n") == {"k": 1}, "counted")
+    with producing(bootstrap) as producer:
+        producer.produce(f"{name}-old-repartition", "2", key="k")
+    with pytest.raises(StateError, match="has unprocessed records"), worker("new"):
+        pass
+    with worker("old") as running:
+        running.wait_until(lambda: running.table("n") == {"k": 2}, "drained")
+    with worker("new") as running:
+        send_numbers(bootstrap, name, [3])
+        running.wait_until(lambda: running.table("n") == {"k": 3}, "counted after the rename")

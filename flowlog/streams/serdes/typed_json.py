@@ -95,6 +95,33 @@ def type_name(value_type: Any) -> str:
     return str(value_type).replace("typing.", "")
 
 
+def field_names(value_type: Any, *around: Any) -> set[str]:
+    """The JSON field names of a type, nested ones as "a.b"; `around` holds the enclosing types."""
+    if value_type in around:
+        return set()
+    around = (value_type, *around)
+    names = {name for one in typing.get_args(value_type) for name in field_names(one, *around)}
+    for name, field_type in _fields(value_type).items():
+        names |= {name, *(f"{name}.{inner}" for inner in field_names(field_type, *around))}
+    return names
+
+
+def _fields(value_type: Any) -> dict[str, Any]:
+    import msgspec
+
+    if not isinstance(value_type, type):
+        return {}
+    if hasattr(value_type, "model_fields"):
+        return {name: field.annotation for name, field in value_type.model_fields.items()}
+    if issubclass(value_type, msgspec.Struct):
+        return {field.encode_name: field.type for field in msgspec.structs.fields(value_type)}
+    try:
+        hints = typing.get_type_hints(value_type)
+    except NameError:  # A class that a pydantic model resolves in its own way.
+        return {}
+    return {n: hint for n, hint in hints.items() if typing.get_origin(hint) is not typing.ClassVar}
+
+
 def is_dict(value_type: Any) -> bool:
     """Whether the fields of such values are read by key, not as attributes."""
     bare = typing.get_origin(value_type) or value_type

@@ -7,21 +7,25 @@ silently orphan state or run without it.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.committed import committed_entries
+from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
 from flowlog.errors import FlowlogError
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
 
-from .inventory import Inventory, take_inventory
+from .inventory import Inventory, kind_of, take_inventory
 
 _PARTS: Final = ("keys", "values", "windows")
 _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
@@ -32,25 +36,38 @@ _KINDS: Final = frozenset(
 
 
 def state_form(node: StoreNode) -> str:
-    """The key, value and window types of a fold or stateful step; "" for other nodes."""
+    """The key, value and window types and the fields of a stored state; "" for other nodes."""
     if not isinstance(node, FoldNode | StatefulNode):
         return ""
     value = _kind(node.state_serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
     window = node.window if isinstance(node, FoldNode) else None
-    return f"{_kind(node.state_key_serde)} {value} {_window(window)}"
+    fields = (
+        ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
+    )
+    return f"{_kind(node.state_key_serde)} {value} {_window(window)} {fields}".rstrip()
 
 
-def form_change(before: str, now: str) -> str:
+def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
     """The first difference, as in "windows changed from none to tumbling(1m)"; "" without one.
 
     Keys that are text may become another kind of text: 42 and "42" are the same bytes.
+    `subtracts`: the fold undoes old rows, which a new field has never counted.
     """
     for part, old, new in zip(_PARTS, before.split(), now.split(), strict=False):
         if old != new and not (part == "keys" and {old, new} <= _TEXTS.keys()):
             return f"{part} changed from {old} to {new}"
+    removed, added = _fields(before) - _fields(now), _fields(now) - _fields(before)
+    if removed and added:  # Probably a rename: the values would be reset to the default.
+        return f"field {min(removed)} was replaced by {min(added)}"
+    if subtracts and added and _fields(before):
+        return f"field {min(added)} is new"
     return ""
+
+
+def _fields(form: str) -> set[str]:
+    return {name for names in form.split(" ", 3)[3:] for name in names.split(",")}
 
 
 def has_narrower_keys(before: str, now: str) -> bool:
@@ -90,6 +107,8 @@ def check_start(cluster: Cluster, topology: Topology) -> None:
     for problem in problems(topology, inventory):
         raise problem
     for problem in _foreign_offsets(cluster, topology, inventory):
+        raise problem
+    for problem in stranded_records(cluster, topology, inventory):
         raise problem
     if inventory.unused_topics:
         names = " ".join(inventory.unused_topics)
@@ -163,6 +182,54 @@ def _renamed(
     )
 
 
+def stranded_records(
+    cluster: Cluster, topology: Topology, inventory: Inventory
+) -> Iterator[StateError]:
+    """Errors for repartition topics that no step reads any more, with input for a remaining table.
+
+    Without a table to go by, a new repartition topic indicates that the step was renamed.
+    """
+    app = topology.app
+    tables = {node.name for _, node in topology.stores()}
+    has_new = any(
+        kind_of(app, topic.name) == "repartition" and topic.name not in inventory.partition_counts
+        for topic in topology.internal_topics
+    )
+    stranded = {
+        topic
+        for (topic, _), position in inventory.positions.items()
+        if topic in inventory.unused_topics
+        and (tables.intersection(position.stores) if position.stores else has_new)
+    }
+    for topic in sorted(stranded):
+        if _has_unread_records(cluster, app, topic):
+            yield StateError(
+                f"no step reads {topic} any more, but it has unprocessed records",
+                code="STEP_RENAMED",
+                hint="keep the step's old name, or run the old code until its lag is 0; to discard"
+                " the records, delete the topic",
+                try_command=f"flowlog topics delete {topic}",
+            )
+
+
+def _has_unread_records(cluster: Cluster, app: str, topic: str) -> bool:
+    """Whether more than marks, which have no key, follow the app's offsets. True after a timeout."""
+    offsets = dict.fromkeys(partitions_of(cluster, topic), 0)
+    for entry in committed_entries(cluster, app):
+        if entry.topic == topic:
+            offsets[Partition(topic, entry.partition)] = entry.offset
+    deadline_s = time.monotonic() + cluster.timeout_s
+    with RecordReader(cluster, group=None, committed_only=True) as reader:
+        reader.assign(offsets)
+        while offsets and time.monotonic() < deadline_s:
+            for item in reader.poll(0.1):
+                if isinstance(item, Partition):
+                    offsets.pop(item, None)
+                elif item.key is not None:
+                    return True
+    return bool(offsets)
+
+
 def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Topics that the last commits name, that the app still needs, and that are not there."""
     for sub_topology in topology.sub_topologies:
@@ -189,12 +256,13 @@ def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateEr
     for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
         forms.update(zip(position.stores, position.forms, strict=False))
     for _, node in topology.stores():
-        change = form_change(forms.get(node.name, ""), state_form(node))
+        subtracts = isinstance(node, FoldNode) and node.folds_rows
+        change = form_change(forms.get(node.name, ""), state_form(node), subtracts=subtracts)
         if change and topology.changelog_of(node) in inventory.partition_counts:
             yield StateError(
                 f"table {node.name}: its {change}, but its stored state has the old format",
                 code="STATE_TYPE_CHANGED",
-                hint="recompute the app's tables",
+                hint="undo the change, or recompute the app's tables",
                 try_command=f"flowlog app reset {topology.app}",
             )
 

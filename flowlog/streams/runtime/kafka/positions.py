@@ -69,8 +69,11 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def encode_position(position: TaskPosition) -> str:
-    """The metadata of a commit; without `forms` if there are too many tables for them."""
+    """The metadata of a commit; if it is too long, without field names, then without `forms`."""
     encoded = msgspec.json.encode(position)
+    if len(encoded) > METADATA_BYTES_MAX:
+        forms = tuple(" ".join(form.split()[:3]) for form in position.forms)
+        encoded = msgspec.json.encode(structs.replace(position, forms=forms))
     if len(encoded) > METADATA_BYTES_MAX:
         encoded = msgspec.json.encode(structs.replace(position, forms=()))
     return encoded.decode()

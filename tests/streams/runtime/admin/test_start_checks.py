@@ -139,7 +139,7 @@ def folding(state: Any = int, key: Any = str, window: Any = None) -> Topology:
 
 def refused(before: Topology, now: Topology, **changes: Any) -> list[str]:
     """What is said when a version of the app follows another."""
-    [(_, node)] = before.stores()
+    [node] = [node for _, node in before.stores() if node.name == "a"]
     committed = TaskPosition(stores=("a",), forms=(state_form(node),))
     committed = msgspec.structs.replace(committed, **changes)
     topics = {"lines": 1, "app-a-changelog": 1}
@@ -181,3 +181,30 @@ def test_state_that_would_be_read_as_something_else_is_refused(
 )
 def test_state_that_can_still_be_read_is_kept(before: dict[str, Any], now: dict[str, Any]) -> None:
     assert refused(folding(**before), folding(**now)) == []
+
+
+class Renamed(msgspec.Struct):
+    total: int = 0
+
+
+@pytest.mark.parametrize(("before", "now"), [(Old, Renamed), (dict[str, Old], dict[str, Renamed])])
+def test_a_renamed_field_is_not_reset_to_its_default(before: Any, now: Any) -> None:
+    [error] = refused(folding(state=before), folding(state=now))
+    assert error.startswith("STATE_TYPE_CHANGED table a: its field n was replaced by total")
+
+
+def test_a_field_may_be_removed() -> None:
+    assert refused(folding(state=New), folding(state=Old)) == []
+
+
+@pytest.mark.parametrize("regroups", [False, True])
+def test_a_column_may_be_added_unless_old_rows_are_subtracted_from_it(regroups: bool) -> None:
+    def summing(*fields: str) -> Topology:
+        app = fl.App("app")
+        source = (app.table if regroups else app.topic)("lines", value=New)
+        columns = {field: fl.sum(field) for field in fields}
+        app.table(source, by=lambda row: row.n, name="a", agg=fl.agg(**columns))
+        return app.topology()
+
+    assert len(refused(summing("n"), summing("n", "more"))) == regroups
+    assert len(refused(summing("n"), summing("more"))) == 1
