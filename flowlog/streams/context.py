@@ -82,7 +82,7 @@ class Ctx:
         timestamp: int | None = None,
         headers: Headers | None = None,
     ) -> None:
-        """Write a record to a topic of the app; it is committed with the current record."""
+        """Write a record to a declared topic, or its name; it commits with the current record."""
         at_ms = self.timestamp if timestamp is None else timestamp
         if self._sent is None:
             self._sent = []

@@ -316,3 +316,18 @@ def test_repartition_warns_of_records_without_a_key(caplog: pytest.LogCaptureFix
     with app.test() as t:
         t.send(names, "ada")
     assert "again skips records" in caplog.text
+
+
+def test_ctx_send_takes_the_name_of_a_declared_topic() -> None:
+    app = fl.App("app")
+    names, north = app.topic("names", value=str), app.topic("north", value=int)
+
+    @app.stream(names)
+    def route(name: str, ctx: fl.Ctx) -> None:
+        ctx.send(name, len(name))
+
+    with app.test() as t:
+        t.send(names, "north")
+        assert [record.value for record in t.read(north)] == [5]
+        with pytest.raises(ProcessingError, match="is not declared"):
+            t.send(names, "south")

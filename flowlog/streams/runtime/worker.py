@@ -464,7 +464,7 @@ class Worker:
         is_restoring = bool(self._tasks.restoring_jobs())
         for task in self._tasks.running.values():
             task.note_held(now_s, is_restoring=is_restoring)
-            if task.marks.progress_topics:
+            if task.marks.sent:
                 task.marks.is_recent = self._is_recent(task, now_s)
         idle = [
             task

@@ -33,7 +33,7 @@ class Idleness:
             idle_ms = self.idle_ms(task.id, now_ms)
             waits = self._waits.get(task.sub_topology.number, {})
             tables = [name for name, wait_ms in waits.items() if idle_ms >= wait_ms]
-            if tables:
+            if tables and task.upstream.are_writers_idle:  # A dead writer may have more.
                 yield task, tables
 
 

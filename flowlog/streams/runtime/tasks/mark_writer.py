@@ -26,6 +26,8 @@ from .mark_reader import MarkReader
 from .outputs import Outputs
 
 NEVER_LATE: Final = 2**62
+QUIET_S: Final = 10.0
+"""A task that keeps up, and has filtered out all records for this long, is not waited for."""
 
 
 @dataclass(slots=True)
@@ -55,6 +57,8 @@ class MarkWriter:
         self.is_idle = False
         self.is_recent = False
         """Whether the task keeps up with its input without reaching the end; see `Recency`."""
+        self.now_s: float | None = None
+        """The monotonic time, set periodically."""
         self.sent: dict[str, SentTime] = {}
         self._upstream, self._inputs, self._outputs = upstream, inputs, outputs
         self._partition_counts = partition_counts
@@ -142,6 +146,8 @@ class MarkWriter:
                     state = AT_END
                 elif state == BEHIND:
                     processed_ms = self._processed_to_ms(stream_time_ms) - delay_ms
+            if is_direct and self._is_quiet(topic) and self.is_recent:
+                state = IDLE
             if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
                 state = HOLDING
             if self._marked.get(topic) != (time_ms, state, batch_count):
@@ -149,6 +155,9 @@ class MarkWriter:
                 mark = pack_mark(self._numbers[topic], time_ms, state)
                 for partition in range(self._partition_counts[topic]):
                     self._outputs.add_to(topic, partition, [(None, mark, max(0, processed_ms))])
+
+    def _is_quiet(self, topic: str) -> bool:
+        return self.now_s is not None and self._outputs.quiet_s(topic, self.now_s) >= QUIET_S
 
     def _holds_results(self, written: Repartition, is_holding: Callable[[Node], bool]) -> bool:
         """Whether results for a topic are held until time advances, here or upstream."""

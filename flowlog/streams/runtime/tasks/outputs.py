@@ -36,6 +36,7 @@ class Outputs:
         self._rows: dict[str, list[OutRow]] = {}
         self._pinned: dict[tuple[str, int], list[ChangelogRow]] = {}
         self._signatures: dict[str, bytes] = {}
+        self._quiet_since_s: dict[str, float] = {}
 
     def append_to(self, topic: str) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic; stays valid."""
@@ -55,6 +56,12 @@ class Outputs:
         """Append this signature to every value written to a repartition topic."""
         self._signatures[topic] = signature
 
+    def quiet_s(self, topic: str, now_s: float) -> float:
+        """For how long no keyed row went to the topic, counted from the first call after one."""
+        if self._rows.get(topic):
+            return 0.0
+        return now_s - self._quiet_since_s.setdefault(topic, now_s)
+
     def drain(self, sender: Sender) -> None:
         """Pass all buffered rows to the sender."""
         refused = []
@@ -68,6 +75,7 @@ class Outputs:
                     ]
                 refused += [(topic, one) for one in sender.send(topic, rows)]
                 rows.clear()
+                self._quiet_since_s.pop(topic, None)
         for (topic, partition), changes in self._pinned.items():
             sender.send_to(topic, partition, changes)
         self._pinned.clear()

@@ -114,6 +114,7 @@ class Task:
         self._memory = memory or StateMemory()
         self.cache_entries = self._memory.rows(USUAL_ROW_BYTES)
         self._topology = topology
+        self._declared_topics = {topic.name: topic for topic in topology.external_topics}
         self._topic_ids = topic_ids or {}
         self._global_rows = global_rows
         self.upstream = MarkReader(topology, self.id, partition_counts, position)
@@ -424,6 +425,7 @@ class Task:
 
         `is_restoring`: some writers may be waiting for their tables to be restored.
         """
+        self.marks.now_s = now_s
         self.upstream.check_writers(self.inputs, now_s, is_restoring=is_restoring)
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
@@ -454,6 +456,10 @@ class Task:
         self, topic: Any, key: Any, value: Any, timestamp_ms: int, headers: Headers | None
     ) -> Callable[[], None]:
         """See `Send`."""
+        if isinstance(topic, str):
+            if topic not in self._declared_topics:
+                raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
+            topic = self._declared_topics[topic]
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
         row = (key_bytes, encoded, timestamp_ms, headers, None)
