@@ -1,11 +1,10 @@
 """Three brokers under load and faults: nothing that was acknowledged is lost, doubled or reordered.
 
-Two rounds here; `python -m tests.e2e.kill --cluster --rounds 30` for more, with `--faults` for others.
+One round of each main fault here; `python -m tests.e2e.kill.matrix` runs the whole matrix.
 """
 
 from __future__ import annotations
 
-import os
 import random
 import sys
 from collections.abc import Sequence
@@ -20,16 +19,20 @@ from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.brokers import KillableCluster
 from tests.e2e.kill.faults import FAULTS, NETWORK, POWER
 from tests.e2e.kill.history import History
-from tests.e2e.kill.load import NewWorker
+from tests.e2e.kill.load import NewWorker, running
+from tests.e2e.kill.network import has_namespaces
+from tests.e2e.kill.power import can_lose_power
+from tests.e2e.kill.report import run_on
 from tests.e2e.kill.rounds import kill_again_and_again
 from tests.e2e.kill.scene import PROBES
+from tests.e2e.kill.slices import LIGHT_LOAD
 from tests.e2e.kill.transactions import TRANSACTORS, Transactor
+from tests.e2e.kill.unsafe_producer import UnsafeProducer
 from tests.e2e.waiting import wait_until
 
+SEED = 2
 ON_ANY_MACHINE = sorted(FAULTS.keys() - NETWORK.keys() - POWER.keys() - {"disk-full", "flooded"})
-needs_root = pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux"
-)
+needs_root = pytest.mark.skipif(not has_namespaces(), reason="needs root on Linux")
 DEPOSE_A_LEADER = [
     *sorted(set(ON_ANY_MACHINE) - {"starved"}),
     pytest.param("leader-cut", marks=needs_root),
@@ -64,6 +67,18 @@ def test_nothing_acknowledged_is_lost_when_all_die_and_one_loses_the_end_of_its_
     assert broken_by(tmp_path, "all-killed-one-loses-log-ends", workers=TRANSACTORS) == []
 
 
+def test_one_cluster_survives_a_round_of_each_main_fault(tmp_path: Path) -> None:
+    faults = ["leader-killed", "controller-killed", "all-killed"]
+    faults += ["leader-frozen", "restarted-in-turn", "wiped"]
+    if has_namespaces():
+        faults += ["leader-cut", "disk-full"]
+    if can_lose_power(tmp_path):
+        faults += ["one-loses-power"]
+    brokers = KillableCluster(tmp_path, SEED, faults=faults)
+    brokers.scene.time_scale = 0.2
+    assert run_on(brokers, History(), seed=SEED, rounds=len(faults), **LIGHT_LOAD) == []
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ON_ANY_MACHINE)
 def test_nothing_acknowledged_is_lost_whatever_happens(tmp_path: Path, fault: str) -> None:
@@ -82,28 +97,33 @@ def test_each_fault_takes_records_that_only_their_leader_has_acknowledged(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("fault", "error"),
+    ("fault", "error", "finding"),
     [
-        ("starved", "request_timed_out"),
-        pytest.param("flooded", "closed", marks=needs_root),
-        pytest.param("disk-full", "kafka_storage_error", marks=needs_root),
-        pytest.param("link-cut", "request_timed_out", marks=needs_root),
-        pytest.param("one-way-lost", "request_timed_out", marks=needs_root),
-        pytest.param("slow-link", "request_timed_out", marks=needs_root),
+        ("starved", "request_timed_out", "doubled"),
+        pytest.param("flooded", "closed", "lost", marks=needs_root),
+        pytest.param("disk-full", "kafka_storage_error", "lost", marks=needs_root),
+        pytest.param("link-cut", "request_timed_out", "doubled", marks=needs_root),
+        pytest.param("one-way-lost", "request_timed_out", "doubled", marks=needs_root),
+        pytest.param("slow-link", "request_timed_out", "doubled", marks=needs_root),
     ],
 )
-def test_each_fault_fails_a_client_that_does_not_retry(
-    tmp_path: Path, fault: str, error: str
+def test_each_fault_loses_or_doubles_records_of_an_unsafe_producer(
+    tmp_path: Path, fault: str, error: str, finding: str
 ) -> None:
-    """The negative control for faults that need not depose a leader, and so may lose no record."""
+    """The negative control for faults that need not depose a leader.
+
+    A client that does not retry gets the fault's error, and the checker finds the damage.
+    """
     limits = {"max.connections": "1000", "replica.lag.time.max.ms": "5000"}
     brokers = KillableCluster(tmp_path, 0, limits, faults=[fault])
     scene, errors = brokers.scene, set[str]()
     try:
         brokers.start()
+        producer = UnsafeProducer(brokers.bootstrap, acks=0 if finding == "lost" else -1)
         scene.balance()
         wait_until(lambda: not scene.write_errors(), what="writing before the fault")
-        with ThreadPoolExecutor(1) as thread:
+        wait_until(producer.writes_cleanly, what="a clean history before the fault")
+        with running(producer, producer.history, 0.2), ThreadPoolExecutor(1) as thread:
             harm = thread.submit(brokers.kill)
             while error not in errors and wait([harm], timeout=0.2).not_done:
                 errors |= scene.write_errors()
@@ -112,6 +132,7 @@ def test_each_fault_fails_a_client_that_does_not_retry(
         brokers.start()
         scene.wait_in_sync()
         wait_until(lambda: not scene.write_errors(), what="writing after the fault")
+        assert finding in producer.findings()
     finally:
         brokers.stop()
 

@@ -22,9 +22,11 @@ from tests.e2e.kill.java_clients import StreamsSmokeTest, VerifiableClients
 from tests.e2e.kill.load import NewWorker
 from tests.e2e.kill.report import run
 from tests.e2e.kill.transactions import TRANSACTORS
+from tests.e2e.kill.watermarks import WatermarkReader
 
 CLIENTS: dict[str, Sequence[NewWorker]] = {
     "transactions": TRANSACTORS,
+    "watermarks": [WatermarkReader],
     "verifiable": [VerifiableClients],
     "streams": [StreamsSmokeTest],
 }

@@ -23,7 +23,6 @@ from tests.e2e.kill.load import create_topic
 from tests.e2e.kill.network import Network
 from tests.e2e.kill.scene import PROBES, Scene
 
-LASTS_S: Final = 3.0
 DISK_MB: Final = 400
 """Of the broker whose disk is to be full now and then."""
 
@@ -113,7 +112,6 @@ class KillableCluster:
         name = self.scene.fault = next(self._faults)
         print(f"{time.strftime('%H:%M:%S')} {name}", flush=True)
         self._harm.enter_context(FAULTS[name](self.scene))
-        time.sleep(self._random.uniform(0, LASTS_S))  # Sometimes others take over, sometimes not.
 
     def stop(self) -> None:
         self._cluster.kill()

@@ -9,7 +9,7 @@ import itertools
 from collections import Counter
 from collections.abc import Iterator
 
-from tests.e2e.kill.history import CommitAcknowledged, History, Outcome, TopicFacts
+from tests.e2e.kill.history import CommitAcknowledged, History, Outcome, TopicFacts, Watermark
 
 
 def broken_promises(history: History, outcome: Outcome) -> list[str]:
@@ -22,6 +22,7 @@ def broken_promises(history: History, outcome: Outcome) -> list[str]:
         *_out_of_order(outcome),
         *_never_sent(history, outcome),
         *_seen_and_gone(history, outcome),
+        *_watermarks_gone_back(history),
         *_commits_gone_back(history),
         *_commits_never_made(history, outcome),
         *_topics_changed(history, outcome),
@@ -73,6 +74,17 @@ def _seen_and_gone(history: History, outcome: Outcome) -> Iterator[str]:
                 f"seen and gone: {partition}@{offset} was record {number}, "
                 f"is now {at.get((partition, offset))}"
             )
+
+
+def _watermarks_gone_back(history: History) -> Iterator[str]:
+    """A deposed leader may report an old offset. Clients recognize that by its epoch."""
+    latest: dict[str, Watermark] = {}
+    for mark in history.watermarks:
+        before = latest.get(mark.name, mark)
+        if mark.leader_epoch >= before.leader_epoch:
+            latest[mark.name] = mark
+            if mark.offset < before.offset:
+                yield f"watermark gone back: {mark} after {before}"
 
 
 def _commits_gone_back(history: History) -> Iterator[str]:

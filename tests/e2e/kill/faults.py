@@ -32,6 +32,7 @@ from tests.e2e.zombies.raw_producer import RawProducer
 
 FROZEN_S: Final = 15.0
 """Longer than a broker's session: others have taken over when it wakes up."""
+DEAD_S: Final = 3.0
 AWAY_S: Final = 12.0
 CUT_S: Final = 12.0
 STARVED_S: Final = 30
@@ -47,7 +48,13 @@ def _killed(scene: Scene, *brokers: BrokerProcess) -> Iterator[None]:
     for broker in brokers:
         broker.kill()
     yield
+    _stay_dead(scene)
     scene.cluster.start()
+
+
+def _stay_dead(scene: Scene) -> None:
+    """Sometimes the others take over meanwhile, sometimes not. Short times are more likely."""
+    scene.hold(DEAD_S * scene.random.random() ** 2)
 
 
 def one_killed(scene: Scene) -> AbstractContextManager[None]:
@@ -85,8 +92,15 @@ def killed_while_starting(scene: Scene) -> Iterator[None]:
         yield
 
 
-def two_killed(scene: Scene) -> AbstractContextManager[None]:
-    return _killed(scene, *scene.random.sample(list(scene.cluster.brokers.values()), 2))
+@contextmanager
+def two_killed(scene: Scene) -> Iterator[None]:
+    """A broker that is left alone must acknowledge nothing."""
+    brokers = scene.cluster.brokers
+    first, second, *others = scene.random.sample(list(brokers), len(brokers))
+    with _killed(scene, brokers[first], brokers[second]):
+        if len(others) == 1:
+            assert not scene.acknowledges(others[0], 1.0), f"broker {others[0]} acknowledged alone"
+        yield
 
 
 def all_killed(scene: Scene) -> AbstractContextManager[None]:
@@ -96,7 +110,7 @@ def all_killed(scene: Scene) -> AbstractContextManager[None]:
 @contextmanager
 def _frozen(scene: Scene, victim: int) -> Iterator[None]:
     """It knows nothing of its successor when it wakes up, and must not acknowledge anything."""
-    pid, until_s = scene.nodes[victim].pid, time.monotonic() + FROZEN_S
+    pid, until_s = scene.nodes[victim].pid, time.monotonic() + FROZEN_S * scene.time_scale
     with ThreadPoolExecutor(1) as thread:
         os.kill(pid, signal.SIGSTOP)
         try:
@@ -201,9 +215,12 @@ def transaction_abandoned(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def restarted_in_turn(scene: Scene) -> Iterator[None]:
-    for broker in scene.cluster.brokers.values():
+    for node_id, broker in scene.cluster.brokers.items():
         scene.wait_in_sync()
-        broker.stop()
+        with ThreadPoolExecutor(1) as thread:
+            stopped = thread.submit(broker.stop)
+            scene.time_failover(node_id)
+        stopped.result()
         broker.start()
     yield
 
@@ -213,10 +230,9 @@ def wiped(scene: Scene) -> Iterator[None]:
     """A broker comes back with an empty folder, as after a new disk."""
     scene.wait_in_sync()
     broker = scene.some_broker
-    broker.kill()
-    _wipe(broker)
-    yield
-    scene.cluster.start()
+    with _killed(scene, broker):
+        _wipe(broker)
+        yield
 
 
 def _wipe(broker: BrokerProcess) -> None:
@@ -236,6 +252,7 @@ def metadata_corrupted(scene: Scene) -> Iterator[None]:
         content[rng.randrange(len(content))] ^= 1 << rng.randrange(8)
     path.write_bytes(content)
     yield
+    _stay_dead(scene)
     try:
         broker.start()
     except FlowlogError:
@@ -268,10 +285,9 @@ def log_ends_lost(scene: Scene) -> Iterator[None]:
     """A machine loses power, and with it what the operating system had not written yet."""
     scene.wait_in_sync()
     broker = scene.some_broker
-    broker.kill()
-    lose_log_ends(broker.data_dir, scene.random)
-    yield
-    scene.cluster.start()
+    with _killed(scene, broker):
+        lose_log_ends(broker.data_dir, scene.random)
+        yield
 
 
 @contextmanager
@@ -279,10 +295,9 @@ def all_killed_one_loses_log_ends(scene: Scene) -> Iterator[None]:
     """As above, while the others die as well: whoever has all records must lead."""
     scene.wait_in_sync()
     victim = scene.some_broker
-    scene.cluster.kill()
-    lose_log_ends(victim.data_dir, scene.random)
-    yield
-    scene.cluster.start()
+    with _killed(scene, *scene.nodes.values()):
+        lose_log_ends(victim.data_dir, scene.random)
+        yield
 
 
 def lose_log_ends(data_dir: Path, rng: random.Random) -> None:
@@ -300,7 +315,7 @@ def away_for_long(scene: Scene) -> Iterator[None]:
     """Topics come and go meanwhile, and segments fill."""
     broker = scene.some_broker
     broker.kill()
-    time.sleep(AWAY_S)
+    scene.hold(AWAY_S)
     yield
     scene.cluster.start()
 
@@ -318,7 +333,7 @@ def disk_full(scene: Scene) -> Iterator[None]:
     with filler.open("wb", buffering=0) as file, suppress(OSError):
         while True:
             file.write(bytes(2**16))
-    time.sleep(AWAY_S / 2)
+    scene.hold(AWAY_S / 2)
     yield
     filler.unlink()
     scene.wait_for_writes()
@@ -334,10 +349,12 @@ def _isolated(scene: Scene, victim: int) -> Iterator[None]:
     for other in scene.cluster.brokers.keys() - {victim}:
         scene.network.cut(victim, other)
         scene.network.cut(other, victim)
-    until_s = time.monotonic() + CUT_S
+    until_s = time.monotonic() + CUT_S * scene.time_scale
     scene.time_failover(victim)
-    while time.monotonic() < until_s:
+    while True:
         assert not scene.acknowledges(victim, CUT_S), f"broker {victim} acknowledged in a minority"
+        if time.monotonic() > until_s:
+            break
         time.sleep(0.2)
     yield
     scene.network.heal()
@@ -371,7 +388,7 @@ def one_way_lost(scene: Scene) -> Iterator[None]:
     scene.balance()
     sender, receiver = scene.random.sample(list(scene.cluster.brokers), 2)
     scene.network.cut(sender, receiver)
-    time.sleep(CUT_S)
+    scene.hold(CUT_S)
     yield
     scene.network.heal()
 
@@ -380,7 +397,7 @@ def one_way_lost(scene: Scene) -> Iterator[None]:
 def slow_link(scene: Scene) -> Iterator[None]:
     assert scene.network is not None
     scene.network.slow_down(scene.random.choice(list(scene.cluster.brokers)))
-    time.sleep(CUT_S)
+    scene.hold(CUT_S)
     yield
     scene.network.heal()
 

@@ -34,6 +34,15 @@ class CommitRead:
     offset: int | None
 
 
+@dataclass(frozen=True, slots=True)
+class Watermark:
+    """A high watermark or last stable offset, as a leader reported it."""
+
+    name: str
+    leader_epoch: int
+    offset: int
+
+
 @dataclass(slots=True)
 class History:
     """Numbered records, commits and topics, as acknowledged or merely tried."""
@@ -49,6 +58,7 @@ class History:
     # Two records seen at one offset: found while consuming.
     changed: list[str] = field(default_factory=list)
     commits: list[CommitAcknowledged | CommitRead] = field(default_factory=list)
+    watermarks: list[Watermark] = field(default_factory=list)
     # The highest offset by partition whose commit was tried.
     tried_commits: dict[int, int] = field(default_factory=dict)
     topics: dict[str, TopicFacts] = field(default_factory=dict)

@@ -23,6 +23,7 @@ PARTITION_COUNT = 3
 
 PAYLOAD = b"." * 100
 _OUTSTANDING_MAX = 3_000
+_BATCH_RECORDS = 17
 
 
 class Worker(Protocol):
@@ -84,8 +85,15 @@ class NumberProducer:
     With `acks` 1 only the leader has to have a record, and what follows its death is to break.
     """
 
-    def __init__(self, bootstrap: str, history: History, acks: str = "all") -> None:
+    def __init__(
+        self, bootstrap: str, history: History, acks: str = "all", *, is_light: bool = False
+    ) -> None:
+        """`is_light`: skip partitions with records in flight.
+
+        librdkafka would only queue the new records, and spin at full CPU until the response comes.
+        """
         self._history = history
+        self._is_light = is_light
         self._next = 0
         self._producer = ck.Producer(
             {
@@ -103,9 +111,11 @@ class NumberProducer:
             history.failed[partition] = set()
 
     def step(self) -> None:
+        self._producer.poll(0)
+        ready = [p for p in range(PARTITION_COUNT) if not (self._is_light and self._in_flight(p))]
         if len(self._producer) < _OUTSTANDING_MAX:
-            for _ in range(50):
-                self._send_one()
+            for partition in ready * _BATCH_RECORDS:
+                self._send_one(partition)
         self._producer.poll(0.01)
 
     def finish(self) -> None:
@@ -113,8 +123,13 @@ class NumberProducer:
         if left:
             self._history.complaints.append(f"{left} records were not acknowledged within 60 s")
 
-    def _send_one(self) -> None:
-        number, partition = self._next, self._next % PARTITION_COUNT
+    def _in_flight(self, partition: int) -> int:
+        history = self._history
+        done = len(history.acknowledged[partition]) + len(history.failed[partition])
+        return len(history.sent[partition]) - done
+
+    def _send_one(self, partition: int) -> None:
+        number = self._next
         self._next += 1
         self._history.sent[partition].append(number)
         self._producer.produce(

@@ -1,26 +1,32 @@
-"""The fault matrix: `python -m tests.e2e.kill.matrix [--large] [FAULT ...]`. For root on Linux.
+"""The fault matrix: `python -m tests.e2e.kill.matrix [--large] [--jobs N] [FAULT ...]`.
 
-Each row gets a new cluster and a light load of every kind of client. Times are printed, not asserted.
+For root on Linux. Rows are split into slices of a few minutes, each with its own cluster. Times are
+printed, not asserted.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import random
+import statistics
 import sys
-from collections import Counter
-from functools import partial
+import time
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from tests.e2e.kill.brokers import KillableCluster
-from tests.e2e.kill.history import History
-from tests.e2e.kill.report import run
-from tests.e2e.kill.transactions import TRANSACTORS
+from tests.e2e.kill.faults import NETWORK
+from tests.e2e.kill.scene import FIRST_WRITE
+from tests.e2e.kill.slices import Result, Slice, run_in_process
 
 ROUNDS: Final = {
     "leader-killed": (20, 200),
     "controller-killed": (10, 100),
     "all-killed": (5, 50),
+    "two-killed": (3, 10),
+    "all-killed-one-loses-log-ends": (3, 10),
     "leaders-moved": (20, 100),
     "restarted-in-turn": (3, 20),
     "reassigned": (20, 20),
@@ -42,7 +48,9 @@ ROUNDS: Final = {
     "disk-full": (2, 10),
 }
 """By fault: the small column and the large one."""
-PROPERTIES: Final = {"all-lose-power": {"durability": "fsync"}}
+WAITING: Final = {*NETWORK, "leader-frozen", "controller-frozen", "starved", "disk-full"}
+"""These rows mostly wait. The others are CPU-heavy."""
+WAITING_SLICE_ROUNDS, HEAVY_SLICE_ROUNDS = 10, 25
 
 
 def main() -> int:
@@ -50,26 +58,89 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.e2e.kill.matrix", description=__doc__)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=" ".join(ROUNDS))
     parser.add_argument("--large", action="store_true", help="the large column")
+    parser.add_argument("--rounds", type=int, help="of each row, in place of a column")
+    parser.add_argument(
+        "--jobs", type=int, default=1, help="clusters at a time; half of them run CPU-heavy rows"
+    )
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     options = parser.parse_args()
-    totals, failed = Counter[str](), []
-    for fault in options.faults or ROUNDS:
-        print(f"\n== {fault}", flush=True)
-        history, seed = History(), options.seed
-        if run(
-            partial(KillableCluster, seed=seed, properties=PROPERTIES.get(fault), faults=[fault]),
-            history,
-            seed=seed,
-            rounds=ROUNDS[fault][options.large],
-            is_shared=True,
-            is_light=True,
-            workers=TRANSACTORS,
-        ):
-            failed.append(fault)
-        totals += history.counts
-    print("\nin all:", ", ".join(f"{count} {what}" for what, count in totals.most_common()))
-    print("failed:", ", ".join(failed) or "nothing")
-    return 1 if failed else 0
+    rows = {
+        name: options.rounds or ROUNDS[name][options.large] for name in options.faults or ROUNDS
+    }
+    results: dict[Slice, Result] = {}
+    try:
+        _run_all(split(rows, options.seed), options.jobs, results)
+    finally:  # Also after Ctrl-C.
+        print("", *table(rows, results), sep="\n")
+    return 1 if any(result.broken for result in results.values()) else 0
+
+
+def split(rows: Mapping[str, int], seed: int) -> list[Slice]:
+    """The first slice of every row comes first, so that failures show early."""
+    slices, left, seeds = [], Counter(rows), itertools.count(seed)
+    while left := +left:
+        for fault in left:
+            size = min(
+                left[fault], WAITING_SLICE_ROUNDS if fault in WAITING else HEAVY_SLICE_ROUNDS
+            )
+            slices.append(Slice(fault, size, next(seeds)))
+            left[fault] -= size
+    return slices
+
+
+def _run_all(slices: Sequence[Slice], jobs: int, results: dict[Slice, Result]) -> None:
+    heavy = deque(one for one in slices if one.fault not in WAITING)
+    waiting = deque(one for one in slices if one.fault in WAITING)
+
+    def drain(queue: deque[Slice]) -> None:
+        while True:
+            try:
+                one = queue.popleft()
+            except IndexError:
+                return
+            result = results[one] = run_in_process(one)
+            print(
+                f"{time.strftime('%X')} [{len(results)}/{len(slices)}] {_line(one, result)}",
+                flush=True,
+            )
+
+    with ThreadPoolExecutor(jobs) as threads:
+        try:
+            list(threads.map(drain, [heavy] * ((jobs + 1) // 2) + [waiting] * jobs))
+        finally:
+            heavy.clear()
+            waiting.clear()
+
+
+def _line(one: Slice, result: Result) -> str:
+    command = f"{one.fault} --rounds {one.rounds} --seed {one.seed}"
+    if result.broken:
+        return f"{command}: FAILED, see {result.folder}: {result.broken[0].splitlines()[-1][:200]}"
+    return f"{command}: ok in {result.elapsed_s:.0f} s, {result.cpu_s:.0f} s of CPU"
+
+
+def table(rows: Mapping[str, int], results: Mapping[Slice, Result]) -> Iterator[str]:
+    """Lines of Markdown. Only slices that passed are counted."""
+    yield "| fault | rounds passed | first write: median, longest | records | transactions |"
+    yield "|---|---|---|---|---|"
+    totals = Counter[str]()
+    for fault, rounds in rows.items():
+        passed = [r for one, r in results.items() if one.fault == fault and not r.broken]
+        counts = sum((Counter(result.counts) for result in passed), Counter[str]())
+        totals += counts
+        yield (
+            f"| `{fault}` | {counts['rounds']} of {rounds} | {'; '.join(_times(passed))} "
+            f"| {counts['records']:,} | {counts['transactions']:,} |"
+        )
+    yield "\nIn all: " + ", ".join(f"{count:,} {what}" for what, count in totals.most_common())
+    yield from (_line(one, result) for one, result in results.items() if result.broken)
+
+
+def _times(results: Sequence[Result]) -> Iterator[str]:
+    for what in dict.fromkeys(what for result in results for what in result.times_s):
+        times_s = [one for result in results for one in result.times_s.get(what, ())]
+        label = "" if what == FIRST_WRITE else f"{what}: "
+        yield f"{label}{statistics.median(times_s):.2f} s, {max(times_s):.2f} s"
 
 
 if __name__ == "__main__":

@@ -6,11 +6,22 @@ Each broker runs in a network namespace on one bridge; clients stay outside. For
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Sequence
 from typing import Final
 
 SLOW: Final = ("tbf", "rate", "3mbit", "burst", "32kbit", "latency", "400ms")
+OWN_LOOPBACK: Final = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+"""A command prefix. No other program can then take the port of a dead broker."""
+
+
+def has_namespaces() -> bool:
+    """Whether we may create networks and mounts. Root in a container often may not."""
+    if not shutil.which("unshare"):
+        return False
+    command = ["unshare", "--net", "--mount", "ip", "link", "add", "probe", "type", "bridge"]
+    return subprocess.run(command, check=False, capture_output=True).returncode == 0
 
 
 class Network:

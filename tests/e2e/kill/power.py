@@ -18,6 +18,15 @@ from flowlog.cli.main import main
 SYNCED_BYTES: Final = "user.synced_bytes"
 
 
+def can_lose_power(folder: Path) -> bool:
+    """Whether its file system has extended attributes. tmpfs has them since Linux 6.6."""
+    try:
+        os.setxattr(folder, SYNCED_BYTES, b"0")
+    except (AttributeError, OSError):
+        return False
+    return True
+
+
 def drop_unsynced(data_dir: Path) -> None:
     """Of all segments, those of the metadata included."""
     forget_written_logs(data_dir)

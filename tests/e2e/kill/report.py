@@ -20,10 +20,19 @@ PRINTED_MAX: Final = 20
 def run(
     new_broker: Callable[[Path], KillableBroker], history: History, *, seed: int, **options: Any
 ) -> list[str]:
+    """As `run_on`, in a temporary folder that is kept if a promise was broken."""
+    folder = Path(tempfile.mkdtemp(prefix="flowlog-kill-"))
+    broken = run_on(new_broker(folder), history, seed=seed, **options)
+    if broken:
+        print(f"the brokers' files and logs are kept in {folder}")
+    else:
+        shutil.rmtree(folder)
+    return broken
+
+
+def run_on(broker: KillableBroker, history: History, *, seed: int, **options: Any) -> list[str]:
     """The promises that were broken. `options`: those of `kill_again_and_again`."""
     print(f"seed {seed}", flush=True)
-    folder = Path(tempfile.mkdtemp(prefix="flowlog-kill-"))
-    broker = new_broker(folder)
     try:
         broker.start()
         broken = kill_again_and_again(broker, seed=seed, history=history, **options)
@@ -40,10 +49,6 @@ def run(
     for promise in broken[:PRINTED_MAX]:
         print(promise)
     print(f"{len(history.waits_s)} rounds, {len(broken)} promises broken", flush=True)
-    if broken:
-        print(f"the brokers' files and logs are kept in {folder}")
-    else:
-        shutil.rmtree(folder)
     return broken
 
 

@@ -68,7 +68,7 @@ def kill_again_and_again(
         others = [*workers, *[JobSharer] * is_shared, NumberReader, partial(SideTopics, seed=seed)]
         for new_worker in others:
             load.enter_context(running(new_worker(broker.bootstrap, history), history, pause_s))
-        producer = NumberProducer(broker.bootstrap, history, acks)
+        producer = NumberProducer(broker.bootstrap, history, acks, is_light=is_light)
         load.enter_context(running(producer, history, pause_s / 4))
         for number in range(1, rounds + 1):
             _wait_for_progress(history)
@@ -78,6 +78,7 @@ def kill_again_and_again(
             history.waits_s.append(0)
             _kill_and_start(broker, pace)
             _read_commits(broker.bootstrap, history)
+            history.counts["rounds"] += 1
             say(f"round {number}: {_acknowledged(history)} records acknowledged")
             if history.complaints and acks == "all":
                 break
@@ -198,7 +199,7 @@ def _read_up_to(consumer: Any, end: int) -> list[tuple[int, int]]:
     while (found[-1][0] + 1 if found else 0) < end:
         if time.monotonic() > deadline:
             raise NoProgressError(f"read {len(found)} records, up to {found[-1:]}, of {end}")
-        for message in consumer.consume(10_000, 1.0):
+        for message in consumer.consume(10_000, 0.1):
             if message.error() is None:
                 number = int(message.value().split(b" ", 1)[0])
                 found.append((message.offset(), number))

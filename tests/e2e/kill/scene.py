@@ -39,6 +39,8 @@ class Scene:
     cluster: ClusterProcess
     random: random.Random
     network: Network | None = None
+    time_scale: float = 1.0
+    """Shortens the faults. Each still lasts until the failover that it waits for."""
     fault: str = ""
     """The name of the current one."""
     times_s: dict[tuple[str, str], list[float]] = field(default_factory=lambda: defaultdict(list))
@@ -110,6 +112,10 @@ class Scene:
         voters = self.cluster.brokers[1].properties["controller.quorum.voters"].split(",")
         return len(voters) >= 3 or not any(one.startswith(f"{node_id}@") for one in voters)
 
+    def hold(self, duration_s: float) -> None:
+        """Let the fault last."""
+        time.sleep(duration_s * self.time_scale)
+
     @contextmanager
     def timed(self, what: str) -> Iterator[None]:
         start_s = time.monotonic()
@@ -138,7 +144,7 @@ class Scene:
         errors = set()
         with closing(Router(self.cluster.bootstrap, DEADLINE_S)) as router:
             for index in range(PARTITION_COUNT):
-                request = _probe(index, value=bytes(300_000), timeout_s=0.5)
+                request = produce_request(index, value=bytes(300_000), timeout_s=0.5)
                 try:
                     response = router.call(Leader(PROBES, index), PRODUCE, PRODUCE_VERSION, request)
                     errors.add(response.responses[0].partition_responses[0].error_code.name)
@@ -150,7 +156,7 @@ class Scene:
         """Whether this broker acknowledges a write to any partition."""
         address = self.cluster.brokers[node_id].bootstrap
         with RawConnection(address, timeout_s) as connection, suppress(ClosedError):
-            request = _probe(*range(PARTITION_COUNT))
+            request = produce_request(*range(PARTITION_COUNT))
             return _is_acknowledged(connection.call(PRODUCE, PRODUCE_VERSION, request))
         return False
 
@@ -159,20 +165,26 @@ def _leader_acknowledges(router: Router, partition: int, alive: list[str]) -> bo
     leader = Leader(PROBES, partition)
     try:
         return router.address_of(leader) in alive and _is_acknowledged(
-            router.call(leader, PRODUCE, PRODUCE_VERSION, _probe(partition))
+            router.call(leader, PRODUCE, PRODUCE_VERSION, produce_request(partition))
         )
     except ClosedError:
         return False
 
 
-def _probe(*partitions: int, value: bytes = b"probe", timeout_s: float = PROBE_TIMEOUT_S) -> Any:
+def produce_request(
+    *partitions: int,
+    topic: str = PROBES,
+    acks: int = -1,
+    value: bytes = b"probe",
+    timeout_s: float = PROBE_TIMEOUT_S,
+) -> Any:
     m = messages.produce
     batch = build_batch([Record(None, value, timestamp_ms=int(time.time() * 1000))])
     rows = tuple(m.PartitionProduceData(index=index, records=batch) for index in partitions)
     return m.ProduceRequest(
-        acks=-1,
+        acks=acks,
         timeout_ms=int(timeout_s * 1000),
-        topic_data=(m.TopicProduceData(name=PROBES, partition_data=rows),),
+        topic_data=(m.TopicProduceData(name=topic, partition_data=rows),),
     )
 
 

@@ -16,7 +16,7 @@ from tests.e2e.kill.load import client_settings
 TOPIC: Final = "jobs"
 GROUP: Final = "job-workers"
 PARTITION_COUNT: Final = 3
-AT_ONCE: Final = 20
+BATCH_RECORDS: Final = 7
 _DEADLINE_S: Final = 60.0
 
 
@@ -27,6 +27,7 @@ class JobSharer:
         self._history = history
         self._ledger = Ledger(_DEADLINE_S)
         self._written: set[Place] = set()
+        self._in_flight = [0] * PARTITION_COUNT
         settings = client_settings(bootstrap)
         admin = AdminClient(settings)
         admin.create_topics([NewTopic(TOPIC, PARTITION_COUNT)])[TOPIC].result(30)
@@ -41,13 +42,14 @@ class JobSharer:
         self._ledger.take_until(self._member, 1)
 
     def step(self) -> None:
-        if len(self._producer) < 10 * AT_ONCE:
-            for number in range(AT_ONCE):
-                partition = number % PARTITION_COUNT
-                self._producer.produce(
-                    TOPIC, b"job", partition=partition, on_delivery=self._on_delivery
-                )
         self._producer.poll(0)
+        # librdkafka spins at full CPU while records are queued behind a request in flight.
+        ready = [p for p in range(PARTITION_COUNT) if not self._in_flight[p]]
+        for partition in ready * BATCH_RECORDS:
+            self._in_flight[partition] += 1
+            self._producer.produce(
+                TOPIC, b"job", partition=partition, on_delivery=self._on_delivery
+            )
         self._ledger.take(self._member)
 
     def finish(self) -> None:
@@ -68,5 +70,6 @@ class JobSharer:
         ]
 
     def _on_delivery(self, error: Any, message: Any) -> None:
+        self._in_flight[message.partition()] -= 1
         if error is None:
             self._written.add((message.partition(), message.offset()))
