@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import select
+import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
@@ -29,6 +30,7 @@ from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
+from flowlog.logs import RARELY
 from flowlog.records.batch import Buffer
 from flowlog.wire.framing import (
     FrameReader,
@@ -617,8 +619,11 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     def _fail(self, api: Api, header: RequestHeader) -> None:
-        """Log a handler bug with its traceback and disconnect, so the client retries elsewhere."""
-        logger.exception("%s version %d failed", api.name, header.api_version)
+        """Log a disk error or a bug in a handler, and disconnect: the client retries elsewhere."""
+        if isinstance(error := sys.exception(), OSError):
+            logger.error("%s failed: %s", api.name, error, extra=RARELY)
+        else:
+            logger.exception("%s version %d failed", api.name, header.api_version)
         self._transport.abort()
 
 

@@ -183,6 +183,12 @@ class MemoryFiles:
         clone._boots = self._boots + 1
         return clone
 
+    def after_kill(self) -> MemoryFiles:
+        """The same files for the next process, without locks or injected failures."""
+        same = MemoryFiles()
+        same._root, same._boots, same.now_ms = self._root, self._boots, self.now_ms
+        return same
+
     def fail_when(self, decide: Callable[[str, str], OSError | None]) -> None:
         """Call `decide(operation, path)` before each operation; it may return an error to raise.
 

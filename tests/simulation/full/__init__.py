@@ -1,0 +1,1 @@
+"""Whole brokers in virtual time, driven by clients over the wire protocol."""
