@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.logs import RARELY
+
 from .context import RequestContext
+
+logger = logging.getLogger(__name__)
 
 
 def answer_quorum(
@@ -23,9 +28,12 @@ def answer_quorum(
         return response(error_code=ErrorCode.cluster_authorization_failed, topics=())
     if request.cluster_id not in (None, cluster.quorum.cluster_id):
         return response(error_code=ErrorCode.inconsistent_cluster_id, topics=())
-    return response(
-        topics=tuple(
+    try:
+        topics = tuple(
             topic_row(topic_name=topic.topic_name, partitions=tuple(map(answer, topic.partitions)))
             for topic in request.topics
         )
-    )
+    except OSError as error:
+        logger.error("cannot write the quorum state: %s", error, extra=RARELY)
+        return response(error_code=ErrorCode.kafka_storage_error, topics=())
+    return response(topics=topics)
