@@ -14,6 +14,7 @@ from tests.e2e.kill.history import (
     History,
     Outcome,
     TopicFacts,
+    Watermark,
 )
 
 
@@ -24,6 +25,7 @@ def _history() -> History:
         tried_commits={0: 3},
         commits=[CommitAcknowledged(0, 2), CommitRead(0, 3)],
         topics={"kept": TopicFacts("id-1", 2, {"retention.ms": "7"})},
+        watermarks=[Watermark("t-0", 2, 3), Watermark("t-0", 1, 2)],  # Then a deposed leader.
         deleted_topics={"gone"},
     )
     history.see(0, 0, 0)
@@ -95,6 +97,10 @@ def _offset_is_reused(history: History) -> None:
     history.see(0, 0, 2)
 
 
+def _watermark_goes_back(history: History) -> None:
+    history.watermarks.append(Watermark("t-0", 3, 2))
+
+
 def _producer_dies(history: History) -> None:
     history.complaints.append("the producer failed for good")
 
@@ -105,6 +111,7 @@ def _producer_dies(history: History) -> None:
         (_commit_goes_back, "commit gone back"),
         (_commit_vanishes, "commit gone back"),
         (_offset_is_reused, "changed"),
+        (_watermark_goes_back, "watermark gone back"),
         (_producer_dies, "failed for good"),
     ],
 )

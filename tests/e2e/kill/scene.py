@@ -146,6 +146,8 @@ class Scene:
             for index in range(PARTITION_COUNT):
                 request = produce_request(index, value=bytes(300_000), timeout_s=0.5)
                 try:
+                    router.address_of(Leader(PROBES, index))
+                    time.sleep(0.15)  # A starved broker that has just responded still runs.
                     response = router.call(Leader(PROBES, index), PRODUCE, PRODUCE_VERSION, request)
                     errors.add(response.responses[0].partition_responses[0].error_code.name)
                 except ClosedError:
