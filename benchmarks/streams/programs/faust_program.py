@@ -12,6 +12,8 @@ import time
 
 import faust
 
+USER_COUNT = 1_000
+
 
 class First:
     """Says once when the first event came."""
@@ -112,19 +114,24 @@ def _join(app, events, output):
     countries = app.Table("countries", partitions=4)
     users = app.topic(f"{events.get_topic_name()}-users", key_type=str, value_serializer="json")
 
+    is_loaded = asyncio.Event()  # Faust does not load the table first.
+
     @app.agent(users)
     async def load(stream):
+        count = 0
         async for user, row in stream.items():
-            countries[user] = row["country"]
+            countries[user], count = row["country"], count + 1
+            if count == USER_COUNT:
+                is_loaded.set()
 
     @app.agent(events)
     async def join(stream):
         async for event in stream:
-            while (country := countries.get(event.user)) is None:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)  # Faust does not load the table first.
+            await is_loaded.wait()
             First.said or First.say()
-            value = {"user": event.user, "ms": event.ms, "country": country}
-            await output.send(key=event.user, value=value)
+            if country := countries.get(event.user):
+                value = {"user": event.user, "ms": event.ms, "country": country}
+                await output.send(key=event.user, value=value)
 
 
 JOBS = {
