@@ -435,9 +435,12 @@ def _check_keys(left: Node, right: Node) -> None:
     """
     one, other = left.key_serde, right.key_serde
     if one is not None and other is not None and one != other:
+        first, second = (
+            s.name if one.type == other.type else type_name(s.type) for s in (one, other)
+        )
         raise TopologyError(
-            f"{left.name} has keys of type {type_name(one.type)}, {right.name} of type"
-            f" {type_name(other.type)}: no record would match",
+            f"{left.name} has keys of type {first}, {right.name} of type {second}:"
+            " no record would match",
             code="TYPE_MISMATCH",
             hint=f'give one of them the other\'s keys: .by(lambda value: ..., name="{left.name}-by-...")',
         )

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
+from flowlog.streams.errors import TopologyError
 
 PARTITIONS = 3
 CUSTOMERS = 4
@@ -245,3 +246,19 @@ def test_a_table_that_was_empty_at_the_first_start_is_not_read_ahead_after_a_res
         t.send(prices, 3, key="tea", timestamp=3)
         t.restart()
         assert [record.value for record in t.read(out)] == [1]
+
+
+@pytest.mark.parametrize("own", ["orders", "prices"])
+@pytest.mark.parametrize("within", [None, "1s"])
+def test_a_join_with_a_topic_that_the_app_writes_is_refused(own: str, within: Any) -> None:
+    app = fl.App("app")
+    orders, prices = app.topic("orders", value=int), app.topic("prices", value=int)
+    app.topic("raw", value=int).filter(bool, name="valid").to(own)
+
+    @app.join(orders, prices if within else app.table(prices), within=within)
+    def priced(order: int, price: int) -> int:
+        return price
+
+    with pytest.raises(TopologyError, match=f"{own}, which this app writes") as raised:
+        app.topology()
+    assert "read the step valid" in raised.value.hint

@@ -399,3 +399,18 @@ def test_a_skipped_record_between_two_sessions_changes_neither() -> None:
         for at, click in (0, {"n": 1}), (20, {"n": 2}), (10, {}), (1_000, {"n": 0}):
             t.send(clicks, click, key="k", timestamp=at)
         assert [record.value for record in t.read_raw("out")] == [b'{"n":1}', b'{"n":2}']
+
+
+@pytest.mark.parametrize("window", [fl.hopping(20, every=10), fl.sliding(20)])
+def test_a_record_that_misses_some_of_its_windows_is_reported(
+    caplog: pytest.LogCaptureFixture, window: Any
+) -> None:
+    app = fl.App("app")
+    lines = app.topic("lines", value=str)
+    lines.count(name="counts", window=window)
+    with app.test() as t:
+        for time_ms in (100, 110, 110):
+            t.send(lines, "on time", key="k", timestamp=time_ms)
+        assert not caplog.messages
+        t.send(lines, "late", key="k", timestamp=109)
+    assert "missing from some of their windows so far: 1" in caplog.text

@@ -48,6 +48,8 @@ class SlidingTable(SpanTable):
             elif timestamp_ms < 0 or timestamp_ms + self._size_ms < stream_time_ms - self._wait_ms:
                 self.late.append(row)
             else:
+                if max(timestamp_ms, self._size_ms) < stream_time_ms - self._wait_ms:
+                    self.partly_late.append(row)
                 self._add(key, row, stream_time_ms - self._wait_ms)
 
     def _add(self, key: bytes, row: Row, open_from_ms: int) -> None:

@@ -194,11 +194,13 @@ class WindowTable(WindowedFold):
         window, bind = self._window, self._fold.bind
         start_ms = window.first_start_of(timestamp_ms)
         closed_ms = stream_time_ms - window.wait_ms  # the last start that is closed
-        if start_ms <= closed_ms:
+        if has_missed := start_ms <= closed_ms:
             start_ms = (closed_ms // window.every_ms + 1) * window.every_ms
         if start_ms > timestamp_ms or timestamp_ms < 0:
             self.late.append(row)
             return
+        if has_missed:
+            self.partly_late.append(row)
         entries = [
             self._entry(key, start) for start in range(start_ms, timestamp_ms + 1, window.every_ms)
         ]

@@ -23,7 +23,8 @@ CACHE_ENTRIES: Final = 200_000
 class WindowedFold:
     """The base of `WindowTable` (a fixed grid of windows) and `SpanTable` (made by the records).
 
-    `late` gathers the rows that no open window took, until the caller clears it.
+    `late` gathers the rows that no open window took, until the caller clears it. `partly_late`
+    gathers those that missed only some of their windows.
     """
 
     def __init__(
@@ -38,6 +39,7 @@ class WindowedFold:
     ) -> None:
         self.dropped_count = 0
         self.late: list[Row] = []
+        self.partly_late: list[Row] = []
         self._store = store
         self._serde = serde
         self._fold = fold

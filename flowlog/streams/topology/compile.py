@@ -76,6 +76,7 @@ def compile_topology(
     _check_names(list(_with_schedules(nodes)))
     _check_rows(nodes)
     _check_merges(nodes)
+    _check_own_topics(nodes)
     repartitions = {node: _repartition(app, node) for node in find_repartitions(nodes)}
     readers = {_reader(topic, node): node for node, topic in repartitions.items()}
     parts = _connected([*roots, *readers], repartitions)
@@ -205,6 +206,27 @@ def _check_merges(nodes: Sequence[Node]) -> None:
                 f"{node.name} has no function to merge two sessions",
                 code="MERGE_MISSING",
                 hint=f"@{name}.merge on a function of the earlier and the later state",
+            )
+
+
+def _check_own_topics(nodes: Sequence[Node]) -> None:
+    """Check that no step orders a topic that the app writes against another topic by time.
+
+    Such a topic has no marks. On a backlog it looks empty while the other topic is read to its end.
+    """
+    writers = {node.topic.name: node.parents[0] for node in nodes if isinstance(node, SinkNode)}
+    for node in nodes:
+        tables = tables_read(node) if isinstance(node, MapNode) else ()
+        if not (tables or depends_on_time(node)):
+            continue
+        topics = {name for one in (node, *tables) for name in _source_topics(one)}
+        if len(topics) > 1 and (topic := min(topics & writers.keys(), default=None)):
+            raise TopologyError(
+                f"{node.name} combines {min(topics - {topic})} with {topic}, which this app writes:"
+                " on a backlog their records would meet in the wrong order",
+                code="OWN_TOPIC_JOINED",
+                hint=f"read the step {writers[topic].name} instead of the topic; for a table, fold"
+                " that step with @app.table, or keep the value in an fl.State",
             )
 
 

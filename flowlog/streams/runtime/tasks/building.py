@@ -334,8 +334,9 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
         on_failure=on_failure,
         cache_entries=task.cache_entries,
     )
-    late = [_late(task, node, node.input_value_serde)]
-    return WindowStage(windows, then, late, now_ms=now_ms)
+    late = _late(task, node, node.input_value_serde)
+    partly_late = LateWarning(node.name, task.partition, is_partial=True)
+    return WindowStage(windows, then, late, partly_late=partly_late, now_ms=now_ms)
 
 
 def emits_old_values(node: StoreNode) -> bool:

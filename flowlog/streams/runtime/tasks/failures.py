@@ -91,10 +91,22 @@ class Failures:
         self._outputs.append_to(topic)(row)
 
 
+_LATE: Final = (
+    "%s, partition %d: late records dropped so far: %d, the last one %.1f s behind stream time;"
+    " allow more time (grace=), or keep them in a topic (late=)"
+)
+_PARTLY_LATE: Final = (
+    "%s, partition %d: late records missing from some of their windows so far: %d, the last one"
+    " %.1f s behind stream time; allow more time (grace=)"
+)
+
+
 class LateWarning:
     """Counts the late records that a step drops; warns of the first, and each time they double."""
 
-    def __init__(self, step: str, partition: int) -> None:
+    def __init__(self, step: str, partition: int, *, is_partial: bool = False) -> None:
+        """`is_partial`: the records still count in their windows that are open."""
+        self._message = _PARTLY_LATE if is_partial else _LATE
         self._step = step
         self._partition = partition
         self._count = self._warned_count = 0
@@ -104,14 +116,8 @@ class LateWarning:
         if self._count >= 2 * self._warned_count:
             self._warned_count = self._count
             _, _, timestamp_ms, _, stream_time_ms = rows[-1]
-            log.warning(
-                "%s, partition %d: late records dropped so far: %d, the last one %.1f s behind stream"
-                " time; allow more time (grace=), or keep them in a topic (late=)",
-                self._step,
-                self._partition,
-                self._count,
-                (stream_time_ms - timestamp_ms) / 1000,
-            )
+            behind_s = (stream_time_ms - timestamp_ms) / 1000
+            log.warning(self._message, self._step, self._partition, self._count, behind_s)
 
 
 def _line_of_user(error: Exception) -> str:

@@ -268,6 +268,18 @@ def delayed_ms(stream_time_ms: int, delay_ms: int | None) -> int:
 class WindowStage(TimedStage):
     """A table with windows."""
 
+    def __init__(
+        self, table: Any, then: Continue, late: Late, *, partly_late: Late, now_ms: int
+    ) -> None:
+        super().__init__(table, then, [late], now_ms=now_ms)
+        self._partly_late = partly_late
+
+    def _put_late_aside(self, side: int) -> None:
+        super()._put_late_aside(side)
+        if self.table.partly_late:
+            self._partly_late(self.table.partly_late)
+            self.table.partly_late.clear()
+
     def written(self, stream_time_ms: int) -> None:
         self.table.written(self.now_ms)
 
