@@ -668,3 +668,18 @@ def test_aggregates_keep_the_types_of_their_fields() -> None:
     with app.test() as t:
         t.send(payments, Payment(euros, day), key="k")
         assert t.table(totals)["k"] == {"sum": euros, "mean": euros, "last": day, "all": [day]}
+
+
+def test_a_count_reports_a_row_that_was_grouped_by_another_function(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app, group = fl.App("app"), "old"
+    rows = app.table("rows", value=int)
+    rows.by(lambda _: group, name="groups").count(name="counts")
+    with app.test() as t:
+        t.send(rows, 1, key="k")
+        t.send(rows, 2, key="k")
+        assert not caplog.messages
+        group = "new"
+        t.send(rows, 3, key="k")
+    assert "counts is wrong" in caplog.text

@@ -21,7 +21,19 @@ from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import (
+    AsOfJoinNode,
+    FoldNode,
+    Node,
+    StatefulNode,
+    StoreNode,
+    SubscribeNode,
+    SubscriptionsNode,
+    TableJoinNode,
+    TableKeyNode,
+    TableSourceNode,
+    tables_read,
+)
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
 
@@ -123,11 +135,12 @@ def check_start(cluster: Cluster, topology: Topology) -> None:
 
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
     """The errors that would keep a worker from starting, each with a remedy."""
-    own = {node.name for _, node in topology.stores() if isinstance(node, FoldNode | StatefulNode)}
+    own = {node.name for _, node in topology.stores() if _has_state(node)}
     renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
     if renamed is not None:
         yield renamed
     yield from _deleted(topology, inventory)
+    yield from _added(topology, inventory)
     yield from _reinterpreted(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
@@ -248,6 +261,33 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                     hint="recompute the app's tables",
                     try_command=f"flowlog app reset {topology.app}",
                 )
+
+
+def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Errors for new tables that are derived from old ones: they would only see later changes."""
+    known = inventory.tables
+    for _, node in topology.stores():
+        if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
+            continue
+        old = [table.name for table in _derived_from(node) if table.name in known]
+        if old:
+            yield StateError(
+                f"{node.name} is new, and would lack the rows that table {old[0]} already has",
+                code="TABLE_ADDED",
+                hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
+                try_command=f"flowlog app reset {topology.app}",
+            )
+
+
+def _derived_from(node: Node) -> Iterator[StoreNode]:
+    """The tables whose rows a step must have seen from the beginning."""
+    if isinstance(node, TableJoinNode | SubscriptionsNode):
+        yield from tables_read(node)
+    for parent in node.parents:
+        if isinstance(parent, TableKeyNode | SubscribeNode):
+            yield from (table for table in parent.parents if isinstance(table, StoreNode))
+        elif isinstance(node, AsOfJoinNode) and isinstance(parent, TableSourceNode):
+            yield parent
 
 
 def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:

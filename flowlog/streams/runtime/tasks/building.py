@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from flowlog.logs import RARELY
 from flowlog.streams.context import Ctx, State
 from flowlog.streams.errors import StateError
 from flowlog.streams.on_error import STOP
@@ -55,7 +57,7 @@ from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
 
 from .async_steps import AsyncRunner
-from .failures import LateWarning
+from .failures import LateWarning, log
 from .stages import (
     AsyncStage,
     Continue,
@@ -408,7 +410,7 @@ def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], 
         undo = node.aggregation.undo(node.name)
         function, init = node.aggregation.update, node.aggregation.init
     if function is None:
-        return lambda count, change: count + (change[1] is not None) - (change[0] is not None)
+        return partial(_count_rows, node.name)
     assert undo is not None, "checked when the topology was compiled"
     if node.takes_context:
         function = _with_context(function, context)
@@ -424,6 +426,18 @@ def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], 
         return function(init() if state is Tombstone else state, new)
 
     return fold
+
+
+def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
+    old, new = change
+    if old is not None and count == 0:
+        log.error(
+            "%s is wrong: it subtracts a row that it never counted. Was its key function changed?"
+            " Recompute it with flowlog app rebuild or reset",
+            table,
+            extra=RARELY,
+        )
+    return count + (new is not None) - (old is not None)
 
 
 def _on_failure(task: Task, node: StoreNode) -> OnFailure:

@@ -208,3 +208,31 @@ def test_a_column_may_be_added_unless_old_rows_are_subtracted_from_it(regroups: 
 
     assert len(refused(summing("n"), summing("n", "more"))) == regroups
     assert len(refused(summing("n"), summing("more"))) == 1
+
+
+def add(left: int, right: int) -> int:
+    return left + right
+
+
+@pytest.mark.parametrize(
+    ("step", "codes"),
+    [
+        (lambda app, a, b: a.by(str, name="g").count(name="new"), {"TABLE_ADDED"}),
+        (lambda app, a, b: a.filter(bool, name="new"), {"TABLE_ADDED"}),
+        (lambda app, a, b: app.join(a, b)(add), {"TABLE_ADDED"}),
+        (lambda app, a, b: app.join(a, b, fk=str)(add), {"TABLE_ADDED"}),
+        (lambda app, a, b: app.join(app.topics["s"], b, history="1d")(add), {"TABLE_ADDED"}),
+        (lambda app, a, b: app.join(app.topics["s"], b)(add), set()),
+        (lambda app, a, b: app.topics["s"].count(name="new"), set()),
+    ],
+    ids=["group_by", "filter", "join", "foreign key", "history", "lookup", "count of a stream"],
+)
+def test_a_new_table_that_would_lack_old_rows_is_refused(step: Any, codes: set[str]) -> None:
+    app = fl.App("app")
+    app.topic("s", value=int)
+    a, b = app.table("a", value=int), app.table("b", value=int)
+    a.filter(bool, name="kept")
+    step(app, a, b)
+    errors = found(app.topology(), {"a", "b", "kept"}, {"app-kept-changelog": 1})
+    assert {error.code for error in errors} == codes
+    assert found(app.topology(), set(), {}) == []
