@@ -232,7 +232,10 @@ class TransactionShard:
         self, transactional_id: str, transaction: Transaction, answer: R, now: Now
     ) -> Decision[R, TransactionRecord]:
         """Build the decision that writes the transaction, with its commit callback."""
-        self._reschedule(transactional_id, transaction, now)
+        before = self.transactions.get(transactional_id)
+        # An ongoing transaction keeps its monotonic deadline: the wall clock may have been set.
+        if before is None or before.state is not transaction.state:
+            self._reschedule(transactional_id, transaction, now)
 
         def on_written(error: ErrorCode, now: Now) -> None:
             if error is not ErrorCode.none:

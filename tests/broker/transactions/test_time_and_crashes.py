@@ -131,3 +131,19 @@ def test_an_outcome_that_was_not_committed_was_never_one() -> None:
     world.hold_commits = False
     assert world.state == "Ongoing"
     assert world.ended(producer, commit=False).epoch == producer.epoch + 1
+
+
+@pytest.mark.parametrize("step_ms", [DAY_MS, -DAY_MS])
+def test_a_wall_clock_step_does_not_move_the_timeout(
+    step_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World()
+    producer = world.started()
+    world.add(producer, A)
+    world.tick(10)
+    monkeypatch.setattr(f"{World.__module__}.EPOCH_MS", EPOCH_MS + step_ms)
+    world.add(producer, B)
+    world.tick(TIMEOUT_MS - 11)
+    assert world.state == "Ongoing"
+    world.tick(1)
+    assert world.state == "PrepareAbort"
