@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
@@ -93,6 +93,14 @@ class Table(_TableBase[K, V]):
                 hint="annotate its result, or pass value=",
             )
         return self._derived(name, lambda row, _: function(row), serde)
+
+    def repartition(self, *, name: str, partitions: int | None = None) -> NoReturn:
+        """Raises ConfigError: the result would be a stream of updates, and no longer a table."""
+        raise ConfigError(
+            f"{name}: table {self._as_node().name} cannot be repartitioned",
+            hint="repartition the stream that it is joined with, or join two tables with fk=; for"
+            " a stream of its changes, begin with @app.stream(table)",
+        )
 
     def _derived(
         self, name: str, function: Callable[[V, V], Any], serde: Serde[Any]

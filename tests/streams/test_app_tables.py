@@ -683,3 +683,25 @@ def test_a_count_reports_a_row_that_was_grouped_by_another_function(
         group = "new"
         t.send(rows, 3, key="k")
     assert "counts is wrong" in caplog.text
+
+
+def test_a_table_is_not_repartitioned_into_a_stream_of_updates() -> None:
+    with pytest.raises(ConfigError, match="cannot be repartitioned"):
+        fl.App("app").table("rows", value=int).repartition(name="again")
+
+
+def test_a_state_attribute_without_an_annotation_is_refused() -> None:
+    @dataclass
+    class Totals:
+        LIMIT = 5
+        count: int = 0
+        amount = 0
+
+    app = fl.App("app")
+
+    @app.table(app.topic("orders", value=int))
+    def totals(state: Totals, amount: int) -> Totals:
+        return state
+
+    with pytest.raises(TopologyError, match="amount in the state of totals has no annotation"):
+        app.topology()

@@ -162,3 +162,20 @@ def test_sessions_that_may_still_merge_are_not_filtered_or_mapped(method: str) -
     visits = fl.App("shop").topic("clicks", value=int).count(name="n", window=fl.session("1m"))
     with pytest.raises(TopologyError, match="change until they close"):
         getattr(visits, method)(bool)
+
+
+def test_a_joined_topic_does_not_move_time_past_a_single_rekeyed_partition() -> None:
+    app = fl.App("app")
+    left, right, out = (app.topic(name, value=int) for name in ("left", "right", "out"))
+
+    @app.join(left.by(str, name="by-number"), right, within=10, to=out)
+    def pair(one: int, other: int) -> int:
+        return one
+
+    with app.test(partitions=1) as t:
+        t.send(left, 9, timestamp=0)  # Its task then reports that it has sent everything.
+        with t.one_commit():
+            for number in range(3):
+                t.send(left, number, timestamp=1_000 * number)
+                t.send(right, number, key=str(number), timestamp=1_000 * number)
+        assert [record.value for record in t.read(out)] == [0, 1, 2]

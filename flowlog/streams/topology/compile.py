@@ -7,6 +7,7 @@ connected is a sub-topology: it reads all its topics together, partition by part
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import is_dataclass
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
@@ -39,6 +40,7 @@ from .nodes import (
     Node,
     SinkNode,
     SourceNode,
+    StatefulNode,
     StoreNode,
     StreamJoinNode,
     TableKeyNode,
@@ -76,6 +78,7 @@ def compile_topology(
     _check_names(list(_with_schedules(nodes)))
     _check_rows(nodes)
     _check_merges(nodes)
+    _check_state_fields(nodes)
     _check_own_topics(nodes)
     repartitions = {node: _repartition(app, node) for node in find_repartitions(nodes)}
     readers = {_reader(topic, node): node for node, topic in repartitions.items()}
@@ -207,6 +210,21 @@ def _check_merges(nodes: Sequence[Node]) -> None:
                 code="MERGE_MISSING",
                 hint=f"@{name}.merge on a function of the earlier and the later state",
             )
+
+
+def _check_state_fields(nodes: Sequence[Node]) -> None:
+    """Check for a forgotten annotation: a dataclass then has an attribute that is never stored."""
+    for node in nodes:
+        if isinstance(node, FoldNode | StatefulNode) and is_dataclass(node.state_serde.type):
+            annotated = node.state_serde.type.__dataclass_fields__
+            for name, value in vars(node.state_serde.type).items():
+                is_data = isinstance(value, int | float | str | list | dict | set | None)
+                if is_data and name[0].islower() and name not in annotated:
+                    raise TopologyError(
+                        f"{name} in the state of {node.name} has no annotation, so it is not stored",
+                        code="TYPE_UNKNOWN",
+                        hint=f"annotate it, as in {name}: int = 0; a constant with ClassVar",
+                    )
 
 
 def _check_own_topics(nodes: Sequence[Node]) -> None:

@@ -177,6 +177,7 @@ class Topology:
             writer, *others = self.writers_of(topic)
             if (
                 others
+                or sum(source.moves_time for source in sub_topology.sources) > 1
                 or writer.task_count(partition_counts) > 1
                 or any(w.topic.name == topic and w.delay_ms is not None for w in writer.writes)
                 or self.is_in_loop(topic)
