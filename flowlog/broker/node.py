@@ -168,6 +168,8 @@ class Node:
         from flowlog.broker.raft.quorum import Quorum
         from flowlog.broker.raft.quorum_state import StateFile
 
+        if self.config.boolean(RESTORE):
+            raise ConfigError(f"{RESTORE} works only on a single broker", hint="remove it")
         directory = self.directory
         directory.settle_identity(directory.cluster_id)
         directory.remember_voters(self.config.text("controller.quorum.voters") or "")
@@ -184,7 +186,7 @@ class Node:
             # Crashed before truncating.
             log.truncate_fully_and_start_at(snapshots.newest.end_offset)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
-        servers = map(Endpoint.parse, self.config.strings("controller.quorum.bootstrap.servers"))
+        servers = self.config.strings("controller.quorum.bootstrap.servers")
         self.quorum = Quorum(
             Key(self.node_id, decode_topic_id(directory.directory_id)),
             voters,
@@ -196,8 +198,14 @@ class Node:
             group_commit=self.group_commit,
             clock=clock,
             remember_voters=directory.remember_voters,
-            bootstrap=[Address(one.host, one.port) for one in servers],
+            bootstrap=[Address(one.host, one.port) for one in map(Endpoint.parse, servers)],
         )
+        if servers and len(voters) > 1 and self.quorum.machine.is_alone:
+            raise ConfigError(
+                f"the data in {directory.paths[0]} is from before the cluster grew: this broker"
+                " would lead alone, and lose records",
+                hint="start it with an empty folder; it gets its data from the other brokers",
+            )
         image = MetadataImage()
         image.kraft_version = 0  # Until a record raises it, the configured voters apply.
         self._set_up(ClusterController(self.quorum, image))

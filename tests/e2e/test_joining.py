@@ -72,3 +72,15 @@ def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> No
         assert any("waiting for a majority" in line for line in broker.stderr)
         broker.terminate()
         assert broker.wait(20) == 0
+
+
+def test_a_listed_voter_that_is_replaced_at_another_address_can_vote(tmp_path: Path) -> None:
+    with ClusterProcess(tmp_path) as cluster:
+        cluster.brokers[3].kill()
+        settings = {**REPLICATED, "node.id": "3", JOIN: cluster.brokers[1].bootstrap}
+        with BrokerProcess(tmp_path / "new", settings) as new, admin_of(new) as admin:
+            files = [cluster.brokers[node].data_dir / "meta.properties" for node in (1, 2)]
+            wait_until(lambda: all(new.bootstrap in f.read_text() for f in files), what="updated")
+            leader = admin.quorum().leader
+            cluster.brokers[leader].kill()
+            wait_until(lambda: admin.quorum().leader != leader, what="led by another node")

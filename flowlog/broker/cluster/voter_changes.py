@@ -76,6 +76,9 @@ class VoterChanges:
 
     async def update(self, voter: Voter) -> None:
         """Record a voter's new address. Raises as `add`."""
+        if not self._quorum.voters and await self._has_moved(voter.node_id):
+            await self._check_reachable(voter)
+            await self.upgrade()  # A fixed list cannot change.
         voters = self._quorum.voters
         places = {Key(one.node_id, one.directory_id): place for place, one in enumerate(voters)}
         place = places.get(Key(voter.node_id, voter.directory_id))
@@ -91,6 +94,15 @@ class VoterChanges:
         written = {voter.node_id: voter for voter in self._quorum.voters}
         addresses = self._quorum.addresses
         return [written.get(key.node_id) or _voter(key, addresses[key.node_id]) for key in keys]
+
+    async def _has_moved(self, node_id: int) -> bool:
+        """Whether nothing responds at a voter's listed address."""
+        try:
+            if listed := self._quorum.addresses.get(node_id):
+                await self._check_reachable(_voter(Key(node_id), listed))
+        except KafkaError:
+            return True
+        return False
 
     async def _check_reachable(self, voter: Voter) -> None:
         """Check that the voter is reachable; otherwise it could neither vote nor be elected."""
@@ -108,13 +120,16 @@ class VoterChanges:
 
     async def run(self) -> None:
         """Keep this node's address in the voter set up to date."""
+        quorum, address = self._quorum, self._quorum.own_address
+        has_moved = address != quorum.addresses.get(quorum.node_id)  # Or it has two names.
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
-            voter = self._corrected_entry()
+            has_moved = has_moved and not quorum.voters and await self._has_moved(quorum.node_id)
+            voter = _voter(quorum.me, address) if has_moved and address else self._corrected_entry()
             if voter is None:
                 continue
             try:
-                if self._quorum.is_active:
+                if quorum.is_active:
                     await self.update(voter)
                 else:
                     await self._send_to_leader(voter)

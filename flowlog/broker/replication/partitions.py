@@ -66,7 +66,7 @@ def reconcile_logs(image: MetadataImage, directories: LogManager) -> None:
             logger.error(
                 "storage.stray: the metadata does not know the topic of %s-%d; its log is not served, "
                 "and kept as %s. It is served again once the metadata knows its topic; -X %s=true "
-                "restores it as a topic",
+                "restores it as a topic on a single broker",
                 directories.strays()[topic_id, index].identity.topic,
                 index,
                 aside,
