@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
@@ -90,7 +91,7 @@ class StreamLike(Generic[K, V]):
             name=name or default_name(predicate, parent, "filter"),
             key_serde=parent.key_serde,
             value_serde=parent.value_serde,
-            function=predicate,
+            function=checked_predicate(predicate),
         )
         parent.add(node)
         return Stream(self._app, node)
@@ -303,6 +304,16 @@ def read_mapper(
     if result is UNSET and parent.value_serde is not None:
         result = key_type_of(function, parent.value_serde.type)
     return read, None if result is UNSET else serde_for(result)
+
+
+def checked_predicate(predicate: F) -> F:
+    """Raises ConfigError for a coroutine or a generator, whose result is always true."""
+    if inspect.iscoroutinefunction(predicate) or inspect.isgeneratorfunction(predicate):
+        raise ConfigError(
+            "filter takes a plain function",
+            hint="use @app.stream, and return None to drop a record",
+        )
+    return predicate
 
 
 def default_name(function: Callable[..., Any], parent: Node, what: str) -> str:

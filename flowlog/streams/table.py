@@ -23,7 +23,7 @@ from flowlog.streams.topology.nodes import (
 )
 
 from .reading import WAIT, Answer, LocalView, LocalWindows, Reader, Scan, Window, read_options
-from .stream import Stream, StreamLike, add_row_key, default_name, read_mapper
+from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
 
 if TYPE_CHECKING:
     from .app import App
@@ -65,6 +65,7 @@ class Table(_TableBase[K, V]):
     ) -> Table[K, V]:
         """The table of the rows for which the function is true; a row that stops matching is deleted."""
         parent = self._as_node()
+        checked_predicate(predicate)
         name = name or default_name(predicate, parent, "filter")
         return self._derived(
             name, lambda row, _: row if predicate(row) else None, parent.result_serde

@@ -705,3 +705,37 @@ def test_a_state_attribute_without_an_annotation_is_refused() -> None:
 
     with pytest.raises(TopologyError, match="amount in the state of totals has no annotation"):
         app.topology()
+
+
+@dataclass
+class WithSet:
+    def __post_init__(self) -> None:
+        self.seen: set[int] = set()
+
+
+def note_day(state: dict[str, Any], day: int) -> dict[str, Any]:
+    return {"day": date(2026, 1, day)}
+
+
+def note_seen(state: WithSet, number: int) -> WithSet:
+    state.seen.add(number)
+    return state
+
+
+@pytest.mark.parametrize("fold", [note_day, note_seen])
+def test_a_state_that_a_restart_would_change_is_refused(fold: Any) -> None:
+    app = fl.App("app")
+    numbers = app.topic("numbers", value=int)
+    app.table(numbers)(fold)
+    with app.test() as t, pytest.raises(StateError, match="would be read back as"):
+        t.send(numbers, 1, key="k")
+
+
+def test_an_async_filter_is_refused() -> None:
+    async def is_wanted(number: int) -> bool:
+        return False
+
+    app = fl.App("app")
+    for source in app.topic("numbers", value=int), app.table("rows", value=int):
+        with pytest.raises(ConfigError, match="plain function"):
+            source.filter(is_wanted)

@@ -269,8 +269,18 @@ def _check_copartitioned(sub_topology: SubTopology, counts: Mapping[str, int]) -
                 f"{names[0]} has {counts[names[0]]} partitions and {name} has {counts[name]}:"
                 " topics that are joined or folded together need the same number",
                 code="NOT_COPARTITIONED",
-                hint=f'send one through a topic of the app: {_variable(name)}.repartition(name="...")',
+                hint=_copartition_hint(sub_topology, (name, names[0])),
             )
+
+
+def _copartition_hint(sub_topology: SubTopology, topics: Sequence[str]) -> str:
+    tables = {node.topic.name for node in sub_topology.stores if isinstance(node, TableSourceNode)}
+    for topic in topics:
+        if topic not in tables:
+            return (
+                f'send one through a topic of the app: {_variable(topic)}.repartition(name="...")'
+            )
+    return "join the tables with fk=, or copy one to a topic with as many partitions as the other"
 
 
 def _variable(topic: str) -> str:

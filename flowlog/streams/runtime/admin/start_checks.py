@@ -47,18 +47,33 @@ _KINDS: Final = frozenset(
 )
 
 
-def state_form(node: StoreNode) -> str:
-    """The key, value and window types and the fields of a stored state; "" for other nodes."""
+def state_form(node: StoreNode, delay_ms: int | None = None) -> str:
+    """The key, value and window types and the fields of a stored state; "" for other nodes.
+
+    Windows that emit on close also name their wait: their grace, plus their stage's `delay_ms`.
+    With another wait, windows would close twice or never.
+    """
     if not isinstance(node, FoldNode | StatefulNode):
         return ""
     value = _kind(node.state_serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
-    window = node.window if isinstance(node, FoldNode) else None
+    window = _window(node.window if isinstance(node, FoldNode) else None)
+    if isinstance(node, FoldNode) and node.window is not None and node.emits_on_close:
+        window += f"+{to_text(node.window.grace_ms + (delay_ms or 0))}"
     fields = (
         ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
     )
-    return f"{_kind(node.state_key_serde)} {value} {_window(window)} {fields}".rstrip()
+    return f"{_kind(node.state_key_serde)} {value} {window} {fields}".rstrip()
+
+
+def state_forms(sub_topology: SubTopology) -> dict[str, str]:
+    """The `state_form` of each store."""
+    return {
+        stage.node.name: state_form(stage.node, stage.delay_ms)
+        for stage in sub_topology.stages
+        if isinstance(stage.node, StoreNode)
+    }
 
 
 def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
@@ -67,7 +82,10 @@ def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
     Keys that are text may become another kind of text: 42 and "42" are the same bytes.
     `subtracts`: the fold undoes old rows, which a new field has never counted.
     """
-    for part, old, new in zip(_PARTS, before.split(), now.split(), strict=False):
+    for part, *texts in zip(_PARTS, before.split(), now.split(), strict=False):
+        (old, _, old_wait), (new, _, new_wait) = (text.partition("+") for text in texts)
+        if old_wait and new_wait and old_wait != new_wait:
+            return f"grace, with that of earlier steps, changed from {old_wait} to {new_wait}"
         if old != new and not (part == "keys" and {old, new} <= _TEXTS.keys()):
             return f"{part} changed from {old} to {new}"
     removed, added = _fields(before) - _fields(now), _fields(now) - _fields(before)
@@ -295,9 +313,10 @@ def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateEr
     forms: dict[str, str] = {}
     for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
         forms.update(zip(position.stores, position.forms, strict=False))
-    for _, node in topology.stores():
+    for sub_topology, node in topology.stores():
+        form = state_forms(sub_topology)[node.name]
         subtracts = isinstance(node, FoldNode) and node.folds_rows
-        change = form_change(forms.get(node.name, ""), state_form(node), subtracts=subtracts)
+        change = form_change(forms.get(node.name, ""), form, subtracts=subtracts)
         if change and topology.changelog_of(node) in inventory.partition_counts:
             yield StateError(
                 f"table {node.name}: its {change}, but its stored state has the old format",

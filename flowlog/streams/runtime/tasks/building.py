@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -33,6 +34,7 @@ from flowlog.streams.operators.window_table import WindowTable
 from flowlog.streams.operators.windowed import CACHE_ENTRIES
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.round_trip import losses
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.store import Store
@@ -59,6 +61,7 @@ from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingW
 from .async_steps import AsyncRunner
 from .failures import LateWarning, log
 from .stages import (
+    CHECKED_BYTES_MAX,
     AsyncStage,
     Continue,
     ExpiringStage,
@@ -292,7 +295,27 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
         return node.state_serde.encode(state)
 
     encode = encode_dict if node.state_serde.type is dict else node.state_serde.encode
+    if node.state_serde.name.startswith("json:") and not node.state_serde.is_immutable:
+        encode = _with_round_trips(node, encode)
     return replace(node.state_serde, encode=encode, decode=decode_stored)
+
+
+def _with_round_trips(node: StoreNode, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Also decode the first states and a sample of the rest, and raise if one comes back changed."""
+    numbers = itertools.count()
+
+    def encode_and_check(state: Any) -> bytes:
+        encoded, number = encode(state), next(numbers)
+        if (number < 20 or number % 500 == 0) and len(encoded) <= CHECKED_BYTES_MAX:
+            for loss in losses(state, node.state_serde.decode(encoded)):
+                raise StateError(
+                    f"a state of {node.name} cannot be stored: {loss}",
+                    code="STATE_INVALID",
+                    hint="use a dataclass with a typed field for every value; JSON has no inf or nan",
+                )
+        return encoded
+
+    return encode_and_check
 
 
 def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:

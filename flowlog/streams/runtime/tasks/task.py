@@ -21,7 +21,7 @@ from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Headers, Tombstone
-from flowlog.streams.runtime.admin.start_checks import state_form
+from flowlog.streams.runtime.admin.start_checks import state_forms
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -136,7 +136,7 @@ class Task:
         self._commit_number = max(position.commit_number + 1, now_ms)
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
-        self._forms = tuple(state_form(node) for node in sub_topology.stores)
+        self._forms = tuple(state_forms(sub_topology).values())
         self._written_changelogs: set[str] = set()
         self._keyless_topics: set[str] = set()
         self._keyless_steps: set[str] = set()

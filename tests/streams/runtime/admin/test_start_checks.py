@@ -10,7 +10,12 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.inventory import Inventory
-from flowlog.streams.runtime.admin.start_checks import counted_again, problems, state_form
+from flowlog.streams.runtime.admin.start_checks import (
+    counted_again,
+    problems,
+    state_form,
+    state_forms,
+)
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.topology.topology import Topology
 
@@ -236,3 +241,18 @@ def test_a_new_table_that_would_lack_old_rows_is_refused(step: Any, codes: set[s
     errors = found(app.topology(), {"a", "b", "kept"}, {"app-kept-changelog": 1})
     assert {error.code for error in errors} == codes
     assert found(app.topology(), set(), {}) == []
+
+
+@pytest.mark.parametrize(("grace", "within", "count"), [(5, 1, 0), (9, 1, 1), (1, 1, 1), (5, 9, 1)])
+def test_windows_that_emit_on_close_keep_their_wait(grace: int, within: int, count: int) -> None:
+    def closing(grace: int, within: int) -> Topology:
+        app = fl.App("app")
+        sums = app.join(app.topic("lines", value=int), app.topic("b", value=int), within=within)(
+            add
+        )
+        sums.count(name="a", window=fl.tumbling(100, grace=grace), emit="close")
+        return app.topology()
+
+    before = closing(5, 1)
+    forms = (state_forms(before.sub_topologies[0])["a"],)
+    assert len(refused(before, closing(grace, within), forms=forms)) == count
