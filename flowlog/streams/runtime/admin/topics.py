@@ -138,7 +138,7 @@ def _wait_for(cluster: Cluster, names: list[str]) -> dict[str, int]:
             return counts
         if time.monotonic() > deadline:
             raise TopologyError(f"topic {missing[0]} was created but does not appear")
-        time.sleep(0.05)
+        time.sleep(0.05)  # Clients are not notified of new metadata.
 
 
 def wait_for_ids(cluster: Cluster, names: Collection[str]) -> dict[str, str]:
@@ -150,7 +150,7 @@ def wait_for_ids(cluster: Cluster, names: Collection[str]) -> dict[str, str]:
         except ClientError as error:
             if error.code != TOPIC_NOT_FOUND or time.monotonic() > deadline:
                 raise
-        time.sleep(0.05)
+        time.sleep(0.05)  # Clients are not notified of new metadata.
 
 
 class TopicWatch:
