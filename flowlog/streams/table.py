@@ -21,6 +21,7 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     connect_join,
 )
+from flowlog.streams.topology.table_rows import check_may_read
 
 from .reading import WAIT, Answer, LocalView, LocalWindows, Reader, Scan, Window, read_options
 from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
@@ -39,7 +40,7 @@ R = TypeVar("R")
 class _TableBase(StreamLike[K, V]):
     def __init__(self, app: App, node: StoreNode) -> None:
         self._app = app
-        self._made = node
+        self._node = node
         app._changed()
 
     @property
@@ -51,7 +52,7 @@ class _TableBase(StreamLike[K, V]):
         return f"<table {self._as_node().name}>"
 
     def _as_node(self) -> StoreNode:
-        return self._made
+        return self._node
 
     def _reader(self) -> Reader[Any, V]:
         return Reader(self._as_node(), self._app._queries())
@@ -368,18 +369,18 @@ class GlobalTable(Generic[K, V]):
 
     def __init__(self, app: App, node: GlobalTableNode) -> None:
         self._app = app
-        self._made = node
+        self._node = node
 
     @property
     def name(self) -> str:
         """The table's name, which is its topic's."""
-        return self._made.name
+        return self._node.name
 
     def __repr__(self) -> str:
         return f"<global table {self.name}>"
 
     def _as_node(self) -> GlobalTableNode:
-        return self._made
+        return self._node
 
     def __getitem__(self, key: K) -> V:
         """The value; raises KeyError."""
@@ -390,7 +391,7 @@ class GlobalTable(Generic[K, V]):
 
     def get(self, key: K) -> V | None:
         """The value, or None."""
-        key_serde, value_serde = self._made.key_serde, self._made.value_serde
+        key_serde, value_serde = self._node.key_serde, self._node.value_serde
         assert key_serde is not None
         assert value_serde is not None
         found = self._rows().get(key_serde.encode(key))
@@ -398,11 +399,12 @@ class GlobalTable(Generic[K, V]):
 
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys and values."""
-        key_serde, value_serde = self._made.key_serde, self._made.value_serde
+        key_serde, value_serde = self._node.key_serde, self._node.value_serde
         assert key_serde is not None
         assert value_serde is not None
         for key, value in list(self._rows().items()):
             yield key_serde.decode(key), value_serde.decode(value)
 
     def _rows(self) -> Mapping[bytes, bytes]:
+        check_may_read(self.name)
         return self._app._queries().rows_of(self.name)

@@ -739,3 +739,11 @@ def test_an_async_filter_is_refused() -> None:
     for source in app.topic("numbers", value=int), app.table("rows", value=int):
         with pytest.raises(ConfigError, match="plain function"):
             source.filter(is_wanted)
+
+
+def test_rows_are_not_grouped_by_a_global_table_that_may_change() -> None:
+    app = fl.App("app", on_error="skip")
+    orders, regions = app.table("orders", value=str), app.global_table("regions", value=str)
+    orders.by(regions.get, name="by-region", key=str).count(name="counts")
+    with app.test() as t, pytest.raises(StateError, match="by-region reads global table regions"):
+        t.send(orders, "ada", key="1")

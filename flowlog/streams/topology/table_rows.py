@@ -10,10 +10,12 @@ either of which may be null:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flowlog.streams.errors import StateError
 from flowlog.streams.operators.foreign_key_join import Subscription, Version, subscribe
 from flowlog.streams.serdes.serde import Serde
 
@@ -25,6 +27,32 @@ RawChange = tuple[bytes | None, bytes | None]
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(RawChange).decode
+
+
+_repeated_step: Final = ContextVar("repeated_step", default="")
+
+
+def repeatable(step: str, function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function that is called again to retract a row, and must then give the same result."""
+
+    def call(*arguments: Any) -> Any:
+        token = _repeated_step.set(step)
+        try:
+            return function(*arguments)
+        finally:
+            _repeated_step.reset(token)
+
+    return call
+
+
+def check_may_read(global_table: str) -> None:
+    """Raises StateError inside a `repeatable` function."""
+    if step := _repeated_step.get():
+        raise StateError(
+            f"{step} reads global table {global_table}, which may change before the row is retracted",
+            code="NOT_REPEATABLE",
+            hint="look the value up in a step before it, with table.map(...), or join with fk=",
+        )
 
 
 def change_serde(row: Serde[Any]) -> Serde[Any]:
@@ -44,7 +72,11 @@ def change_serde(row: Serde[Any]) -> Serde[Any]:
 def regrouper(node: TableKeyNode) -> Callable[[Any, Any], Iterable[tuple[bytes, RawChange]]]:
     """A function from a row's bytes now and before to changes under the new keys."""
     assert node.key_serde is not None, node.name
-    key_of, encode, decode = node.key_of, node.key_serde.encode, node.row_serde.decode
+    key_of, encode, decode = (
+        repeatable(node.name, node.key_of),
+        node.key_serde.encode,
+        node.row_serde.decode,
+    )
 
     def group_of(row: bytes | None) -> bytes | None:
         group = None if row is None else key_of(decode(row))
@@ -77,7 +109,7 @@ def subscriber(
     node: SubscribeNode,
 ) -> Callable[..., Iterable[tuple[bytes, Subscription]]]:
     """A function from a row's change to the subscriptions for the other table's partitions."""
-    foreign_key_of, decode = node.foreign_key, node.row_serde.decode
+    foreign_key_of, decode = repeatable(node.name, node.foreign_key), node.row_serde.decode
 
     def subscriptions(
         key: bytes,

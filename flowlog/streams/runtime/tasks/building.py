@@ -54,6 +54,7 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     TableKeyNode,
 )
+from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.topology.topology import Stage
 from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
@@ -448,7 +449,7 @@ def _row_fold(node: FoldNode, context: Ctx) -> Callable[[Any, tuple[Any, Any]], 
             return state
         return function(init() if state is Tombstone else state, new)
 
-    return fold
+    return repeatable(node.name, fold)
 
 
 def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
