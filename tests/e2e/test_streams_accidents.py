@@ -16,10 +16,13 @@ from confluent_kafka import Producer
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.admin.inventory import take_inventory
+from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
 from flowlog.streams.runtime.admin.topics import prepare_topics
 from flowlog.streams.runtime.kafka import sender
 from flowlog.streams.runtime.kafka.partitioner import partition_of
@@ -409,3 +412,18 @@ def test_a_renamed_by_does_not_drop_the_records_in_flight(
     with worker("new") as running:
         send_numbers(bootstrap, name, [3])
         running.wait_until(lambda: running.table("n") == {"k": 3}, "counted after the rename")
+
+
+def test_a_reset_to_the_end_keeps_the_rows_of_a_derived_table(
+    bootstrap: str, name: str, tmp_path: Path
+) -> None:
+    app, cluster = fl.App(name, partitions=1), Cluster(ClientSettings(bootstrap=bootstrap))
+    app.table(f"{name}-numbers", value=int).filter(bool, name="kept")
+    prepare_topics(cluster, topology := app.topology())
+    send_numbers(bootstrap, name, [7])
+    inventory, end = take_inventory(cluster, name, topology), Position(Anchor.END)
+    execute_reset(
+        cluster, plan_reset(cluster, inventory, end, topology=topology, state_dir=tmp_path)
+    )
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        running.wait_until(lambda: running.table("kept") == {"k": 7}, "derived again")

@@ -45,6 +45,7 @@ from .nodes import (
     StreamJoinNode,
     TableKeyNode,
     TableSourceNode,
+    source_topics,
     tables_read,
 )
 from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
@@ -237,7 +238,7 @@ def _check_own_topics(nodes: Sequence[Node]) -> None:
         tables = tables_read(node) if isinstance(node, MapNode) else ()
         if not (tables or depends_on_time(node)):
             continue
-        topics = {name for one in (node, *tables) for name in _source_topics(one)}
+        topics = {name for one in (node, *tables) for name in source_topics(one)}
         if len(topics) > 1 and (topic := min(topics & writers.keys(), default=None)):
             raise TopologyError(
                 f"{node.name} combines {min(topics - {topic})} with {topic}, which this app writes:"
@@ -407,7 +408,7 @@ def _repartition_topics(
     readers: Mapping[SourceNode, Node],
 ) -> Iterator[InternalTopic]:
     """Yield repartition topics, partitioned like the topics read with them or their source."""
-    upstream = {node: _source_topics(node) for node in repartitions}
+    upstream = {node: source_topics(node) for node in repartitions}
     for sub_topology in sub_topologies:
         own = [source for source in sub_topology.sources if source.is_repartition]
         writers = [readers[source.node] for source in own if isinstance(source.node, SourceNode)]
@@ -434,13 +435,6 @@ def _repartition_topics(
                 tuple(like),
                 next(iter(given), None),
             )
-
-
-def _source_topics(node: Node) -> list[str]:
-    """The topics that a step gets its records from, however far away."""
-    if isinstance(node, SourceNode | TableSourceNode):
-        return [node.topic.name]
-    return list(dict.fromkeys(name for parent in node.parents for name in _source_topics(parent)))
 
 
 def _changelogs(app: str, sub_topologies: Sequence[SubTopology]) -> Iterator[InternalTopic]:

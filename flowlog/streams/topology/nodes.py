@@ -356,3 +356,10 @@ def tables_read(node: Node) -> tuple[StoreNode, ...]:
     if isinstance(node, SubscriptionsNode):
         return (node.table,)
     return ()
+
+
+def source_topics(node: Node) -> list[str]:
+    """The topics that a step gets its records from, however far away."""
+    if isinstance(node, SourceNode | TableSourceNode):
+        return [node.topic.name]
+    return list(dict.fromkeys(name for parent in node.parents for name in source_topics(parent)))

@@ -23,7 +23,9 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import NOTHING_READ
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.wiring import derived_from
 
 from .inventory import Inventory, members_of
 
@@ -75,7 +77,8 @@ def plan_reset(
     sources = sorted((committed & inventory.partition_counts.keys()) - own)
     offsets: Mapping[Partition, int] = {}
     if begin.anchor is not Anchor.START:
-        wanted = [part for topic in sources for part in partitions_of(cluster, topic)]
+        moved = sorted(set(sources) - _read_in_full(topology))
+        wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
         offsets = resolve(cluster, begin, wanted)
     app = inventory.app
     return ResetPlan(
@@ -86,6 +89,16 @@ def plan_reset(
         state_folders(state_dir, app),
         tuple(sorted({one.producer for one in inventory.positions.values()} - {""})),
     )
+
+
+def _read_in_full(topology: Topology | None) -> set[str]:
+    """The topics of tables that others are derived from: those need every row, however old."""
+    return {
+        table.topic.name
+        for _, node in (topology.stores() if topology else ())
+        for table in derived_from(node)
+        if isinstance(table, TableSourceNode)
+    }
 
 
 def shortened(cluster: Cluster, topics: Collection[str]) -> list[str]:

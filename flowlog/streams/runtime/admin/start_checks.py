@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
@@ -18,23 +18,18 @@ from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partit
 from flowlog.errors import FlowlogError
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import (
-    AsOfJoinNode,
     FoldNode,
-    Node,
     StatefulNode,
     StoreNode,
-    SubscribeNode,
-    SubscriptionsNode,
-    TableJoinNode,
-    TableKeyNode,
     TableSourceNode,
-    tables_read,
 )
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
+from flowlog.streams.topology.wiring import derived_from, wiring
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
 
 from .inventory import Inventory, kind_of, take_inventory
@@ -47,33 +42,18 @@ _KINDS: Final = frozenset(
 )
 
 
-def state_form(node: StoreNode, delay_ms: int | None = None) -> str:
-    """The key, value and window types and the fields of a stored state; "" for other nodes.
-
-    Windows that emit on close also name their wait: their grace, plus their stage's `delay_ms`.
-    With another wait, windows would close twice or never.
-    """
+def state_form(node: StoreNode) -> str:
+    """The key, value and window types and the fields of a stored state; "" for other nodes."""
     if not isinstance(node, FoldNode | StatefulNode):
         return ""
     value = _kind(node.state_serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
     window = _window(node.window if isinstance(node, FoldNode) else None)
-    if isinstance(node, FoldNode) and node.window is not None and node.emits_on_close:
-        window += f"+{to_text(node.window.grace_ms + (delay_ms or 0))}"
     fields = (
         ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
     )
     return f"{_kind(node.state_key_serde)} {value} {window} {fields}".rstrip()
-
-
-def state_forms(sub_topology: SubTopology) -> dict[str, str]:
-    """The `state_form` of each store."""
-    return {
-        stage.node.name: state_form(stage.node, stage.delay_ms)
-        for stage in sub_topology.stages
-        if isinstance(stage.node, StoreNode)
-    }
 
 
 def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
@@ -82,10 +62,7 @@ def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
     Keys that are text may become another kind of text: 42 and "42" are the same bytes.
     `subtracts`: the fold undoes old rows, which a new field has never counted.
     """
-    for part, *texts in zip(_PARTS, before.split(), now.split(), strict=False):
-        (old, _, old_wait), (new, _, new_wait) = (text.partition("+") for text in texts)
-        if old_wait and new_wait and old_wait != new_wait:
-            return f"grace, with that of earlier steps, changed from {old_wait} to {new_wait}"
+    for part, old, new in zip(_PARTS, before.split(), now.split(), strict=False):
         if old != new and not (part == "keys" and {old, new} <= _TEXTS.keys()):
             return f"{part} changed from {old} to {new}"
     removed, added = _fields(before) - _fields(now), _fields(now) - _fields(before)
@@ -160,6 +137,7 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
     yield from _deleted(topology, inventory)
     yield from _added(topology, inventory)
     yield from _reinterpreted(topology, inventory)
+    yield from _rewired(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
         try:
@@ -287,7 +265,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
             continue
-        old = [table.name for table in _derived_from(node) if table.name in known]
+        old = [table.name for table in derived_from(node) if table.name in known]
         if old:
             yield StateError(
                 f"{node.name} is new, and would lack the rows that table {old[0]} already has",
@@ -297,15 +275,27 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
             )
 
 
-def _derived_from(node: Node) -> Iterator[StoreNode]:
-    """The tables whose rows a step must have seen from the beginning."""
-    if isinstance(node, TableJoinNode | SubscriptionsNode):
-        yield from tables_read(node)
-    for parent in node.parents:
-        if isinstance(parent, TableKeyNode | SubscribeNode):
-            yield from (table for table in parent.parents if isinstance(table, StoreNode))
-        elif isinstance(node, AsOfJoinNode) and isinstance(parent, TableSourceNode):
-            yield parent
+def _rewired(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    for node, fact in lost_facts(topology, inventory.positions.values()):
+        if topology.changelog_of(node) in inventory.partition_counts:
+            yield StateError(
+                f"{node.name} has changed, but its state was computed with {fact}",
+                code="STEP_CHANGED",
+                hint="undo the change, or recompute the app's tables",
+                try_command=f"flowlog app reset {topology.app}",
+            )
+
+
+def lost_facts(
+    topology: Topology, positions: Iterable[TaskPosition]
+) -> Iterator[tuple[StoreNode, str]]:
+    """The facts of the committed `wiring` that are no longer true, with their stores."""
+    before: dict[str, tuple[str, ...]] = {}
+    for position in sorted(positions, key=lambda one: one.commit_number):
+        before |= position.wiring
+    for sub_topology, node in topology.stores():
+        now = wiring(sub_topology).get(node.name, ())
+        yield from ((node, fact) for fact in before.get(node.name, ()) if fact not in now)
 
 
 def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
@@ -313,10 +303,9 @@ def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateEr
     forms: dict[str, str] = {}
     for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
         forms.update(zip(position.stores, position.forms, strict=False))
-    for sub_topology, node in topology.stores():
-        form = state_forms(sub_topology)[node.name]
+    for _, node in topology.stores():
         subtracts = isinstance(node, FoldNode) and node.folds_rows
-        change = form_change(forms.get(node.name, ""), form, subtracts=subtracts)
+        change = form_change(forms.get(node.name, ""), state_form(node), subtracts=subtracts)
         if change and topology.changelog_of(node) in inventory.partition_counts:
             yield StateError(
                 f"table {node.name}: its {change}, but its stored state has the old format",

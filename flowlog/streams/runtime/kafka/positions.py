@@ -40,6 +40,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: the highest timestamps that it has sent to repartition topics.
     stores: the names of its tables.
     forms: the state form of each table; see `state_form`.
+    wiring: the facts that each state depends on; see `topology.wiring`.
     loading: the tables that have not been read to their end since the app's first start.
     commit_number: increases with each of the task's commits.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
@@ -58,6 +59,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     forms: tuple[str, ...] = msgspec.field(default=(), name="f")
+    wiring: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="c")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     commit_number: int = msgspec.field(default=0, name="n")
     owner: str = msgspec.field(default="", name="h")
@@ -69,13 +71,13 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def encode_position(position: TaskPosition) -> str:
-    """The metadata of a commit; if it is too long, without field names, then without `forms`."""
+    """The metadata of a commit; if too long, without `wiring` and field names, then `forms`."""
     encoded = msgspec.json.encode(position)
     if len(encoded) > METADATA_BYTES_MAX:
         forms = tuple(" ".join(form.split()[:3]) for form in position.forms)
-        encoded = msgspec.json.encode(structs.replace(position, forms=forms))
+        encoded = msgspec.json.encode(structs.replace(position, forms=forms, wiring={}))
     if len(encoded) > METADATA_BYTES_MAX:
-        encoded = msgspec.json.encode(structs.replace(position, forms=()))
+        encoded = msgspec.json.encode(structs.replace(position, forms=(), wiring={}))
     return encoded.decode()
 
 

@@ -21,7 +21,7 @@ from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Headers, Tombstone
-from flowlog.streams.runtime.admin.start_checks import state_forms
+from flowlog.streams.runtime.admin.start_checks import state_form
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -42,6 +42,7 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.stream_time import SETTLE_S, time_in
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
+from flowlog.streams.topology.wiring import wiring
 
 from .async_steps import AsyncRunner, Concurrency
 from .building import build_stage
@@ -136,7 +137,8 @@ class Task:
         self._commit_number = max(position.commit_number + 1, now_ms)
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
-        self._forms = tuple(state_forms(sub_topology).values())
+        self._forms = tuple(state_form(node) for node in sub_topology.stores)
+        self._wiring = wiring(sub_topology)
         self._written_changelogs: set[str] = set()
         self._keyless_topics: set[str] = set()
         self._keyless_steps: set[str] = set()
@@ -364,6 +366,7 @@ class Task:
             },
             stores=tuple(node.name for node in self.sub_topology.stores),
             forms=self._forms,
+            wiring=self._wiring,
             loading=self.inputs.loading,
             sent={topic: sent.time_ms for topic, sent in self.marks.sent.items()},
             commit_number=self._commit_number,

@@ -6,7 +6,7 @@ For the sequence, and why no result is lost or duplicated, see docs/decisions, 0
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -20,12 +20,18 @@ from flowlog.client.offsets import Partition, end_offsets
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
 from flowlog.streams.runtime.admin.reset import ResetPlan, execute_reset, state_folders
-from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.runtime.admin.start_checks import lost_facts
+from flowlog.streams.runtime.kafka.positions import (
+    TaskPosition,
+    committed_positions,
+    decode_position,
+)
 from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.topology.names import application_id, changelog_topic, name_and_version
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.wiring import CLOSES_AFTER
 
 from .guard import reads_what_it_writes, tables_closed_by_clock
 from .log import Step, VersionLog, Versions, role_of
@@ -252,6 +258,7 @@ class Rebuild:
             role_of(self.app, self.version, versions)
         refuse(self._topology)
         live = application_id(self.app, versions.live)
+        check_same_grace(self._topology, committed_positions(self._cluster, live).values())
         followed = self._topics_read_by(live)
         if not followed:
             raise StateError(
@@ -512,6 +519,18 @@ def refuse(topology: Topology) -> None:
     both = _written_topics(topology) & set(topology.source_topics())
     if both:
         raise reads_what_it_writes(min(both))
+
+
+def check_same_grace(topology: Topology, live: Iterable[TaskPosition]) -> None:
+    """Raises StateError, CANNOT_REBUILD, if the versions would close a window at different times."""
+    for node, fact in lost_facts(topology, live):
+        if fact.startswith(CLOSES_AFTER):
+            raise StateError(
+                f"the live version of {node.name} has {fact}: windows around the switch would be"
+                " written twice or never",
+                code="CANNOT_REBUILD",
+                hint="keep the version and reset the app; or rename the table, if that is acceptable",
+            )
 
 
 def _written_topics(topology: Topology) -> set[str]:

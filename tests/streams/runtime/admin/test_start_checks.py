@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import closing, nullcontext
 from typing import Any
 
 import msgspec
@@ -14,9 +15,10 @@ from flowlog.streams.runtime.admin.start_checks import (
     counted_again,
     problems,
     state_form,
-    state_forms,
 )
 from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.sandbox import Sandbox
+from flowlog.streams.runtime.versions.rebuild import check_same_grace
 from flowlog.streams.topology.topology import Topology
 
 
@@ -243,16 +245,52 @@ def test_a_new_table_that_would_lack_old_rows_is_refused(step: Any, codes: set[s
     assert found(app.topology(), set(), {}) == []
 
 
-@pytest.mark.parametrize(("grace", "within", "count"), [(5, 1, 0), (9, 1, 1), (1, 1, 1), (5, 9, 1)])
-def test_windows_that_emit_on_close_keep_their_wait(grace: int, within: int, count: int) -> None:
-    def closing(grace: int, within: int) -> Topology:
-        app = fl.App("app")
-        sums = app.join(app.topic("lines", value=int), app.topic("b", value=int), within=within)(
-            add
-        )
-        sums.count(name="a", window=fl.tumbling(100, grace=grace), emit="close")
-        return app.topology()
+def wired(
+    *,
+    grace: int = 5,
+    within: int = 1,
+    emit: Any = "close",
+    how: Any = "inner",
+    sides: str = "lr",
+    repartitions: bool = False,
+) -> Topology:
+    app = fl.App("app")
+    left, right = (app.topic(side, value=int) for side in sides)
+    sums = app.join(left, right, within=within)(add)
+    sums.count(name="closed", window=fl.tumbling(100, grace=grace), emit=emit)
+    lines = app.topic("lines", value=int)
+    (lines.repartition(name="again") if repartitions else lines).count(name="counts")
 
-    before = closing(5, 1)
-    forms = (state_forms(before.sub_topologies[0])["a"],)
-    assert len(refused(before, closing(grace, within), forms=forms)) == count
+    @app.join(app.table("a", value=int), app.table("b", value=int), how=how)
+    def both(one: int, other: int | None) -> int:
+        return one
+
+    return app.topology()
+
+
+@pytest.mark.parametrize(
+    ("change", "step"),
+    [
+        ({"grace": 9}, "closed"),
+        ({"grace": 1}, "closed"),
+        ({"within": 9}, "closed"),
+        ({"emit": "update"}, "closed"),
+        ({"sides": "rl"}, "add"),
+        ({"how": "left"}, "both"),
+        ({"repartitions": True}, "counts"),
+    ],
+)
+def test_a_change_that_the_state_cannot_follow_is_refused(
+    change: dict[str, Any], step: str
+) -> None:
+    before = wired()
+    with closing(Sandbox(before, partitions=1, now_ms=0)) as sandbox:
+        sandbox.start()
+        positions = {(task.topics[0], 0): task.position() for task in sandbox.running().values()}
+    topics = {topic.name: 1 for topic in before.internal_topics}
+    inventory = Inventory("app", positions, topics, (), ())
+    assert list(problems(wired(), inventory)) == []
+    errors = problems(wired(**change), inventory)
+    assert {(error.code, str(error).split()[0]) for error in errors} == {("STEP_CHANGED", step)}
+    with pytest.raises(FlowlogError, match="twice or never") if step == "closed" else nullcontext():
+        check_same_grace(wired(**change), positions.values())

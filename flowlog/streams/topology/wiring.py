@@ -1,0 +1,88 @@
+"""Facts about a step that its stored state depends on, such as the two sides of a join.
+
+Tasks commit them. A later version of the app may add facts, but does not start if one is gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from flowlog.streams.durations import to_text
+from flowlog.streams.windows.emit import When
+
+from .nodes import (
+    AsOfJoinNode,
+    FoldNode,
+    Node,
+    SourceNode,
+    StatefulNode,
+    StoreNode,
+    StreamJoinNode,
+    SubscribeNode,
+    SubscriptionsNode,
+    TableJoinNode,
+    TableKeyNode,
+    TableSourceNode,
+    source_topics,
+    tables_read,
+)
+from .rekeying import changes_key
+from .topology import Stage, SubTopology
+
+CLOSES_AFTER: Final = 'emit="close" with a total grace of '
+
+
+def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
+    """By store. These texts are stored, and appear in errors."""
+    facts = {stage.node.name: tuple(sorted(set(_facts(stage)))) for stage in sub_topology.stages}
+    return {name: found for name, found in facts.items() if found}
+
+
+def _facts(stage: Stage) -> Iterator[str]:
+    node = stage.node
+    if isinstance(node, FoldNode | StatefulNode):
+        yield from _key_origins(node)
+    match node:
+        case FoldNode(window=window) if window is not None and node.emits_on_close:
+            # With another wait, windows would close twice or never.
+            yield CLOSES_AFTER + to_text(window.grace_ms + (stage.delay_ms or 0))
+        case FoldNode() if node.emit.when is When.TIME:
+            yield "emit=fl.every()"
+        case StreamJoinNode():
+            yield "history=" if isinstance(node, AsOfJoinNode) else "within="
+            for side, parent in zip(("left", "right"), node.parents, strict=True):
+                yield from (f"{topic} on the {side}" for topic in source_topics(parent))
+                yield from (f"{keys} on the {side}" for keys in _key_origins(parent))
+        case TableJoinNode(tables=(left, right)):
+            yield f'{left.name} and {right.name}, how="{node.how}"'
+        case SubscriptionsNode():
+            yield f'{node.table.name}, how="{"inner" if node.is_inner else "left"}"'
+    if isinstance(node, StoreNode):
+        yield from (f"rows of {table.name}" for table in _regrouped_tables(node))
+
+
+def _key_origins(node: Node) -> Iterator[str]:
+    """The app may put a key in another partition than its producer did."""
+    for parent in node.parents:
+        if changes_key(parent):
+            yield "repartitioned input"
+        elif isinstance(parent, SourceNode | TableSourceNode):
+            yield "direct input"
+        else:
+            yield from _key_origins(parent)
+
+
+def derived_from(node: Node) -> Iterator[StoreNode]:
+    """The tables whose rows a step must have seen from the beginning."""
+    if isinstance(node, TableJoinNode | SubscriptionsNode):
+        yield from tables_read(node)
+    if isinstance(node, AsOfJoinNode):
+        yield from (table for table in node.parents if isinstance(table, TableSourceNode))
+    yield from _regrouped_tables(node)
+
+
+def _regrouped_tables(node: Node) -> Iterator[StoreNode]:
+    for parent in node.parents:
+        if isinstance(parent, TableKeyNode | SubscribeNode):
+            yield from (table for table in parent.parents if isinstance(table, StoreNode))
