@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import socket
 from collections.abc import Callable
 from contextlib import suppress
 from struct import Struct
@@ -17,6 +18,7 @@ from flowlog.wire.schema import is_flexible
 RESPONSE_BYTES_MAX: Final = 128 * 2**20
 SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
+NO_LINGER: Final = Struct("ii").pack(1, 0)
 
 _request_start: Final = Struct(">ihhih")
 _size: Final = Struct(">i")
@@ -72,8 +74,12 @@ class _Link(asyncio.BufferedProtocol):
         """Keep waiting while a large response arrives: on a slow link a retry would fail too."""
         if self._filled - filled_before > SMALL_BYTES:
             self._set_timer(timeout_s)
-        else:
-            self._fail(TimeoutError)
+            return
+        # Discard unsent bytes too. Behind a cut link the request would arrive after its successors.
+        if (sock := self.transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
+        self._fail(TimeoutError)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
@@ -82,3 +83,19 @@ async def test_a_large_response_on_a_slow_link_times_out_only_when_it_stalls() -
             on_timeout(*arguments)
     with pytest.raises(TimeoutError):
         await exchange
+
+
+async def test_the_unsent_part_of_a_request_that_timed_out_never_arrives() -> None:
+    request = bytes(200_000)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        with pytest.raises(PeerError):
+            await Peer(Address(*listener.getsockname()), "").exchange(
+                API_VERSIONS, 0, request, timeout_s=0.5
+            )
+        with (
+            listener.accept()[0] as late,
+            late.makefile("rb") as received,
+            pytest.raises(ConnectionResetError),
+        ):
+            await asyncio.to_thread(received.read)
