@@ -77,6 +77,12 @@ def rebuild_command(
             f"only version {plan.version} reads {', '.join(plan.new_sources)}: nothing is written for"
             " records that are there before the switch"
         )
+    for _, step in loaded.topology().stores():
+        if step.schedule is not None:
+            chosen.note(
+                f"{step.name} has timers: if their times have changed, those pending at the switch"
+                " are written twice or never. Reset the app in that case"
+            )
     warn_of_deleted_records(chosen, (*plan.sources, *plan.new_sources))
     if dry_run:
         return

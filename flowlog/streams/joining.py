@@ -333,13 +333,13 @@ class TableJoinDecorator(Generic[K, A, B]):
         right: StoreNode,
     ) -> ForeignKeyJoinNode:
         """Send left rows to the right table's partitions, and route the responses back."""
+        fk = self._options.foreign_key
         subscribe = SubscribeNode(
             name=f"{name}-subscription",
             key_serde=right.state_key_serde,
             value_serde=SUBSCRIPTION,
-            foreign_key=_foreign_key(
-                self._options.foreign_key, left.result_serde.type, right.state_key_serde
-            ),
+            foreign_key=_foreign_key(fk, left.result_serde.type, right.state_key_serde),
+            key_field=fk if isinstance(fk, str) else None,
             row_serde=left.result_serde,
         )
         left.add(subscribe)

@@ -285,6 +285,7 @@ class SubscribeNode(Node):
     """Sends the rows of a table to the partition of another table's row that they refer to."""
 
     foreign_key: Callable[[Any], bytes | None]
+    key_field: str | None = None
     row_serde: Serde[Any]
 
 

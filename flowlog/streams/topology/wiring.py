@@ -10,6 +10,7 @@ from typing import Final
 
 from flowlog.streams.durations import to_text
 from flowlog.streams.windows.emit import When
+from flowlog.streams.windows.kinds import window_text
 
 from .nodes import (
     AsOfJoinNode,
@@ -30,7 +31,9 @@ from .nodes import (
 from .rekeying import changes_key
 from .topology import Stage, SubTopology
 
-CLOSES_AFTER: Final = 'emit="close" with a total grace of '
+CLOSES_AFTER: Final = 'emit="close" and '
+HOLDS_FOR: Final = "records held for "
+"""May change in place, since the join's store lists them, but not in a rebuild."""
 
 
 def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
@@ -46,17 +49,23 @@ def _facts(stage: Stage) -> Iterator[str]:
     match node:
         case FoldNode(window=window) if window is not None and node.emits_on_close:
             # With another wait, windows would close twice or never.
-            yield CLOSES_AFTER + to_text(window.grace_ms + (stage.delay_ms or 0))
+            grace = to_text(window.grace_ms + (stage.delay_ms or 0))
+            yield f"{CLOSES_AFTER}{window_text(window)} with a total grace of {grace}"
         case FoldNode() if node.emit.when is When.TIME:
             yield "emit=fl.every()"
         case StreamJoinNode():
             yield "history=" if isinstance(node, AsOfJoinNode) else "within="
+            if isinstance(node, AsOfJoinNode) or node.how != "inner":
+                waits_ms = node.before_ms + node.grace_ms, node.after_ms + node.grace_ms
+                yield f"{HOLDS_FOR}{max(waits_ms) + (stage.delay_ms or 0)} ms"
             for side, parent in zip(("left", "right"), node.parents, strict=True):
                 yield from (f"{topic} on the {side}" for topic in source_topics(parent))
                 yield from (f"{keys} on the {side}" for keys in _key_origins(parent))
         case TableJoinNode(tables=(left, right)):
             yield f'{left.name} and {right.name}, how="{node.how}"'
-        case SubscriptionsNode():
+        case SubscriptionsNode(parents=parents):
+            fields = (one.key_field for one in parents if isinstance(one, SubscribeNode))
+            yield from (f'fk="{field}"' for field in fields if field)
             yield f'{node.table.name}, how="{"inner" if node.is_inner else "left"}"'
     if isinstance(node, StoreNode):
         yield from (f"rows of {table.name}" for table in _regrouped_tables(node))

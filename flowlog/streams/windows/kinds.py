@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.durations import Duration, to_ms, to_text
 
 DAY_MS: Final = 86_400_000
 
@@ -225,3 +225,17 @@ def _retention(retention: Duration | None, least_ms: int, least: str) -> int:
             f"retention {retention!r} is shorter than {least}", hint=f"at least {least_ms} ms"
         )
     return retention_ms
+
+
+def window_text(window: WindowKind | None) -> str:
+    """Kind and size, as commits store them."""
+    match window:
+        case None:
+            return "none"
+        case HoppingWindow():
+            return f"hopping({to_text(window.size_ms)},{to_text(window.every_ms)})"
+        case SlidingWindow():
+            return f"sliding({to_text(window.size_ms)})"
+        case SessionWindow():
+            return f"session({to_text(window.gap_ms)})"
+    return f"tumbling({to_text(window.size_ms)})"

@@ -16,7 +16,6 @@ from flowlog.client.committed import committed_entries
 from flowlog.client.consuming import RecordReader
 from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
 from flowlog.errors import FlowlogError
-from flowlog.streams.durations import to_text
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.serdes.serde import Serde
@@ -29,8 +28,10 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
 )
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
-from flowlog.streams.topology.wiring import derived_from, wiring
-from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
+from flowlog.streams.topology.wiring import HOLDS_FOR, derived_from, wiring
+from flowlog.streams.windows.kinds import (
+    window_text,
+)
 
 from .inventory import Inventory, kind_of, take_inventory
 
@@ -49,7 +50,7 @@ def state_form(node: StoreNode) -> str:
     value = _kind(node.state_serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
-    window = _window(node.window if isinstance(node, FoldNode) else None)
+    window = window_text(node.window if isinstance(node, FoldNode) else None)
     fields = (
         ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
     )
@@ -86,19 +87,6 @@ def has_narrower_keys(before: str, now: str) -> bool:
 def _kind(serde: Serde[Any]) -> str:
     kind = serde.name.partition(":")[0]
     return kind if kind in _KINDS else "other"
-
-
-def _window(window: WindowKind | None) -> str:
-    match window:
-        case None:
-            return "none"
-        case HoppingWindow():
-            return f"hopping({to_text(window.size_ms)},{to_text(window.every_ms)})"
-        case SlidingWindow():
-            return f"sliding({to_text(window.size_ms)})"
-        case SessionWindow():
-            return f"session({to_text(window.gap_ms)})"
-    return f"tumbling({to_text(window.size_ms)})"
 
 
 log: Final = logging.getLogger("flowlog.streams.start")
@@ -277,7 +265,8 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 def _rewired(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     for node, fact in lost_facts(topology, inventory.positions.values()):
-        if topology.changelog_of(node) in inventory.partition_counts:
+        has_state = topology.changelog_of(node) in inventory.partition_counts
+        if has_state and not fact.startswith(HOLDS_FOR):
             yield StateError(
                 f"{node.name} has changed, but its state was computed with {fact}",
                 code="STEP_CHANGED",

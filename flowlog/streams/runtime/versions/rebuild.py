@@ -31,7 +31,7 @@ from flowlog.streams.topology.names import application_id, changelog_topic, name
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.wiring import CLOSES_AFTER
+from flowlog.streams.topology.wiring import CLOSES_AFTER, HOLDS_FOR
 
 from .guard import reads_what_it_writes, tables_closed_by_clock
 from .log import Step, VersionLog, Versions, role_of
@@ -258,7 +258,7 @@ class Rebuild:
             role_of(self.app, self.version, versions)
         refuse(self._topology)
         live = application_id(self.app, versions.live)
-        check_same_grace(self._topology, committed_positions(self._cluster, live).values())
+        check_same_timing(self._topology, committed_positions(self._cluster, live).values())
         followed = self._topics_read_by(live)
         if not followed:
             raise StateError(
@@ -521,15 +521,15 @@ def refuse(topology: Topology) -> None:
         raise reads_what_it_writes(min(both))
 
 
-def check_same_grace(topology: Topology, live: Iterable[TaskPosition]) -> None:
-    """Raises StateError, CANNOT_REBUILD, if the versions would close a window at different times."""
+def check_same_timing(topology: Topology, live: Iterable[TaskPosition]) -> None:
+    """Raises StateError, CANNOT_REBUILD, if the versions would emit a result at different times."""
     for node, fact in lost_facts(topology, live):
-        if fact.startswith(CLOSES_AFTER):
+        if fact.startswith((CLOSES_AFTER, HOLDS_FOR)):
             raise StateError(
-                f"the live version of {node.name} has {fact}: windows around the switch would be"
+                f"the live version of {node.name} has {fact}: results around the switch would be"
                 " written twice or never",
                 code="CANNOT_REBUILD",
-                hint="keep the version and reset the app; or rename the table, if that is acceptable",
+                hint="keep the version and reset the app; or rename the step, if that is acceptable",
             )
 
 

@@ -18,8 +18,9 @@ from flowlog.streams.runtime.admin.start_checks import (
 )
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.sandbox import Sandbox
-from flowlog.streams.runtime.versions.rebuild import check_same_grace
+from flowlog.streams.runtime.versions.rebuild import check_same_timing
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.wiring import wiring
 
 
 def counting(*tables: str) -> Topology:
@@ -293,4 +294,36 @@ def test_a_change_that_the_state_cannot_follow_is_refused(
     errors = problems(wired(**change), inventory)
     assert {(error.code, str(error).split()[0]) for error in errors} == {("STEP_CHANGED", step)}
     with pytest.raises(FlowlogError, match="twice or never") if step == "closed" else nullcontext():
-        check_same_grace(wired(**change), positions.values())
+        check_same_timing(wired(**change), positions.values())
+
+
+@pytest.mark.parametrize(
+    ("change", "in_place", "rebuilds"),
+    [
+        ({}, True, True),
+        ({"size": 5}, False, False),
+        ({"within": 5}, True, False),
+        ({"fk": "more"}, False, True),
+    ],
+)
+def test_which_changes_a_restart_and_a_rebuild_accept(
+    change: dict[str, Any], in_place: bool, rebuilds: bool
+) -> None:
+    def version(size: int = 9, within: int = 9, fk: str = "n") -> Topology:
+        def first(one: Any, other: Any) -> int:
+            return 1
+
+        app = fl.App("app")
+        left, right = app.topic("left", value=int), app.topic("right", value=int)
+        left.count(name="closed", window=fl.tumbling(size), emit="close")
+        app.join(left, right, within=within, how="left", name="pairs")(first)
+        app.join(app.table("a", value=New), app.table("b", key=int, value=int), fk=fk)(first)
+        return app.topology()
+
+    positions = {
+        ("left", sub.number): TaskPosition(wiring=wiring(sub)) for sub in version().sub_topologies
+    }
+    topics = {topic.name: 1 for topic in version().internal_topics}
+    assert any(problems(version(**change), Inventory("app", positions, topics, (), ()))) != in_place
+    with nullcontext() if rebuilds else pytest.raises(FlowlogError, match="twice or never"):
+        check_same_timing(version(**change), positions.values())
