@@ -33,7 +33,7 @@ from .topology import Stage, SubTopology
 
 CLOSES_AFTER: Final = 'emit="close" and '
 HOLDS_FOR: Final = "records held for "
-"""May change in place, since the join's store lists them, but not in a rebuild."""
+"""These two decide when results are emitted, so they may not change in a rebuild either."""
 
 
 def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
@@ -56,8 +56,8 @@ def _facts(stage: Stage) -> Iterator[str]:
         case StreamJoinNode():
             yield "history=" if isinstance(node, AsOfJoinNode) else "within="
             if isinstance(node, AsOfJoinNode) or node.how != "inner":
-                waits_ms = node.before_ms + node.grace_ms, node.after_ms + node.grace_ms
-                yield f"{HOLDS_FOR}{max(waits_ms) + (stage.delay_ms or 0)} ms"
+                grace_ms = node.grace_ms + (stage.delay_ms or 0)
+                yield f"{HOLDS_FOR}{node.after_ms + grace_ms} and {node.before_ms + grace_ms} ms"
             for side, parent in zip(("left", "right"), node.parents, strict=True):
                 yield from (f"{topic} on the {side}" for topic in source_topics(parent))
                 yield from (f"{keys} on the {side}" for keys in _key_origins(parent))

@@ -28,7 +28,7 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
 )
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
-from flowlog.streams.topology.wiring import HOLDS_FOR, derived_from, wiring
+from flowlog.streams.topology.wiring import derived_from, wiring
 from flowlog.streams.windows.kinds import (
     window_text,
 )
@@ -265,8 +265,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 def _rewired(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     for node, fact in lost_facts(topology, inventory.positions.values()):
-        has_state = topology.changelog_of(node) in inventory.partition_counts
-        if has_state and not fact.startswith(HOLDS_FOR):
+        if topology.changelog_of(node) in inventory.partition_counts:
             yield StateError(
                 f"{node.name} has changed, but its state was computed with {fact}",
                 code="STEP_CHANGED",

@@ -302,7 +302,7 @@ def test_a_change_that_the_state_cannot_follow_is_refused(
     [
         ({}, True, True),
         ({"size": 5}, False, False),
-        ({"within": 5}, True, False),
+        ({"within": 5}, False, False),
         ({"fk": "more"}, False, True),
     ],
 )
