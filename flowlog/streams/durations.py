@@ -33,7 +33,7 @@ def to_ms(duration: Duration) -> int:
     elif isinstance(duration, int):
         duration_ms = duration
     else:
-        duration_ms = _parse(duration)
+        duration_ms = _parse(str(duration))
     if duration_ms < 0:
         raise ConfigError(f"duration {duration!r} is negative")
     return duration_ms
