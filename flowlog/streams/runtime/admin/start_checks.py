@@ -249,7 +249,10 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Errors for new tables that are derived from old ones: they would only see later changes."""
-    known = inventory.tables
+    consumed = {topic for topic, _ in inventory.positions}
+    known = inventory.tables | {
+        node.name for _, node in topology.stores() if topology.changelog_of(node) in consumed
+    }
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
             continue

@@ -123,6 +123,8 @@ class VersionGuard:
         self._held = HeldBack()
         self._limits: dict[TopicPart, int] = {}
         """The live version's committed offset for each followed partition."""
+        self._has_limit: set[TopicPart] = set()
+        """The followed partitions whose limit was fetched, after the live version loaded them."""
         self._idle: set[TopicPart] = set()
         """The followed partitions where the live version was idle at that offset."""
         self._next_follow_s = 0.0
@@ -178,7 +180,11 @@ class VersionGuard:
         """The newly polled and previously held messages that may be processed now."""
         if not self._held and not self._role.followed and not self._role.drain_request:
             return polled
-        return self._held.admit(polled, self._limit, has_task)
+        admitted = self._held.admit(polled, self._limit, has_task)
+        for part in admitted.ends.keys() - self._has_limit:
+            if part[0] in self._role.followed and part in self._held:
+                del admitted.ends[part]  # A table would count as loaded while it is still empty.
+        return admitted
 
     def held_count(self, part: TopicPart) -> int:
         """The number of messages held for a partition."""
@@ -246,6 +252,8 @@ class VersionGuard:
             return
         for entry in found:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
+            if entry.error is None and (position is None or entry.topic not in position.loading):
+                self._has_limit.add(part)
             if entry.error is None and entry.offset >= 0 and position is not None:
                 self._limits[part] = entry.offset
                 (self._idle.add if position.is_idle else self._idle.discard)(part)

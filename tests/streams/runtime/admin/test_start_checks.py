@@ -327,3 +327,10 @@ def test_which_changes_a_restart_and_a_rebuild_accept(
     assert any(problems(version(**change), Inventory("app", positions, topics, (), ()))) != in_place
     with nullcontext() if rebuilds else pytest.raises(FlowlogError, match="twice or never"):
         check_same_timing(version(**change), positions.values())
+
+
+def test_nothing_is_derived_from_a_topic_that_was_read_as_a_stream() -> None:
+    app = fl.App("app")
+    app.table("lines", value=int).filter(bool, name="new")
+    [error] = problems(app.topology(), Inventory("app", {("lines", 0): TaskPosition()}, {}, (), ()))
+    assert error.code == "TABLE_ADDED"

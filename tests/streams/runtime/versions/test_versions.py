@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,7 +16,8 @@ from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.group_reader import Polled
-from flowlog.streams.runtime.versions.guard import HeldBack
+from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
+from flowlog.streams.runtime.versions.guard import HeldBack, VersionGuard
 from flowlog.streams.runtime.versions.log import VersionRole, Versions, role_of
 from flowlog.streams.runtime.versions.rebuild import (
     Progress,
@@ -221,3 +223,18 @@ def test_a_version_has_topics_of_its_own() -> None:
 def test_entries_are_read_as_they_were_written() -> None:
     entry = Versions(number=3, live=2, replaced=1, leftover=("shop-all-changelog",))
     assert msgspec.json.decode(msgspec.json.encode(entry), type=Versions) == entry
+
+
+def test_a_table_is_not_loaded_before_the_live_versions_offset_is_known() -> None:
+    app = fl.App("shop", version=2)
+    app.table("orders", value=int)
+    guard = VersionGuard(Mock(), app.topology())
+    guard._role, guard._follower = VersionRole(False, frozenset({"orders"})), Mock()
+    polled = Polled({ORDERS_0: [Message(at) for at in range(3)]}, {ORDERS_0: 3})
+    assert guard.admit(polled, bool).ends == {}
+    for loading, ends in (("orders",), {}), ((), {ORDERS_0: 2}):
+        metadata = encode_position(TaskPosition(loading=loading))
+        entry = Mock(topic="orders", partition=0, offset=2, error=None, metadata=metadata)
+        guard._follower.committed.return_value, guard._next_follow_s = [entry], 0
+        guard._follow()
+        assert guard.admit(Polled(), bool).ends == ends
