@@ -428,15 +428,13 @@ class PartitionLog:
             self.stop_writes_if_replaced()  # A write would hide the loss behind a hole of zeros.
             self._health.check()
         try:
-            if must_roll_now or (
-                must_roll(
-                    segment,
-                    config,
-                    incoming_bytes=size_bytes,
-                    last_offset=last_offset,
-                    max_timestamp_ms=batch.max_timestamp_ms,
-                    now_ms=now_ms,
-                )
+            if must_roll_now or must_roll(
+                segment,
+                config,
+                incoming_bytes=size_bytes,
+                last_offset=last_offset,
+                max_timestamp_ms=batch.max_timestamp_ms,
+                now_ms=now_ms,
             ):
                 segment = self.roll()
                 if not segment.has_room_for(last_offset):

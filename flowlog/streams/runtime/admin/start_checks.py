@@ -21,17 +21,10 @@ from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import (
-    FoldNode,
-    StatefulNode,
-    StoreNode,
-    TableSourceNode,
-)
+from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
 from flowlog.streams.topology.wiring import derived_from, wiring
-from flowlog.streams.windows.kinds import (
-    window_text,
-)
+from flowlog.streams.windows.kinds import window_text
 
 from .inventory import Inventory, kind_of, take_inventory
 

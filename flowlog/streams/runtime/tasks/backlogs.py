@@ -65,9 +65,8 @@ def detect_backlogs(
     ]
     repartition_ends: Mapping[Partition, int] = {}
     try:
-        repartition_ends = last_stable_offsets(
-            cluster, repartitions
-        )  # first, so that later marks are trusted
+        # First, so that later marks are trusted.
+        repartition_ends = last_stable_offsets(cluster, repartitions)
         entries = committed_entries(cluster, topology.app)
         ends = last_stable_offsets(cluster, read)
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
