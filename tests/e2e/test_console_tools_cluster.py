@@ -83,6 +83,13 @@ def test_kafkas_tool_takes_a_voter_out_and_in_again(
         f"log.dirs={third.data_dir}",
     ]
     settings.write_text("\n".join(lines))
+
+    def is_caught_up() -> bool:
+        """If node 3 was the leader, it first has to find its successor."""
+        rows = map(str.split, tool("describe", "--replication").splitlines())
+        return any(row[:1] == ["3"] and row[-1] == "Observer" and row[-2] != "-1" for row in rows)
+
+    wait_until(is_caught_up, what="node 3 caught up as an observer")
     tool("--command-config", str(settings), "add-controller")
     assert directory in voters()
     assert third.bootstrap in voters()
