@@ -156,6 +156,8 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
             "unused topics are kept; if no other app uses them: "
             + chosen.completed(f"flowlog topics delete {' '.join(inventory.unused_topics)}")
         )
+    if topology is not None and begin.anchor is not Anchor.END:
+        _warn_of_own_topics(chosen, topology)
     if begin.anchor is Anchor.START:
         warn_of_deleted_records(chosen, plan.sources)
     if dry_run:
@@ -164,6 +166,16 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
     execute_reset(cluster, plan)
     chosen.note(f"reset {name}; its next worker begins at {position}")
+
+
+def _warn_of_own_topics(chosen: options.Options, topology: Topology) -> None:
+    from flowlog.streams.runtime.versions.rebuild import read_and_written
+
+    for topic in sorted(read_and_written(topology)):
+        chosen.note(
+            f"warning: the app writes {topic} again and also rereads it, so its records will count"
+            " twice. Give that topic a new name in the code before the next start"
+        )
 
 
 def _is_code(app: str) -> bool:

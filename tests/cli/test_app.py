@@ -177,6 +177,14 @@ def test_a_reset_to_a_time_leaves_out_what_was_before(ran: Shop, ask: Ask) -> No
         wait_until(holds(module.spent, "ada", 300), what="at the last price")
 
 
+def test_a_reset_warns_of_a_topic_that_the_app_writes_and_reads(ran: Shop, run: Run) -> None:
+    with Path(ran.file).open("a") as code:
+        code.write('\napp.topic("events", value=int).count(name="event-counts")')
+        code.write('\napp.topic("commands", value=int).to("events")\n')
+    _, _, err = run("-b", ran.bootstrap, "app", "reset", ran.file, "--dry-run")
+    assert "the app writes events again" in err
+
+
 def test_describe_shows_what_the_app_has(ran: Shop, ask: Ask, run: Run) -> None:
     def describe() -> Any:
         return json.loads(ask("app", "describe", ran.file, "-o", "json"))

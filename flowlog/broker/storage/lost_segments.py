@@ -129,9 +129,8 @@ def find_lost(
                 lost.unindexed.add(base_offset)
                 if names.pop(name, None) is not None:
                     files.remove(f"{directory}/{name}")
-        for base_offset, size_bytes, _ in listed_segments[
-            :-1
-        ]:  # The end offset checks the last one.
+        # The end offset checks the last one.
+        for base_offset, size_bytes, _ in listed_segments[:-1]:
             entry = names.get(file_name(base_offset, LOG))
             is_short = (0 if entry is None else entry.size_bytes) < size_bytes
             if is_short and base_offset not in lost.size_bytes:

@@ -98,6 +98,15 @@ def check_start(cluster: Cluster, topology: Topology) -> None:
         raise problem
     for problem in stranded_records(cluster, topology, inventory):
         raise problem
+    for topic in resumed_topics(topology, inventory):
+        log.warning(
+            "%s: the last version did not write %s, so the tables behind it lack the records of"
+            " that time. To recompute all tables: flowlog app reset %s%s",
+            topology.app,
+            topic,
+            topology.app,
+            cluster.settings.option,
+        )
     if inventory.unused_topics:
         names = " ".join(inventory.unused_topics)
         log.warning(
@@ -107,6 +116,16 @@ def check_start(cluster: Cluster, topology: Topology) -> None:
             names,
             cluster.settings.option,
         )
+
+
+def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
+    """The repartition topics whose step was removed from the app, and is now back."""
+    consumed = {topic for topic, _ in inventory.positions}
+    for sub_topology in topology.sub_topologies:
+        sources = {source.topic.name for source in sub_topology.sources}
+        if sources & consumed:
+            written = {one.topic.name for one in sub_topology.writes}
+            yield from sorted((written & consumed) - set(inventory.topics_of_commits(sources)))
 
 
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:

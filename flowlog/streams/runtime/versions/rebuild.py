@@ -516,7 +516,7 @@ def refuse(topology: Topology) -> None:
             hint="to recompute all tables and write all results again, keep the version and reset"
             " the app",
         )
-    both = _written_topics(topology) & set(topology.source_topics())
+    both = read_and_written(topology)
     if both:
         raise reads_what_it_writes(min(both))
 
@@ -531,6 +531,11 @@ def check_same_timing(topology: Topology, live: Iterable[TaskPosition]) -> None:
                 code="CANNOT_REBUILD",
                 hint="keep the version and reset the app; or rename the step, if that is acceptable",
             )
+
+
+def read_and_written(topology: Topology) -> set[str]:
+    """The external topics that the app both writes and reads."""
+    return _written_topics(topology) & set(topology.source_topics())
 
 
 def _written_topics(topology: Topology) -> set[str]:

@@ -14,6 +14,7 @@ from flowlog.streams.runtime.admin.inventory import Inventory
 from flowlog.streams.runtime.admin.start_checks import (
     counted_again,
     problems,
+    resumed_topics,
     state_form,
 )
 from flowlog.streams.runtime.kafka.positions import TaskPosition
@@ -334,3 +335,12 @@ def test_nothing_is_derived_from_a_topic_that_was_read_as_a_stream() -> None:
     app.table("lines", value=int).filter(bool, name="new")
     [error] = problems(app.topology(), Inventory("app", {("lines", 0): TaskPosition()}, {}, (), ()))
     assert error.code == "TABLE_ADDED"
+
+
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_a_table_behind_by_that_was_removed_for_a_while_is_reported(was_removed: bool) -> None:
+    app, topic = fl.App("app"), "app-by-length-repartition"
+    app.topic("lines", value=str).by(len, name="by-length").count(name="counts")
+    writer = TaskPosition(sent={} if was_removed else {topic: 5})
+    inventory = Inventory("app", {("lines", 0): writer, (topic, 0): TaskPosition()}, {}, (), ())
+    assert list(resumed_topics(app.topology(), inventory)) == [topic] * was_removed
