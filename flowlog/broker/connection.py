@@ -194,6 +194,7 @@ class Connection(asyncio.Protocol):
             if isinstance(response, Parked):
                 response.end_wait()
         self._parked.close()
+        self._services.last_client = None
         self.client.leave()
         self._on_close(self)
 
@@ -579,7 +580,10 @@ class Connection(asyncio.Protocol):
 
     def _flush_soon(self) -> None:
         """Flush after the other ready connections are served: writes in a row cost less."""
-        if self._responses:
+        if self._services.last_client is self.client:
+            self._flush()  # The only busy connection has nothing to wait for.
+        elif self._responses:
+            self._services.last_client = self.client
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:

@@ -108,6 +108,8 @@ class Services:
     """By API key. Produce and Fetch have none."""
     slow_readers: int = 0
     """Connections that wait for their client to read."""
+    last_client: Client | None = None
+    """The client that got the latest response."""
 
     @property
     def read_max_bytes(self) -> int:
