@@ -116,17 +116,17 @@ class Process(asyncio.BaseEventLoop):
     def now_ms(self) -> int:
         return START_MS + self.skew_ms + self.monotonic_ms()
 
-    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]  # simpler than asyncio's signature
         handle = asyncio.Handle(callback, args, self, context)
         self._enqueue(handle)
         return handle
 
-    def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
+    def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]  # simpler than asyncio's signature
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         self.world.after(when / self._rate - self.world.now_s, partial(self._enqueue, timer))
         return timer
 
-    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:  # type: ignore[override]
+    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:  # type: ignore[override]  # simpler than asyncio's signature
         task = _Task.__new__(_Task)
         task.number = self.world.step_count + len(self._tasks)
         _Task.__init__(task, coro, loop=self, **options)
@@ -134,7 +134,7 @@ class Process(asyncio.BaseEventLoop):
         task.add_done_callback(self._tasks.pop)
         return task
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]  # simpler than asyncio's signature
         """Do a thread's work in one step, a little later."""
         future = self.create_future()
 
@@ -149,7 +149,7 @@ class Process(asyncio.BaseEventLoop):
         self.call_later(self.world.sync_max_s * self.world.random.random(), work)
         return future
 
-    async def create_connection(self, factory: Any, host: str, port: int) -> Any:  # type: ignore[override]
+    async def create_connection(self, factory: Any, host: str, port: int) -> Any:  # type: ignore[override]  # simpler than asyncio's signature
         world, answered = self.world, asyncio.Event()
         world.transmit(self.host, host, partial(world.transmit, host, self.host, answered.set))
         await answered.wait()

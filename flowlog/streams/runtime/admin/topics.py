@@ -189,6 +189,7 @@ class TopicWatch:
             self._take_answers()
             if is_final or not self._missing:
                 return
+            # This broker may not know a new topic yet.
             time.sleep(RECHECK_AFTER_S)
 
     def maybe_check(self) -> bool:

@@ -190,6 +190,7 @@ class Restorer:
                         if not any(other.job is one.job for other in running.values()):
                             self._finish(one.job)
                 if self.has_busy_tasks:
+                    # Leave the interpreter lock to the running tasks.
                     time.sleep((time.thread_time() - started_s) * THROTTLED_SLEEP_RATIO)
         finally:
             consumer.close()

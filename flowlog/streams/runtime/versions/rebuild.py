@@ -482,6 +482,7 @@ class Rebuild:
                     hint="stop them, and run this command again to finish the cleanup",
                     try_command=f"flowlog groups members {app}",
                 )
+            # The cluster sends no notification, so poll.
             time.sleep(POLL_INTERVAL_S)
         inventory = take_inventory(self._cluster, app)
         known = inventory.partition_counts.keys()

@@ -38,7 +38,7 @@ class Place:
     def findings(self, path: str = ROOT, **known: object) -> list[Finding]:
         name = path.rpartition("/")[2]
         is_directory = name in ("data", "copy") or name == directory_name(TOPIC_ID, 0)
-        common = PartitionContext(**known)  # type: ignore[arg-type]
+        common = PartitionContext(**known)  # type: ignore[arg-type]  # fields of mixed types
         return list(verify_path(self.files, path, is_directory=is_directory, common=common))
 
     def names(self, suffix: str, directory: str = PARTITION) -> list[str]:
