@@ -76,7 +76,7 @@ def max(of: Of) -> Column:
 
 
 def first(of: Of) -> Column:
-    """The value that came first; in the order of arrival, as folds see records."""
+    """The value that came first: in its partition, and by time among partitions."""
     return Column("first", of)
 
 
@@ -151,6 +151,7 @@ class ReadyAggregation:
     update: adds a value to the state in place and returns the state.
     merge: merges a later state into an earlier one in place and returns the earlier.
     merges_exactly: merging in any order gives the same result as updating.
+    needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
     """
 
@@ -161,6 +162,7 @@ class ReadyAggregation:
     merge: Callable[[Any, Any], Any]
     result: Callable[[Any], Any]
     merges_exactly: bool
+    needs_order: bool
     cannot_undo: tuple[str, ...]
     _subtract: Callable[[Any, Any], Any]
 
@@ -199,6 +201,7 @@ class _Part:
 
 _TEXT: Final = (str, bytes)
 _NUMBERS: Final = ("sum", "mean", "quantile")
+_ORDERED: Final = ("first", "last", "collect")
 _UNDOABLE: Final = ("count", "sum", "mean", "quantile")
 
 
@@ -247,6 +250,7 @@ class _Generator:
             merge=functions["merge"],
             result=functions["result"],
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
+            needs_order=any(column.kind in _ORDERED for column in columns.values()),
             cannot_undo=tuple(
                 f"{name}=fl.{column.kind}()"
                 for name, column in columns.items()

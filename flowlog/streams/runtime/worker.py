@@ -167,7 +167,7 @@ class Worker:
         self._counts: dict[str, int] = {}
         self._address = ""
         self._last_step_s = time.monotonic()
-        self._last_commit_s = -inf
+        self._last_commit_s = self._last_tick_s = -inf
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
@@ -207,7 +207,8 @@ class Worker:
     def _run(self, stop: threading.Event) -> None:
         self._stop = stop
         self._guard.check()
-        check_start(self._cluster, self._topology)
+        inventory = check_start(self._cluster, self._topology)
+        self._topology = dataclasses.replace(self._topology, sorted_before=inventory.sorted_topics)
         self._counts = prepare_topics(
             self._cluster, self._topology, partitions=self._app.partitions
         )
@@ -476,6 +477,8 @@ class Worker:
                 self._idleness.note_input(task.id, now_s * 1000)  # There may be more on the broker.
             elif self._idleness.idle_ms(task.id, now_s * 1000) >= IDLE_AFTER_MS:
                 task.note_idle()
+            elif not self._guard.drain_request:
+                task.heartbeat()
         for task, tables in self._idleness.idle_tables(idle, now_s * 1000):
             task.close_idle_windows(tables)
             task.outputs.drain(self._outlet)
@@ -497,7 +500,12 @@ class Worker:
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
         interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
-        is_due = time.monotonic() >= self._last_commit_s + interval_s
+        now_s = time.monotonic()
+        if now_s >= self._last_tick_s + interval_s:
+            self._last_tick_s = now_s
+            for task in tasks:
+                task.upstream.tick(now_s, is_draining=bool(self._guard.drain_request))
+        is_due = now_s >= self._last_commit_s + interval_s
         if is_due or sum(task.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
             self._commit()
 

@@ -49,6 +49,16 @@ def measures_gaps(node: Node) -> bool:
     return isinstance(node, FoldNode) and node.ttl_ms is not None
 
 
+def needs_order(node: Node) -> bool:
+    """Whether a step's results may depend on the order of a key's records."""
+    if not isinstance(node, FoldNode) or node.folds_rows:
+        return isinstance(node, StatefulNode) or measures_gaps(node)
+    is_ordered = (
+        node.function is not None if node.aggregation is None else node.aggregation.needs_order
+    )
+    return is_ordered or measures_gaps(node)
+
+
 def depends_on_time(node: Node) -> bool:
     """Whether a step's results depend on stream time."""
     return waits_for_time(node) or measures_gaps(node)

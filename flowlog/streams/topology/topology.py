@@ -9,7 +9,7 @@ from typing import Any
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
-from .delays import measures_gaps
+from .delays import needs_order
 from .names import changelog_topic
 from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
@@ -122,7 +122,11 @@ class InternalTopic:
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """The whole app, compiled."""
+    """The whole app, compiled.
+
+    sorted_before: repartition topics that an earlier version read in timestamp order. They stay
+        sorted, because their records are signed and some beyond the committed offset are processed.
+    """
 
     app: str
     on_error: OnError
@@ -130,6 +134,7 @@ class Topology:
     internal_topics: tuple[InternalTopic, ...]
     external_topics: tuple[Topic[Any, Any], ...]
     global_tables: tuple[GlobalTableNode, ...] = ()
+    sorted_before: frozenset[str] = frozenset()
 
     def source_topics(self) -> tuple[str, ...]:
         """The topics to subscribe to."""
@@ -189,19 +194,29 @@ class Topology:
     def is_merged_by_time(self, repartition_topic: str) -> bool:
         """Whether the topic's records are merged with those of other topics in timestamp order.
 
-        They are also sorted upstream of timers or a `ttl`, where the gaps between them matter, and
-        upstream of another sorted topic, which keeps each writer's order. Never in a loop: tasks
-        that read their own output would wait for themselves.
+        They are also sorted for a step that `needs_order`, and upstream of another sorted topic,
+        which keeps each writer's order. Never in a loop: tasks that read their own output would
+        wait for themselves.
         """
         if self.is_in_loop(repartition_topic):
             return False
         reader = self.sub_topology_of(repartition_topic)
         return (
             len(reader.sources) > 1
-            or any(map(measures_gaps, reader.stores))
+            or repartition_topic in self.sorted_before
+            or self.needs_order(repartition_topic)
             or any(
                 w.delay_ms is None and self.is_merged_by_time(w.topic.name) for w in reader.writes
             )
+        )
+
+    def needs_order(self, repartition_topic: str) -> bool:
+        """Whether the topic's records reach a step that depends on their order."""
+        if self.is_in_loop(repartition_topic):
+            return False
+        reader = self.sub_topology_of(repartition_topic)
+        return any(map(needs_order, reader.stores)) or any(
+            w.delay_ms is None and self.needs_order(w.topic.name) for w in reader.writes
         )
 
     def reports_progress(self, repartition_topic: str) -> bool:

@@ -48,6 +48,11 @@ class Inventory:
         """The tables that the commits name."""
         return {name for position in self.positions.values() for name in position.stores}
 
+    @property
+    def sorted_topics(self) -> frozenset[str]:
+        """The repartition topics that were read in timestamp order."""
+        return frozenset(topic for position in self.positions.values() for topic in position.done)
+
     def topics_of_commits(self, sources: Collection[str]) -> Iterator[str]:
         """The internal topics that are named by the commits of the tasks that read these topics."""
         found = [self.positions[part] for part in self.positions if part[0] in sources]

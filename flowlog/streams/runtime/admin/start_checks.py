@@ -85,7 +85,7 @@ def _kind(serde: Serde[Any]) -> str:
 log: Final = logging.getLogger("flowlog.streams.start")
 
 
-def check_start(cluster: Cluster, topology: Topology) -> None:
+def check_start(cluster: Cluster, topology: Topology) -> Inventory:
     """Compare the app with what it has on the cluster; topics that nothing uses are logged.
 
     Raises:
@@ -116,6 +116,7 @@ def check_start(cluster: Cluster, topology: Topology) -> None:
             names,
             cluster.settings.option,
         )
+    return inventory
 
 
 def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:

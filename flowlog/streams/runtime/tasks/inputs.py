@@ -12,7 +12,7 @@ Source: PartitionGroup in Kafka Streams.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from flowlog.streams.topology.progress import EVERYTHING
 
@@ -40,6 +40,8 @@ class InputTopic:
         "is_table",
         "name",
     )
+
+    is_sorted: ClassVar[bool] = False
 
     def __init__(
         self, name: str, time_of: TimeOf, *, is_table: bool = False, is_loading: bool = False
@@ -84,6 +86,11 @@ class InputTopic:
     def settled_count(self) -> int:
         """How many messages need not wait for earlier ones of other topics."""
         return self._settled_count
+
+    @property
+    def undelayed_count(self) -> int:
+        """How many messages need not wait for earlier ones of this topic."""
+        return len(self)
 
     @property
     def head_ms(self) -> int:
@@ -217,8 +224,7 @@ class Inputs:
         if self.is_loading:
             return self._take_loading(limit)
         self.is_held = self.is_settling = False
-        if self._only is not None and self._only.until_ms == EVERYTHING:
-            only = self._only
+        if (only := self._only) is not None and not only.is_sorted:
             return (only.name, only.take(only.widen(limit, concurrency))) if only else None
         if any(not topic and not topic.is_at_end for topic in self.topics):
             return None
@@ -233,8 +239,10 @@ class Inputs:
                 self.is_held = True
                 return None
         limit = first.widen(limit, concurrency)
-        if self.waits_to_settle and len(waiting) < len(self.topics):
-            limit = min(limit, first.settled_count)
+        if self.waits_to_settle:
+            limit = min(limit, first.undelayed_count)
+            if len(waiting) < len(self.topics):
+                limit = min(limit, first.settled_count)
             if not limit:
                 self.is_settling = True
                 return None

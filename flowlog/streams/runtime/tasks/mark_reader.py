@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from math import inf
 from typing import Any, Final
 
+from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.topology.delays import is_awaited
 from flowlog.streams.topology.loops import loops_fed
@@ -18,7 +19,7 @@ from flowlog.streams.topology.stream_time import StreamTime, WriterTimes
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .inputs import MANY_MESSAGES, Inputs
-from .merged_input import PATIENCE_S, MergedInput
+from .merged_input import HELD_MAX, PATIENCE_S, MergedInput, ReorderDelay
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -28,6 +29,10 @@ _HOLDING_HINT: Final = (
 )
 _SILENT_HINT: Final = (
     "It sends nothing newer: is its worker missing or stuck, or are all its records filtered out?"
+)
+_OVERFLOW: Final = (
+    "%s: task %s cannot hold more than %d records of %s while it waits for a slower partition, so"
+    " it processes some out of order"
 )
 
 
@@ -80,6 +85,8 @@ class MarkReader:
             offset=offset,
             done=done,
         )
+        if len(self.writers[topic]) > 1 and self._topology.needs_order(topic):
+            self.merged[topic].delay = ReorderDelay()
         return self.merged[topic]
 
     @property
@@ -138,15 +145,31 @@ class MarkReader:
             self._maybe_warn_of_stall(self.time, now_s, is_restoring=is_restoring)
         for topic, merged in self.merged.items():
             if missing := merged.note_held(now_s, is_held=inputs.is_held and not is_restoring):
+                self._warn_of_silence(topic, missing)
+            if merged.has_overflowed:
+                merged.has_overflowed = False
                 log.warning(
-                    "%s: task %s stops waiting for %s, which reported no progress for %d s on %s:"
-                    " is a worker missing or stuck? Joins may find newer rows meanwhile",
-                    self._topology.app,
-                    self._task_id,
-                    ", ".join(self._name_of(topic, writer) for writer in missing),
-                    PATIENCE_S,
-                    topic,
+                    _OVERFLOW, self._topology.app, self._task_id, HELD_MAX, topic, extra=RARELY
                 )
+
+    def tick(self, now_s: float, *, is_draining: bool) -> None:
+        """Called once per commit interval; see `ReorderDelay`."""
+        for topic, merged in self.merged.items():
+            if is_draining and merged.delay is not None:
+                merged.delay.forget_writers()
+            if missing := merged.tick(now_s):
+                self._warn_of_silence(topic, missing)
+
+    def _warn_of_silence(self, topic: str, writers: Collection[int]) -> None:
+        log.warning(
+            "%s: task %s stops waiting for %s, which reported no progress for %d s on %s: is a"
+            " worker missing or stuck? Its records will be out of order, and may join newer rows",
+            self._topology.app,
+            self._task_id,
+            ", ".join(self._name_of(topic, writer) for writer in writers),
+            PATIENCE_S,
+            topic,
+        )
 
     def _maybe_warn_of_stall(self, time: StreamTime, now_s: float, *, is_restoring: bool) -> None:
         """Warn if one writer keeps stream time from advancing; again each time the lag doubles."""

@@ -83,6 +83,7 @@ class MarkWriter:
                 self._loops[topic] = _LoopOutput(ignored, upstream.time.without(ignored, sent_ms))
         self.progress_topics = tuple(filter(topology.reports_progress, self.sent))
         """The topics whose marks also say how far the task has read its input."""
+        self._ordered_topics = tuple(filter(topology.needs_order, self.sent))
 
     def note_input(self, topic: str) -> None:
         """The task has received messages."""
@@ -105,6 +106,13 @@ class MarkWriter:
             if not loop.is_idle and loop.time.are_writers_idle:
                 is_due = loop.is_idle = True
         return is_due
+
+    def heartbeat(self) -> bool:
+        """The task has no input, but is not idle yet; return whether a mark must show it is alive."""
+        if self.is_idle or not self._ordered_topics:
+            return False
+        self._batch_count += 1
+        return True
 
     def settle(self) -> bool:
         """Advance the times reported to loops; return whether a mark is due."""

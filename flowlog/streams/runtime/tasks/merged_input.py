@@ -4,6 +4,9 @@ Many tasks write such a topic, and on a backlog one can be hours ahead of anothe
 held until the writers' marks show that nothing earlier is in flight. Each writer's messages keep
 their order. The processed messages are then no longer a prefix of the log, so a commit also records
 a processed offset per writer.
+
+Writers that keep up make no promise about time. Their records can still overtake each other,
+because workers commit at different moments; see `ReorderDelay`.
 """
 
 from __future__ import annotations
@@ -11,26 +14,77 @@ from __future__ import annotations
 import struct
 from base64 import b64decode, b64encode
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.streams.topology.progress import EVERYTHING, UNKNOWN_WRITER, Progress, take_signature
-from flowlog.streams.topology.stream_time import read_mark
+from flowlog.streams.topology.stream_time import AT_END, read_mark
 
 from .async_steps import Concurrency
-from .inputs import InputTopic
+from .inputs import MANY_MESSAGES, InputTopic
 
 HELD_MAX: Final = 200_000
 """The most messages held for slow writers; beyond this, the earliest is released anyway."""
 PATIENCE_S: Final = 30.0
 """How long to wait for a silent writer."""
 
+DELAY_COMMITS: Final = 2
+DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
+"""The most messages that a `ReorderDelay` holds: few enough that fetching resumes."""
+
 _MARK: Final = -1
 _DONE: Final = struct.Struct(">HI")
 
+_Row = tuple[int, int, int, Any]
+"""The time that a message is sorted by, its offset, its writer, and the message."""
+
+
+class ReorderDelay:
+    """Holds live messages until those that were produced before them have arrived too.
+
+    They wait for `DELAY_COMMITS` commit intervals, and for a newer mark from every writer that is
+    not idle. If such a writer is silent, its worker has died and its input waits for the takeover.
+    """
+
+    def __init__(self) -> None:
+        self.until_ms = -1
+        """Messages up to this time have waited long enough."""
+        self._mark_offsets: dict[int, int] = {}
+        """The last mark of each writer that keeps up and is not idle."""
+        self._waiting: deque[tuple[float, int, int]] = deque()
+        """At each tick: the clock, the offset of the last record and the latest buffered time."""
+
+    def note_mark(self, writer: int, state: int, offset: int) -> None:
+        """A mark has arrived."""
+        if state == AT_END:
+            self._mark_offsets[writer] = offset
+        else:
+            self._mark_offsets.pop(writer, None)
+
+    def tick(self, now_s: float, *, last_offset: int, latest_ms: int) -> list[int]:
+        """Called once per commit interval; returns the writers that are no longer waited for."""
+        self._waiting.append((now_s, last_offset, latest_ms))
+        timed_out: list[int] = []
+        while len(self._waiting) > DELAY_COMMITS:
+            since_s, offset, time_ms = self._waiting[0]
+            silent = [writer for writer, at in self._mark_offsets.items() if at < offset]
+            if silent and now_s - since_s < PATIENCE_S:
+                break
+            for writer in silent:
+                del self._mark_offsets[writer]
+            timed_out += silent
+            self._waiting.popleft()
+            self.until_ms = time_ms
+        return timed_out
+
+    def forget_writers(self) -> None:
+        """Expect no further marks: the writers have been asked to stop."""
+        self._mark_offsets.clear()
+
 
 class MergedInput(InputTopic):
-    """One partition of a repartition topic that a task reads beside other topics."""
+    """One partition of a repartition topic that a task reads in timestamp order."""
 
     __slots__ = (
         "_done",
@@ -40,9 +94,13 @@ class MergedInput(InputTopic):
         "_rows",
         "_stuck_at",
         "_stuck_since_s",
+        "delay",
+        "has_overflowed",
         "progress",
         "worked",
     )
+
+    is_sorted = True
 
     def __init__(
         self,
@@ -66,15 +124,18 @@ class MergedInput(InputTopic):
         self.progress = Progress(writer_count)
         """The progress according to all marks received."""
         self.progress.restore(worked.pack())
-        self._rows: list[tuple[int, int, int, Any]] = []
-        """Time, offset, writer, message, in this order; those before `_at` are taken."""
-        self._last: dict[int, tuple[int, int]] = {}
-        """Time and offset of each writer's last message."""
+        self._rows: list[_Row] = []
+        """Sorted; those before `_at` are taken."""
+        self._last: dict[int, _Row] = {}
+        """Each writer's last record."""
         self._end_offset = offset
         self._next_offset: int | None = offset
         """None if it must be recomputed."""
         self._done = {w: offset + ahead for w, ahead in _DONE.iter_unpack(b64decode(done))}
         """By writer, the first offset that may be unprocessed."""
+        self.delay: ReorderDelay | None = None
+        self.has_overflowed = False
+        """Whether more than `HELD_MAX` messages were waiting for slow writers at some time."""
         self._stuck_at = 0
         self._stuck_since_s: float | None = None
 
@@ -87,31 +148,46 @@ class MergedInput(InputTopic):
         del self._rows[: self._at]
         self._at = 0
         self.is_at_end = False
-        rows, last, done = self._rows, self._last, self._done
-        sorted_count, first_offset = len(rows), messages[0].offset()
+        rows: list[_Row] = []
+        last, done, first_offset = self._last, self._done, messages[0].offset()
         for message in messages:
             offset = message.offset()
             if message.key() is None:
-                self.progress.note(message)
-                writer, time_ms, _ = read_mark(message.value())
-                # Sort a mark after its writer's records; a sole writer's are unsigned.
-                sent_ms, _ = last.get(writer) or last.get(UNKNOWN_WRITER, (-1, 0))
-                rows.append((max(time_ms, sent_ms), offset, _MARK, message))
+                rows.append((self._note_mark(message), offset, _MARK, message))
                 continue
             writer, time_ms = take_signature(message), message.timestamp()[1]
             if offset < done.get(writer, 0):
                 continue
             before = last.get(writer)
-            if before is not None and time_ms < before[0]:
-                at = bisect_left(rows, before, 0, sorted_count)
-                is_waiting = at < sorted_count and rows[at][1] == before[1]
-                if is_waiting or before[1] >= first_offset:
-                    time_ms = before[0]
-            last[writer] = time_ms, offset
-            rows.append((time_ms, offset, writer, message))
+            if before and time_ms < before[0] and (before[1] >= first_offset or self._has(before)):
+                time_ms = before[0]
+            row = last[writer] = time_ms, offset, writer, message
+            rows.append(row)
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
+        if rows:
+            self._insert(rows)
+
+    def _note_mark(self, message: Any) -> int:
+        """Apply a mark, and return a time that sorts it after its writer's records."""
+        self.progress.note(message)
+        writer, time_ms, state = read_mark(message.value())
+        if self.delay is not None:
+            self.delay.note_mark(writer, state, message.offset())
+        last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
+        return int(max(time_ms, last[0] if last else -1))
+
+    def _has(self, row: _Row) -> bool:
+        at = bisect_left(self._rows, row[:2])
+        return at < len(self._rows) and self._rows[at] is row
+
+    def _insert(self, rows: list[_Row]) -> None:
+        """Merge rows into the buffer, sorting only the part that they overlap."""
         rows.sort()
+        overlap = slice(bisect_left(self._rows, rows[0]), bisect_left(self._rows, rows[-1]))
+        self._rows[overlap] = sorted(self._rows[overlap] + rows)
+        if len(self) > HELD_MAX and self._rows[-HELD_MAX][0] > self.progress.time_ms:
+            self.has_overflowed = True
 
     def clear(self) -> None:
         self._end_offset = self.next_offset
@@ -140,6 +216,23 @@ class MergedInput(InputTopic):
     def settled_count(self) -> int:
         return len(self)
 
+    @property
+    def undelayed_count(self) -> int:
+        if self.delay is None:
+            return len(self)
+        end = bisect_left(self._rows, (self.delay.until_ms + 1,), self._at)
+        while end < len(self._rows) and self._rows[end][2] == _MARK:
+            end += 1
+        return max(end - self._at, len(self) - DELAYED_MAX)
+
+    def tick(self, now_s: float) -> list[int]:
+        """See `ReorderDelay.tick`."""
+        if self.delay is None:
+            return []
+        last_offset = max((row[1] for row in self._last.values()), default=-1)
+        latest_ms = self._rows[-1][0] if self else -1
+        return self.delay.tick(now_s, last_offset=last_offset, latest_ms=latest_ms)
+
     def widen(self, limit: int, concurrency: Concurrency | None) -> int:
         if concurrency is None or limit >= concurrency.calls:
             return limit
@@ -157,7 +250,8 @@ class MergedInput(InputTopic):
         rows = self._rows[self._at : end]
         self._at += len(rows)
         self._next_offset = None
-        self._done.update((writer, offset + 1) for _, offset, writer, _ in rows)
+        for writer, offset in {row[2]: row[1] for row in rows}.items():
+            self._done[writer] = offset + 1
         return [message for _, _, _, message in rows]
 
     # Commits

@@ -249,6 +249,10 @@ class Task:
         self._skip_markers()
         self._is_dirty |= self.marks.note_idle()
 
+    def heartbeat(self) -> None:
+        """See `MarkWriter.heartbeat`."""
+        self._is_dirty |= self.marks.heartbeat()
+
     def finish(self, drain_request: int) -> None:
         """If all input is processed, report that in the next commit.
 
@@ -359,11 +363,7 @@ class Task:
             stream_time_ms=self.stream_time_ms,
             writers={} if self.upstream.time is None else self.upstream.time.pack(),
             progress={topic: progress.pack() for topic, progress in self.upstream.progress.items()},
-            done={
-                name: done
-                for name, one in self.upstream.merged.items()
-                if (done := one.pack_done())
-            },
+            done={name: one.pack_done() for name, one in self.upstream.merged.items()},
             stores=tuple(node.name for node in self.sub_topology.stores),
             forms=self._forms,
             wiring=self._wiring,

@@ -14,9 +14,14 @@ from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks import merged_input
 from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
-from flowlog.streams.runtime.tasks.merged_input import PATIENCE_S, MergedInput
+from flowlog.streams.runtime.tasks.merged_input import (
+    DELAY_COMMITS,
+    PATIENCE_S,
+    MergedInput,
+    ReorderDelay,
+)
 from flowlog.streams.topology.progress import Progress, signature
-from flowlog.streams.topology.stream_time import AT_END, BEHIND, pack_mark
+from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, pack_mark
 
 TOPIC = "orders-by-customer"
 
@@ -214,3 +219,41 @@ def test_each_mark_of_the_slowest_writer_renews_the_wait() -> None:
         assert topic.note_held(offset * PATIENCE_S, is_held=True) == []
     assert topic.note_held(3 * PATIENCE_S, is_held=True) == [0]
     assert topic.worked.last_writers() == []
+
+
+def delayed(other_state: int) -> tuple[Log, MergedInput, Inputs]:
+    """Writer 0 has sent a record, after the last mark of writer 1."""
+    log, topic = Log(), merged(2)
+    topic.delay = ReorderDelay()
+    inputs = Inputs([topic])
+    inputs.waits_to_settle = True
+    log.mark(1, 1, other_state)
+    log.record(0, 9)
+    log.mark(0, 9, AT_END)
+    inputs.add(TOPIC, log.read())
+    return log, topic, inputs
+
+
+@pytest.mark.parametrize(
+    ("state", "tick_count"), [(IDLE, DELAY_COMMITS), (AT_END, 50)], ids=["idle", "dead"]
+)
+def test_a_live_record_waits_for_an_earlier_one_of_another_writer(
+    state: int, tick_count: int
+) -> None:
+    log, topic, inputs = delayed(state)
+    for _ in range(tick_count):
+        topic.tick(0.0)
+        assert records(take_all(inputs)) == []
+    log.record(1, 5)
+    log.mark(1, 5, AT_END)
+    inputs.add(TOPIC, log.read(3))
+    topic.tick(0.0)
+    assert records(take_all(inputs)) == ["1:3", "0:1"]
+
+
+def test_a_live_record_does_not_wait_for_ever_for_a_dead_writer() -> None:
+    _, topic, inputs = delayed(AT_END)
+    for _ in range(DELAY_COMMITS):
+        topic.tick(0.0)
+    assert topic.tick(PATIENCE_S) == [1]
+    assert records(take_all(inputs)) == ["0:1"]
