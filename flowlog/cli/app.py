@@ -7,7 +7,7 @@ topics exactly; without it, they are recognised by their names.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -122,9 +122,21 @@ def describe_command(app: str) -> None:
     metavar="DIR",
     help="State directory of the workers on this machine.",
 )
+@click.option(
+    "--own-topics",
+    type=click.Choice(["skip", "reread"]),
+    help="What to do with the old records of topics that the app both writes and reads.",
+)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
-def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: bool) -> None:
+def reset_command(
+    app: str,
+    position: str,
+    state_dir: str,
+    own_topics: Literal["skip", "reread"] | None,
+    yes: bool,
+    dry_run: bool,
+) -> None:
     """Reset APP so that it recomputes its tables; shows the plan and asks for confirmation.
 
     Its workers must have stopped. Its offsets, changelogs and repartition topics are deleted. Topics
@@ -147,7 +159,14 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
     cluster = chosen.cluster()
     name, topology = _resolve_app(cluster, app)
     inventory = take_inventory(cluster, name, topology)
-    plan = plan_reset(cluster, inventory, begin, topology=topology, state_dir=Path(state_dir))
+    plan = plan_reset(
+        cluster,
+        inventory,
+        begin,
+        topology=topology,
+        state_dir=Path(state_dir),
+        own_topics=own_topics,
+    )
     if plan.is_empty:
         _refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
@@ -156,8 +175,6 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
             "unused topics are kept; if no other app uses them: "
             + chosen.completed(f"flowlog topics delete {' '.join(inventory.unused_topics)}")
         )
-    if topology is not None and begin.anchor is not Anchor.END:
-        _warn_of_own_topics(chosen, topology)
     if begin.anchor is Anchor.START:
         warn_of_deleted_records(chosen, plan.sources)
     if dry_run:
@@ -166,16 +183,6 @@ def reset_command(app: str, position: str, state_dir: str, yes: bool, dry_run: b
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
     execute_reset(cluster, plan)
     chosen.note(f"reset {name}; its next worker begins at {position}")
-
-
-def _warn_of_own_topics(chosen: options.Options, topology: Topology) -> None:
-    from flowlog.streams.runtime.versions.rebuild import read_and_written
-
-    for topic in sorted(read_and_written(topology)):
-        chosen.note(
-            f"warning: the app writes {topic} again and also rereads it, so its records will count"
-            " twice. Give that topic a new name in the code before the next start"
-        )
 
 
 def _is_code(app: str) -> bool:
@@ -303,5 +310,8 @@ def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
 
     rows = [("delete", "state", str(path)) for path in plan.state]
     rows += [("delete", str(kind_of(plan.app, topic)), topic) for topic in plan.topics]
-    rows += [(f"read from {position}", "source", topic) for topic in plan.sources]
+    rows += [
+        (f"read from {'end' if topic in plan.skipped else position}", "source", topic)
+        for topic in plan.sources
+    ]
     return [{"action": action, "kind": kind, "name": name} for action, kind, name in rows]

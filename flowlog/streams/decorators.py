@@ -210,6 +210,14 @@ class TableDecorator(Generic[K, V]):
         node = add_fold(self._app, self._source, function, self._options)
         return TableFunction(self._app, node, function)
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise AttributeError(
+                f"app.table(...) with these options is a decorator, so it has no {name!r}: put it"
+                " over a fold function, and use the result"
+            )
+
 
 class TopicTable(Table[K, V]):
     """`app.table(topic)`: the topic as a table. As a decorator it folds the topic's records."""

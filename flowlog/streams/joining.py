@@ -215,7 +215,8 @@ class JoinDecorator(Generic[K, A, B]):
         )
         if isinstance(table, GlobalTableNode):
             node.global_table = table
-            node.global_key = _encoded(self._options.on, table)
+            assert self._options.on is not None
+            node.global_key = _lookup_key(self._options.on, table)
         else:
             assert isinstance(table, StoreNode), table
             node.table = table
@@ -334,11 +335,15 @@ class TableJoinDecorator(Generic[K, A, B]):
     ) -> ForeignKeyJoinNode:
         """Send left rows to the right table's partitions, and route the responses back."""
         fk = self._options.foreign_key
+        assert fk is not None
+        getter: Callable[[str], Any] = itemgetter if is_dict(left.result_serde.type) else attrgetter
+        key_of = fk if callable(fk) else getter(fk)
         subscribe = SubscribeNode(
             name=f"{name}-subscription",
             key_serde=right.state_key_serde,
             value_serde=SUBSCRIPTION,
-            foreign_key=_foreign_key(fk, left.result_serde.type, right.state_key_serde),
+            key_of=key_of,
+            foreign_key=_lookup_key(key_of, right),
             key_field=fk if isinstance(fk, str) else None,
             row_serde=left.result_serde,
         )
@@ -383,33 +388,20 @@ class TableJoinDecorator(Generic[K, A, B]):
         return node
 
 
-def _foreign_key(
-    given: str | Callable[[Any], Any] | None, row_type: Any, serde: Serde[Any]
-) -> Callable[[Any], bytes | None]:
-    """A function from a left row to the encoded key in the right table."""
-    assert given is not None
-    getter: Callable[[str], Any] = itemgetter if is_dict(row_type) else attrgetter
-    key_of = given if callable(given) else getter(given)
-    encode = serde.encode
-
-    def foreign_key(row: Any) -> bytes | None:
-        key = key_of(row)
-        return None if key is None else encode(key)
-
-    return foreign_key
-
-
-def _encoded(
-    on: Callable[[Any], Any] | None, table: GlobalTableNode
-) -> Callable[[Any], bytes | None]:
-    """A function from a record's value to the encoded lookup key."""
-    assert on is not None
-    assert table.key_serde is not None
-    key_of, encode = on, table.key_serde.encode
+def _lookup_key(key_of: Callable[[Any], Any], table: Node) -> Callable[[Any], bytes | None]:
+    """A function from a value to the encoded key of the row that it refers to."""
+    serde = table.state_key_serde if isinstance(table, StoreNode) else table.key_serde
+    assert serde is not None, table.name
 
     def key_bytes(value: Any) -> bytes | None:
         key = key_of(value)
-        return None if key is None else encode(key)
+        try:
+            return None if key is None else serde.encode(key)
+        except TypeError as error:
+            raise TypeError(
+                f"{table.name} has keys of type {type_name(serde.type)}, and {key!r} is not one:"
+                f" declare it with key={type(key).__name__}, or convert the key"
+            ) from error
 
     return key_bytes
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Generic, Literal, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, Literal, Protocol, Self, TypeVar, cast
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms
@@ -107,7 +107,7 @@ class TopologyTestDriver:
 
     def send_raw(
         self,
-        topic: str,
+        topic: str | Topic[Any, Any],
         value: bytes | None,
         *,
         key: bytes | None = None,
@@ -117,7 +117,8 @@ class TopologyTestDriver:
     ) -> None:
         """Like `send`, with key and value as bytes."""
         at_ms = self.now_ms if timestamp is None else timestamp
-        self._last = self._sandbox.write(topic, (key, value, at_ms, headers, None), partition)
+        name = topic if isinstance(topic, str) else topic.name
+        self._last = self._sandbox.write(name, (key, value, at_ms, headers, None), partition)
         self._work()
 
     def duplicate_last(self) -> None:
@@ -163,10 +164,11 @@ class TopologyTestDriver:
             for record in self.read_raw(topic.name)
         ]
 
-    def read_raw(self, topic: str) -> list[Record[bytes | None, bytes | None]]:
+    def read_raw(self, topic: str | Topic[Any, Any]) -> list[Record[bytes | None, bytes | None]]:
         """Like `read`, with keys and values as bytes; also works for internal topics."""
-        logs = self._sandbox.topic(topic)
-        positions = self._read.setdefault(topic, [0] * len(logs))
+        name = topic if isinstance(topic, str) else topic.name
+        logs = self._sandbox.topic(name)
+        positions = self._read.setdefault(name, [0] * len(logs))
         found: list[Record[bytes | None, bytes | None]] = []
         for partition, log in enumerate(logs):
             found.extend(

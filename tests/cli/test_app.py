@@ -177,12 +177,39 @@ def test_a_reset_to_a_time_leaves_out_what_was_before(ran: Shop, ask: Ask) -> No
         wait_until(holds(module.spent, "ada", 300), what="at the last price")
 
 
-def test_a_reset_warns_of_a_topic_that_the_app_writes_and_reads(ran: Shop, run: Run) -> None:
-    with Path(ran.file).open("a") as code:
-        code.write('\napp.topic("events", value=int).count(name="event-counts")')
-        code.write('\napp.topic("commands", value=int).to("events")\n')
-    _, _, err = run("-b", ran.bootstrap, "app", "reset", ran.file, "--dry-run")
-    assert "the app writes events again" in err
+OWN_TOPIC = """
+events = app.topic("{name}-events", value=int)
+totals = app.table(events, name="totals", agg=fl.agg(total=fl.sum(lambda event: event)))
+
+
+@app.stream(orders)
+def publish(order: int, ctx: fl.Ctx) -> None:
+    ctx.send(events, order, key="ada")
+"""
+
+
+@pytest.mark.parametrize(("choice", "total"), [("skip", 11), ("reread", 12)])
+def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
+    shop: Shop, run: Run, ask: Ask, choice: str, total: int
+) -> None:
+    shop.change(SIZES, OWN_TOPIC)
+    with shop.worker() as module:
+        shop.send("orders", 1)
+        wait_until(holds(module.totals, "ada", {"total": 1}), what="summed")
+    assert "OWN_TOPIC_REREAD" in run("-b", shop.bootstrap, "app", "reset", shop.name, "--yes")[2]
+    ask("app", "reset", shop.name, "--yes", "--own-topics", choice)
+    with shop.worker() as module:
+        shop.send("orders", 10)
+        wait_until(holds(module.totals, "ada", {"total": total}), what="summed again")
+
+
+def test_input_that_was_deleted_before_it_was_read_is_reported(
+    ran: Shop, ask: Ask, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ran.send("orders", 5)
+    ask("topics", "trim", f"{ran.name}-orders", "--before", "end", "--execute")
+    with ran.worker():
+        assert f"offsets 2 to 2 of {ran.name}-orders" in capsys.readouterr().err
 
 
 def test_describe_shows_what_the_app_has(ran: Shop, ask: Ask, run: Run) -> None:

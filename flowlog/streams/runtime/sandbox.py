@@ -19,6 +19,7 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import tasks_behind
 from flowlog.streams.runtime.tasks.copartitioning import PlacementCheck
+from flowlog.streams.runtime.tasks.failures import dlq_topic
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
 from flowlog.streams.runtime.tasks.task import Task
@@ -101,6 +102,7 @@ class Sandbox:
         self._null_key_turn = 0
         self.global_rows = GlobalRows(topology.global_tables)
         self.tables = LocalTables(self)
+        self._create(dlq_topic(topology.app), partitions)
         for topic in topology.external_topics:
             self._create(topic.name, topic.partitions or partitions)
         known = {name: len(logs) for name, logs in self._logs.items()}

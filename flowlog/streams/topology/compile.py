@@ -109,6 +109,9 @@ def compile_topology(
         ),
         external_topics=tuple(_external([*nodes, *global_tables], declared)),
         global_tables=tuple(global_tables),
+        combined_topics={
+            topic: node.name for node, topics in _combining_steps(nodes) for topic in topics
+        },
     )
 
 
@@ -234,12 +237,8 @@ def _check_own_topics(nodes: Sequence[Node]) -> None:
     Such a topic has no marks. On a backlog it looks empty while the other topic is read to its end.
     """
     writers = {node.topic.name: node.parents[0] for node in nodes if isinstance(node, SinkNode)}
-    for node in nodes:
-        tables = tables_read(node) if isinstance(node, MapNode) else ()
-        if not (tables or depends_on_time(node)):
-            continue
-        topics = {name for one in (node, *tables) for name in source_topics(one)}
-        if len(topics) > 1 and (topic := min(topics & writers.keys(), default=None)):
+    for node, topics in _combining_steps(nodes):
+        if topic := min(topics & writers.keys(), default=None):
             raise TopologyError(
                 f"{node.name} combines {min(topics - {topic})} with {topic}, which this app writes:"
                 " on a backlog their records would meet in the wrong order",
@@ -247,6 +246,15 @@ def _check_own_topics(nodes: Sequence[Node]) -> None:
                 hint=f"read the step {writers[topic].name} instead of the topic; for a table, fold"
                 " that step with @app.table, or keep the value in an fl.State",
             )
+
+
+def _combining_steps(nodes: Sequence[Node]) -> Iterator[tuple[Node, set[str]]]:
+    """The steps that order several input topics by time, with those topics."""
+    for node in nodes:
+        tables = tables_read(node) if isinstance(node, MapNode) else ()
+        topics = {name for one in (node, *tables) for name in source_topics(one)}
+        if len(topics) > 1 and (tables or depends_on_time(node)):
+            yield node, topics
 
 
 def _repartition(app: str, node: Node) -> Topic[Any, Any]:

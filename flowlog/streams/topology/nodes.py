@@ -284,6 +284,7 @@ class AsOfJoinNode(StreamJoinNode):
 class SubscribeNode(Node):
     """Sends the rows of a table to the partition of another table's row that they refer to."""
 
+    key_of: Callable[[Any], Any]
     foreign_key: Callable[[Any], bytes | None]
     key_field: str | None = None
     row_serde: Serde[Any]

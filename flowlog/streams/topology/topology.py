@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
@@ -124,6 +124,7 @@ class InternalTopic:
 class Topology:
     """The whole app, compiled.
 
+    combined_topics: input topics that a step orders against another by time, with its name.
     sorted_before: repartition topics that an earlier version read in timestamp order. They stay
         sorted, because their records are signed and some beyond the committed offset are processed.
     """
@@ -134,11 +135,28 @@ class Topology:
     internal_topics: tuple[InternalTopic, ...]
     external_topics: tuple[Topic[Any, Any], ...]
     global_tables: tuple[GlobalTableNode, ...] = ()
+    combined_topics: Mapping[str, str] = field(default_factory=dict)
     sorted_before: frozenset[str] = frozenset()
 
     def source_topics(self) -> tuple[str, ...]:
         """The topics to subscribe to."""
         return tuple(source.topic.name for sub in self.sub_topologies for source in sub.sources)
+
+    def stream_topics(self) -> set[str]:
+        """The external topics that are read as streams, not as tables."""
+        return {
+            source.topic.name
+            for sub in self.sub_topologies
+            for source in sub.sources
+            if isinstance(source.node, SourceNode) and not source.is_repartition
+        }
+
+    def own_inputs(self) -> set[str]:
+        """The external topics that the app both writes and reads; `ctx.send` is not visible here."""
+        segments = [one.segment for sub in self.sub_topologies for one in sub.stages]
+        segments += [one.segment for sub in self.sub_topologies for one in sub.sources]
+        written = {sink.name for one in segments if one is not None for sink in one.sinks.values()}
+        return written & set(self.source_topics()) - {topic.name for topic in self.internal_topics}
 
     def topic_sets(self) -> tuple[frozenset[str], ...]:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""

@@ -5,8 +5,11 @@ Tasks commit them. A later version of the app may add facts, but does not start 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
+from types import CodeType
 from typing import Final
+from zlib import crc32
 
 from flowlog.streams.durations import to_text
 from flowlog.streams.windows.emit import When
@@ -80,6 +83,31 @@ def _key_origins(node: Node) -> Iterator[str]:
             yield "direct input"
         else:
             yield from _key_origins(parent)
+
+
+def code_checksums(sub_topology: SubTopology) -> dict[str, str]:
+    """By store, a checksum of the functions that are called again to retract an old row."""
+    checksums = {}
+    for node in sub_topology.stores:
+        functions = [p.key_of for p in node.parents if isinstance(p, TableKeyNode | SubscribeNode)]
+        if isinstance(node, FoldNode) and node.folds_rows and node.function is not None:
+            functions.append(node.function)
+        if functions:
+            text = "".join(_code_text(getattr(one, "__code__", None)) for one in functions)
+            checksums[node.name] = f"{sys.version_info.minor}:{crc32(text.encode()):x}"
+    return checksums
+
+
+def is_other_code(before: str, now: str) -> bool:
+    """Whether two checksums differ. Those of different Python versions cannot be compared."""
+    return before != now and before.partition(":")[0] == now.partition(":")[0]
+
+
+def _code_text(code: object) -> str:
+    """Bytecode or a constant as text, without line numbers and the names of local variables."""
+    if isinstance(code, CodeType):
+        return repr((code.co_code, code.co_names, [*map(_code_text, code.co_consts)]))
+    return repr(sorted(map(repr, code)) if isinstance(code, frozenset) else code)
 
 
 def derived_from(node: Node) -> Iterator[StoreNode]:

@@ -11,12 +11,12 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import alter_offsets, delete_group
-from flowlog.client.offsets import Partition, partitions_of, start_offsets
+from flowlog.client.offsets import Partition, end_offsets, partitions_of, start_offsets
 from flowlog.client.positions import Anchor, Position, resolve
 from flowlog.client.topics import delete_topic
 from flowlog.streams.errors import StateError
@@ -41,6 +41,7 @@ class ResetPlan:
     offsets: where the next worker begins instead of at the start.
     state: local store folders to delete. Workers on other machines discard their stores when they
         find the changelogs gone.
+    skipped: the sources that are read from their end, because the app writes their records again.
     """
 
     app: str
@@ -49,6 +50,7 @@ class ResetPlan:
     offsets: Mapping[Partition, int]
     state: tuple[Path, ...]
     producers: tuple[str, ...]
+    skipped: tuple[str, ...] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -63,11 +65,14 @@ def plan_reset(
     *,
     topology: Topology | None,
     state_dir: Path,
+    own_topics: Literal["skip", "reread"] | None = None,
 ) -> ResetPlan:
     """Plan a reset without changing anything.
 
+    `own_topics`: what to do with the old records of topics that the app both writes and reads.
+
     Raises:
-        StateError: APP_RUNS, workers of the app are running.
+        StateError: workers of the app are running, or `own_topics` is needed.
     """
     refuse_running(cluster, inventory)
     own = set(inventory.internal_topics)
@@ -81,6 +86,18 @@ def plan_reset(
         wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
         offsets = resolve(cluster, begin, wanted)
     app = inventory.app
+    rewritten = sorted(_own_inputs(inventory, topology).intersection(sources))
+    if rewritten and own_topics is None and begin.anchor is not Anchor.END:
+        raise StateError(
+            f"{app} writes {', '.join(rewritten)} again after a reset, and also reads it: the"
+            " records would count twice",
+            code="OWN_TOPIC_REREAD",
+            hint="--own-topics skip ignores the old records, which is right if only this app"
+            " writes them; --own-topics reread counts them too",
+        )
+    skipped = rewritten if own_topics == "skip" else []
+    for topic in skipped:
+        offsets = {**offsets, **end_offsets(cluster, partitions_of(cluster, topic))}
     return ResetPlan(
         app,
         inventory.internal_topics,
@@ -88,7 +105,16 @@ def plan_reset(
         offsets,
         state_folders(state_dir, app),
         tuple(sorted({one.producer for one in inventory.positions.values()} - {""})),
+        tuple(skipped),
     )
+
+
+def _own_inputs(inventory: Inventory, topology: Topology | None) -> set[str]:
+    """The topics that the app writes and reads as streams. A table's rows are only overwritten."""
+    committed = {topic for one in inventory.positions.values() for topic in one.own_inputs}
+    if topology is None:
+        return committed
+    return (committed | topology.own_inputs()) & topology.stream_topics()
 
 
 def _read_in_full(topology: Topology | None) -> set[str]:

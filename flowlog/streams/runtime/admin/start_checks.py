@@ -9,78 +9,28 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.consuming import RecordReader
-from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
+from flowlog.client.offsets import (
+    Partition,
+    end_offsets,
+    offset_ranges,
+    partitions_of,
+    start_offsets,
+)
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import FoldNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.state_forms import form_change, state_form
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
-from flowlog.streams.topology.wiring import derived_from, wiring
-from flowlog.streams.windows.kinds import window_text
+from flowlog.streams.topology.wiring import code_checksums, derived_from, is_other_code, wiring
 
 from .inventory import Inventory, kind_of, take_inventory
-
-_PARTS: Final = ("keys", "values", "windows")
-_TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
-"""Key types stored as text; each is a subset of the next."""
-_KINDS: Final = frozenset(
-    ("str", "bytes", "int", "float", "int32", "int64", "float64", "json", "agg", "windowed")
-)
-
-
-def state_form(node: StoreNode) -> str:
-    """The key, value and window types and the fields of a stored state; "" for other nodes."""
-    if not isinstance(node, FoldNode | StatefulNode):
-        return ""
-    value = _kind(node.state_serde)
-    if value in ("int", "float"):  # the numeric type may change; decoding checks it
-        value = "json"
-    window = window_text(node.window if isinstance(node, FoldNode) else None)
-    fields = (
-        ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
-    )
-    return f"{_kind(node.state_key_serde)} {value} {window} {fields}".rstrip()
-
-
-def form_change(before: str, now: str, *, subtracts: bool = False) -> str:
-    """The first difference, as in "windows changed from none to tumbling(1m)"; "" without one.
-
-    Keys that are text may become another kind of text: 42 and "42" are the same bytes.
-    `subtracts`: the fold undoes old rows, which a new field has never counted.
-    """
-    for part, old, new in zip(_PARTS, before.split(), now.split(), strict=False):
-        if old != new and not (part == "keys" and {old, new} <= _TEXTS.keys()):
-            return f"{part} changed from {old} to {new}"
-    removed, added = _fields(before) - _fields(now), _fields(now) - _fields(before)
-    if removed and added:  # Probably a rename: the values would be reset to the default.
-        return f"field {min(removed)} was replaced by {min(added)}"
-    if subtracts and added and _fields(before):
-        return f"field {min(added)} is new"
-    return ""
-
-
-def _fields(form: str) -> set[str]:
-    return {name for names in form.split(" ", 3)[3:] for name in names.split(",")}
-
-
-def has_narrower_keys(before: str, now: str) -> bool:
-    """Whether some keys of the earlier form may be invalid in the new form."""
-    old, new = (_TEXTS.get(form.partition(" ")[0], 0) for form in (before, now))
-    return old > new > 0
-
-
-def _kind(serde: Serde[Any]) -> str:
-    kind = serde.name.partition(":")[0]
-    return kind if kind in _KINDS else "other"
-
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -98,15 +48,15 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
         raise problem
     for problem in stranded_records(cluster, topology, inventory):
         raise problem
-    for topic in resumed_topics(topology, inventory):
+    for doubt in doubts(topology, inventory):
         log.warning(
-            "%s: the last version did not write %s, so the tables behind it lack the records of"
-            " that time. To recompute all tables: flowlog app reset %s%s",
+            "%s: %s. To recompute all tables: flowlog app reset %s%s",
             topology.app,
-            topic,
+            doubt,
             topology.app,
             cluster.settings.option,
         )
+    _report_deleted_input(cluster, topology, inventory)
     if inventory.unused_topics:
         names = " ".join(inventory.unused_topics)
         log.warning(
@@ -117,6 +67,42 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
             cluster.settings.option,
         )
     return inventory
+
+
+def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
+    """Changes that may make a table wrong, but may also be intended."""
+    for topic in resumed_topics(topology, inventory):
+        yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
+    before: dict[str, str] = {}
+    for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
+        before |= position.code
+    for sub_topology in topology.sub_topologies:
+        for name, checksum in code_checksums(sub_topology).items():
+            if is_other_code(before.get(name, checksum), checksum):
+                yield (
+                    f"a function of {name} has changed. Unless it gives the same results for the"
+                    " existing rows, the table will be wrong"
+                )
+
+
+def _report_deleted_input(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+    """Log the input that retention deleted while the app was down."""
+    topics = set(topology.source_topics()) & inventory.partition_counts.keys()
+    offsets = {
+        Partition(entry.topic, entry.partition): entry.offset
+        for entry in committed_entries(cluster, topology.app)
+        if entry.topic in topics and entry.offset > 0
+    }
+    for part, start in sorted(start_offsets(cluster, offsets).items()):
+        if start > offsets[part]:
+            log.error(
+                "%s: offsets %d to %d of %s were deleted before the app read them, so its results"
+                " lack these records. Check the topic's retention",
+                topology.app,
+                offsets[part],
+                start - 1,
+                part,
+            )
 
 
 def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
@@ -297,9 +283,10 @@ def lost_facts(
     before: dict[str, tuple[str, ...]] = {}
     for position in sorted(positions, key=lambda one: one.commit_number):
         before |= position.wiring
-    for sub_topology, node in topology.stores():
-        now = wiring(sub_topology).get(node.name, ())
-        yield from ((node, fact) for fact in before.get(node.name, ()) if fact not in now)
+    now = {name: facts for one in topology.sub_topologies for name, facts in wiring(one).items()}
+    for _, node in topology.stores():
+        kept = now.get(node.name, ())
+        yield from ((node, fact) for fact in before.get(node.name, ()) if fact not in kept)
 
 
 def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:

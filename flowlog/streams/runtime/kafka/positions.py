@@ -19,6 +19,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import topic_ids
+from flowlog.logs import RARELY
 
 log: Final = logging.getLogger(__name__)
 
@@ -41,6 +42,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     stores: the names of its tables.
     forms: the state form of each table; see `state_form`.
     wiring: the facts that each state depends on; see `topology.wiring`.
+    code: see `code_checksums`.
+    own_inputs: the topics that it writes and that the app also reads as streams.
     loading: the tables that have not been read to their end since the app's first start.
     commit_number: increases with each of the task's commits.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
@@ -60,6 +63,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     forms: tuple[str, ...] = msgspec.field(default=(), name="f")
     wiring: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="c")
+    code: dict[str, str] = msgspec.field(default_factory=dict, name="k")
+    own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     commit_number: int = msgspec.field(default=0, name="n")
     owner: str = msgspec.field(default="", name="h")
@@ -74,10 +79,16 @@ def encode_position(position: TaskPosition) -> str:
     """The metadata of a commit; if too long, without `wiring` and field names, then `forms`."""
     encoded = msgspec.json.encode(position)
     if len(encoded) > METADATA_BYTES_MAX:
+        log.warning(
+            "a task has too many tables to record their definitions in %d bytes: incompatible"
+            " changes to them will not be detected",
+            METADATA_BYTES_MAX,
+            extra=RARELY,
+        )
         forms = tuple(" ".join(form.split()[:3]) for form in position.forms)
-        encoded = msgspec.json.encode(structs.replace(position, forms=forms, wiring={}))
+        encoded = msgspec.json.encode(structs.replace(position, forms=forms, wiring={}, code={}))
     if len(encoded) > METADATA_BYTES_MAX:
-        encoded = msgspec.json.encode(structs.replace(position, forms=(), wiring={}))
+        encoded = msgspec.json.encode(structs.replace(position, forms=(), wiring={}, code={}))
     return encoded.decode()
 
 

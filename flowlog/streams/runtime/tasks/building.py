@@ -465,8 +465,7 @@ def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
 
 
 def _on_failure(task: Task, node: StoreNode) -> OnFailure:
-    fail = task.fail_in(node)
-    return lambda error, row: fail(error, row[3])
+    return lambda error, row: task.failures.handle(error, node, row[3], key=row[0])
 
 
 def _late(

@@ -36,8 +36,12 @@ class Failures:
         self.default = default
         self._outputs = outputs
 
-    def handle(self, error: Exception, step: Node | None, message: Any) -> None:
+    def handle(
+        self, error: Exception, step: Node | None, message: Any, *, key: bytes | None = None
+    ) -> None:
         """Skip the record or send it to the dead-letter topic.
+
+        `key` identifies a table's row or a timer, which have no message.
 
         Raises:
             ProcessingError: the step's policy is to stop.
@@ -46,7 +50,7 @@ class Failures:
         if isinstance(error, ProcessingError | StateError):
             raise error
         policy = self._policy(step)
-        text = self._describe(error, step, message)
+        text = self._describe(error, step, message, key)
         log.debug("%s", text, exc_info=error)
         if policy == SKIP or (message is None and isinstance(policy, Dlq)):
             self.skipped_count += 1
@@ -68,9 +72,13 @@ class Failures:
             return chosen[0] if chosen else self.default
         return self.default
 
-    def _describe(self, error: Exception, step: Node | None, message: Any) -> str:
+    def _describe(
+        self, error: Exception, step: Node | None, message: Any, key: bytes | None
+    ) -> str:
         place = "?" if step is None else step.name
         where = "" if message is None else f" at {_place_of(message)}"
+        if message is None and key is not None:
+            where = f" for key {key.decode(errors='replace')!r}"
         reason = " ".join(f"{type(error).__name__}: {error}".split())
         return f"{self._app}/{place}{where}: {reason}"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Protocol
 
 from flowlog.streams.records import Headers
@@ -37,6 +37,11 @@ class Outputs:
         self._pinned: dict[tuple[str, int], list[ChangelogRow]] = {}
         self._signatures: dict[str, bytes] = {}
         self._quiet_since_s: dict[str, float] = {}
+
+    @property
+    def topics(self) -> Collection[str]:
+        """The topics that steps write, or have sent records to."""
+        return self._rows.keys()
 
     def append_to(self, topic: str) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic; stays valid."""

@@ -21,7 +21,6 @@ from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Headers, Tombstone
-from flowlog.streams.runtime.admin.start_checks import state_form
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -40,9 +39,10 @@ from flowlog.streams.topology.nodes import (
     expiring_tables,
 )
 from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.state_forms import state_form
 from flowlog.streams.topology.stream_time import SETTLE_S, time_in
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
-from flowlog.streams.topology.wiring import wiring
+from flowlog.streams.topology.wiring import code_checksums, wiring
 
 from .async_steps import AsyncRunner, Concurrency
 from .building import build_stage
@@ -139,6 +139,8 @@ class Task:
         is unknown."""
         self._forms = tuple(state_form(node) for node in sub_topology.stores)
         self._wiring = wiring(sub_topology)
+        self._code = code_checksums(sub_topology)
+        self._stream_topics = topology.stream_topics()
         self._written_changelogs: set[str] = set()
         self._keyless_topics: set[str] = set()
         self._keyless_steps: set[str] = set()
@@ -359,6 +361,7 @@ class Task:
 
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
         """The position to store in the commit metadata."""
+        written = {*self.outputs.topics, *self.committed_position.own_inputs}
         return TaskPosition(
             stream_time_ms=self.stream_time_ms,
             writers={} if self.upstream.time is None else self.upstream.time.pack(),
@@ -367,6 +370,8 @@ class Task:
             stores=tuple(node.name for node in self.sub_topology.stores),
             forms=self._forms,
             wiring=self._wiring,
+            code=self._code,
+            own_inputs=tuple(sorted(self._stream_topics & written)),
             loading=self.inputs.loading,
             sent={topic: sent.time_ms for topic, sent in self.marks.sent.items()},
             commit_number=self._commit_number,
@@ -463,11 +468,23 @@ class Task:
             if topic not in self._declared_topics:
                 raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
             topic = self._declared_topics[topic]
+        if step := self._topology.combined_topics.get(topic.name):
+            self._warn_of_own_topic(topic.name, step)
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
         row = (key_bytes, encoded, timestamp_ms, headers, None)
         self.outputs.append_to(topic.name)(row)
         return lambda: self.outputs.remove(topic.name, row)
+
+    def _warn_of_own_topic(self, topic: str, step: str) -> None:
+        """The compiler refuses `to=` such a topic, but cannot see `ctx.send`."""
+        if topic not in self.outputs.topics:
+            log.warning(
+                "ctx.send writes %s, which %s combines with another topic: on a backlog their"
+                " records meet in the wrong order. Return the records from a step, and use that step",
+                topic,
+                step,
+            )
 
     def fail_in(self, node: Node) -> Callable[[Exception, Any], None]:
         """The failure handler for a stage."""

@@ -19,11 +19,7 @@ from msgspec import structs
 
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin.start_checks import (
-    has_narrower_keys,
-    offsets_moved,
-    state_form,
-)
+from flowlog.streams.runtime.admin.start_checks import offsets_moved
 from flowlog.streams.runtime.admin.topics import replaced
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.queries.query import keys_of
@@ -34,6 +30,7 @@ from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .async_steps import AsyncRunner

@@ -29,7 +29,6 @@ from flowlog.streams.runtime.kafka.positions import (
 from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.topology.names import application_id, changelog_topic, name_and_version
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
-from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.wiring import CLOSES_AFTER, HOLDS_FOR
 
@@ -517,7 +516,7 @@ def refuse(topology: Topology) -> None:
             hint="to recompute all tables and write all results again, keep the version and reset"
             " the app",
         )
-    both = read_and_written(topology)
+    both = topology.own_inputs()
     if both:
         raise reads_what_it_writes(min(both))
 
@@ -532,22 +531,6 @@ def check_same_timing(topology: Topology, live: Iterable[TaskPosition]) -> None:
                 code="CANNOT_REBUILD",
                 hint="keep the version and reset the app; or rename the step, if that is acceptable",
             )
-
-
-def read_and_written(topology: Topology) -> set[str]:
-    """The external topics that the app both writes and reads."""
-    return _written_topics(topology) & set(topology.source_topics())
-
-
-def _written_topics(topology: Topology) -> set[str]:
-    """The external topics that steps write."""
-    own = {topic.name for topic in topology.internal_topics}
-    segments: list[Segment | None] = []
-    for sub_topology in topology.sub_topologies:
-        segments += [source.segment for source in sub_topology.sources]
-        segments += [stage.segment for stage in sub_topology.stages]
-    found = {sink.name for one in segments if one is not None for sink in one.sinks.values()}
-    return found - own
 
 
 def _is_over(since_s: float, limit_s: float) -> bool:

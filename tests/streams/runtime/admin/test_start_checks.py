@@ -13,15 +13,16 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.inventory import Inventory
 from flowlog.streams.runtime.admin.start_checks import (
     counted_again,
+    doubts,
     problems,
     resumed_topics,
-    state_form,
 )
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.versions.rebuild import check_same_timing
+from flowlog.streams.topology.state_forms import state_form
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.wiring import wiring
+from flowlog.streams.topology.wiring import code_checksums, wiring
 
 
 def counting(*tables: str) -> Topology:
@@ -344,3 +345,20 @@ def test_a_table_behind_by_that_was_removed_for_a_while_is_reported(was_removed:
     writer = TaskPosition(sent={} if was_removed else {topic: 5})
     inventory = Inventory("app", {("lines", 0): writer, (topic, 0): TaskPosition()}, {}, (), ())
     assert list(resumed_topics(app.topology(), inventory)) == [topic] * was_removed
+
+
+@pytest.mark.parametrize(
+    ("key_of", "is_doubted"),
+    [(lambda name: name[:1], False), (lambda row: row[:2], True), (lambda row: row.upper(), True)],
+)
+def test_a_changed_function_that_regroups_a_table_is_reported(
+    key_of: Any, is_doubted: bool
+) -> None:
+    def regrouping(key_of: Any) -> Topology:
+        app = fl.App("app")
+        app.table("rows", value=str).group_by(key_of, name="by", key=str).count(name="counts")
+        return app.topology()
+
+    code = code_checksums(regrouping(lambda row: row[:1]).sub_topologies[1])
+    inventory = Inventory("app", {("topic", 0): TaskPosition(code=code)}, {}, (), ())
+    assert any(doubts(regrouping(key_of), inventory)) == is_doubted
