@@ -224,9 +224,30 @@ class Node:
 
     def open_partitions(self) -> None:
         """Once metadata is loaded, open the local partitions and set aside stray logs."""
+        if not self.config.boolean(START_ANEW):
+            self._check_unreplicated_partitions(self.controller.image)
         reconcile_logs(self.controller.image, self.directory)
         self.partitions.open_all()
         self._is_joining = False
+
+    def _check_unreplicated_partitions(self, image: MetadataImage) -> None:
+        """Raise ConfigError if the folder is new, and the old one had a partition's only replica."""
+        before, directory = image.brokers.get(self.node_id), self.directory
+        if before is None or set(before.directories) & set(directory.directory_ids):
+            return
+        names = [
+            f"{topic.name}-{one.index}"
+            for topic in image.topics.values()
+            for one in topic.partitions
+            if {*one.replicas} - {*one.adding_replicas} == {self.node_id}
+        ]
+        if names and len(directory.log_keys()) == 1:  # Only the metadata log.
+            raise ConfigError(
+                f"{directory.paths[0]} is a new folder, but broker {self.node_id} had the only"
+                f" replica of {len(names)} partition(s), such as {names[0]}",
+                hint="mount or specify its old folder. If that is lost, start once with"
+                f" -X {START_ANEW}=true: these partitions are then empty",
+            )
 
     def _load_image(self, log: PartitionMetadataLog) -> MetadataImage:
         """Replay the metadata log, and check that it belongs to this broker.

@@ -24,7 +24,7 @@ from anyio.abc import TaskGroup
 from flowlog.broker import descriptors
 from flowlog.broker.admin.features import FeatureAdmin
 from flowlog.broker.admin.quotas import QuotaAdmin
-from flowlog.broker.admin.topics import TopicAdmin, TopicDefaults
+from flowlog.broker.admin.topics import TopicAdmin
 from flowlog.broker.cluster.joining import find_cluster
 from flowlog.broker.cluster.transactions import ClusterGate
 from flowlog.broker.config.broker_config import BrokerConfig
@@ -129,7 +129,7 @@ class BrokerServer:
         self._tasks: TaskGroup = await stack.enter_async_context(anyio.create_task_group())
         stack.callback(self._tasks.cancel_scope.cancel)
         if node.quorum is None:
-            topics = TopicAdmin(node.controller, self._topic_defaults())
+            topics = TopicAdmin(node.controller, self.config)
             self._serve_all(node, topics)
             assert self._coordinators is not None
             self._tasks.start_soon(self._coordinators.run)
@@ -179,7 +179,7 @@ class BrokerServer:
             clock=self._clock,
         )
         node.producer_ids = ClusterProducerIds(cluster, node.clock)
-        topics = ClusterTopics(cluster, self._topic_defaults())
+        topics = ClusterTopics(cluster, config)
         self._services = self._services_for_nodes(node, topics, cluster)
         self._listener = await self._listen()
         stack.push_async_callback(self._stop_serving)
@@ -189,19 +189,11 @@ class BrokerServer:
         cluster.membership.address = Address(host, port)
         quorum.address = cluster.membership.address  # The port may be ephemeral.
         self._tasks.start_soon(_run_forever, quorum.run, ImageFollower(node.controller))
-        logger.info("waiting for a majority of the nodes %s", sorted(quorum.addresses))
-        while not quorum.has_caught_up:
-            await quorum.wait_changed(1)
+        await quorum.wait_caught_up()
         node.open_partitions()
         self._serve_all(node, topics)
         self._tasks.start_soon(_run_forever, cluster.run)
         stack.push_async_callback(cluster.leave)
-
-    def _topic_defaults(self) -> TopicDefaults:
-        return TopicDefaults(
-            partition_count=self.config.integer("num.partitions"),
-            replication_factor=self.config.integer("default.replication.factor"),
-        )
 
     def _services_for_nodes(self, node: Node, topics: TopicAdmin, cluster: Cluster) -> Services:
         """The services that other nodes need before this one has loaded the metadata."""

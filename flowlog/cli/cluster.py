@@ -539,10 +539,23 @@ def _reassign(
         if time.monotonic() - reported_s >= PROGRESS_INTERVAL_S:
             reported_s = time.monotonic()
             chosen.note(f"{len(left)} of {plural(len(wanted), 'partition')} still moving")
+            _note_offline(chosen, admin, wanted)
         time.sleep(POLL_S)
     if not admin.moves():
         admin.remove_throttle()  # It may have been set while this waited.
     admin.elect_preferred_leaders(wanted)
+
+
+def _note_offline(
+    chosen: Options, admin: ClusterAdmin, wanted: Mapping[TopicPartition, Replicas]
+) -> None:
+    for one in admin.describe().partitions:
+        if one.leader is None and (one.topic, one.partition) in wanted:
+            chosen.note(
+                f"{one.topic}-{one.partition} has no leader to copy from: start its brokers, or"
+                " delete the topic"
+            )
+            return
 
 
 @command.command("unregister")

@@ -97,12 +97,16 @@ class QuorumState(NamedTuple):
     members: tuple[QuorumMember, ...]
 
     def problems(self, now_ms: int) -> list[Problem]:
-        """Voters that have not fetched recently."""
-        return [
-            Problem("voter-away", f"node {member.node_id}", "it is not fetching the metadata log")
-            for member in self.members
-            if member.is_voter and member.node_id != self.leader and member.is_away(now_ms)
-        ]
+        """Voters that have not fetched recently, or that came back with another folder."""
+        observers = {m.node_id: m.fetched_ms or 0 for m in self.members if not m.is_voter}
+        details = {}
+        for voter in (m for m in self.members if m.is_voter and m.node_id != self.leader):
+            node = voter.node_id
+            if observers.get(node, 0) > (voter.fetched_ms or 0):
+                details[node] = f"its folder is new: flowlog cluster quorum add {node} --apply"
+            elif voter.is_away(now_ms):
+                details[node] = "it is not fetching the metadata log"
+        return [Problem("voter-away", f"node {node}", detail) for node, detail in details.items()]
 
 
 @dataclass(frozen=True, slots=True)

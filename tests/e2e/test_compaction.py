@@ -10,6 +10,7 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.broker_process import BrokerProcess
+from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.waiting import wait_until
 
 KEYS = 20
@@ -139,3 +140,25 @@ def test_committed_offsets_are_compacted_and_kept(broker: BrokerProcess) -> None
     finally:
         reader.close()
     assert committed.offset == 999
+
+
+def test_a_tombstone_is_kept_until_every_replica_has_it(tmp_path: Path) -> None:
+    with ClusterProcess(tmp_path, {"log.cleaner.backoff.ms": "100"}) as cluster:
+        first, _, third = cluster.brokers.values()
+        admin = AdminClient({"bootstrap.servers": first.bootstrap})
+        config = {**CONFIGS, "delete.retention.ms": "0"}
+        topic = NewTopic("table", 1, replica_assignment=[[1, 2, 3]], config=config)
+        admin.create_topics([topic])["table"].result(30)
+
+        def keys_after_a_cleaning() -> set[bytes | None]:
+            seen = str(first.lines).count("compacted table")
+            produce(first, "table", [("filler", "x" * 200)] * 200)
+            wait_until(lambda: str(first.lines).count("compacted table") > seen, what="compacted")
+            return {message.key() for message in read_all(first, "table")}
+
+        third.stop()
+        produce(first, "table", [("gone", None)])
+        for _ in range(2):
+            assert b"gone" in keys_after_a_cleaning()
+        third.start()
+        wait_until(lambda: b"gone" not in keys_after_a_cleaning(), what="removed")

@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
+from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
+from flowlog.errors import FlowlogError
 from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
@@ -129,6 +131,12 @@ def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> No
             flowlog(second, "cluster", "quorum", "add", "3", "--apply")
             assert voters(third) == {1, 2, 3}
             flowlog(first, "cluster", "reassign", "--copies", "3", "--apply")
+            flowlog(second, "topics", "create", "later")
+            with closing(Consumer({"bootstrap.servers": first.bootstrap, "group.id": "g"})) as one:
+                one.committed([TopicPartition("t", 0)], timeout=60)
+            with closing(ClusterAdmin(ClientSettings(bootstrap=first.bootstrap))) as admin:
+                factors = {one.topic: len(one.replicas) for one in admin.describe().partitions}
+            assert factors == {"t": 3, "later": 3, "__consumer_offsets": 3}
             producer.wait_for_more()
 
             first.kill()
@@ -193,3 +201,31 @@ def test_a_voter_with_an_empty_disk_gets_its_vote_anew(flowlog_cluster: ClusterP
     wait_until(lambda: "isNew" not in state.read_text(), what="told by both others, and a voter")
     first.kill()
     flowlog(third, "topics", "create", "t")
+
+
+def test_a_changed_quorum_starts_when_all_addresses_are_new(
+    flowlog_cluster: ClusterProcess,
+) -> None:
+    first, second, third = flowlog_cluster.brokers.values()
+    third.kill()
+    flowlog(first, "cluster", "quorum", "remove", "3", "--apply")
+    first.port, second.port, third.port = free_ports(3)
+    flowlog_cluster.kill()
+    for broker in (first, second, third):
+        broker.properties[VOTERS] = f"1@{first.bootstrap},2@{second.bootstrap}"
+    flowlog_cluster.start()
+    flowlog(third, "topics", "create", "t")
+
+
+def test_an_empty_folder_is_refused_for_the_only_replica_of_a_partition(
+    flowlog_cluster: ClusterProcess,
+) -> None:
+    third = flowlog_cluster.brokers[3]
+    flowlog(third, "topics", "create", "t", "-p", "3", "-r", "1")
+    third.stop()
+    shutil.rmtree(third.data_dir)
+    for _ in range(2):
+        with pytest.raises(FlowlogError, match="had the only replica of 1 partition"):
+            third.start()
+    third.properties[START_ANEW] = "true"
+    third.start()

@@ -16,6 +16,7 @@ from uuid import UUID, uuid4
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import find_key
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.controller.controller import Controller
@@ -314,15 +315,24 @@ def new_partition(
 class TopicAdmin:
     """Creates, grows and deletes topics; returns when every partition has a leader."""
 
-    def __init__(self, controller: Controller, defaults: TopicDefaults) -> None:
+    def __init__(self, controller: Controller, config: BrokerConfig) -> None:
         self._controller = controller
-        self._defaults = defaults
+        self._config = config
+
+    @property
+    def config(self) -> BrokerConfig:
+        """The broker settings from which new topics get their defaults."""
+        return self._config
 
     async def create(
         self, new_topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[CreatedTopic | KafkaError]:
         """Return one outcome per topic, in order."""
         outcomes: list[CreatedTopic | KafkaError] = []
+        defaults = TopicDefaults(
+            partition_count=self.config.integer("num.partitions"),
+            replication_factor=self.config.integer("default.replication.factor"),
+        )
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
             records: list[MetadataRecord] = []
@@ -337,7 +347,7 @@ class TopicAdmin:
                         )
                     if other := taken.get(metric_name(new_topic.name)):
                         raise _collision(new_topic.name, other)
-                    made = decide_topic(image, new_topic, self._defaults, uuid4())
+                    made = decide_topic(image, new_topic, defaults, uuid4())
                 except KafkaError as error:
                     outcomes.append(error)
                 else:

@@ -8,13 +8,15 @@ from typing import Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.admin.topics import CreatedTopic, NewTopic, TopicAdmin, TopicDefaults
+from flowlog.broker.admin.topics import CreatedTopic, NewTopic, TopicAdmin
+from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.producer_ids import ProducerIds
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
 from .cluster import Cluster
+from .joining import for_voters
 
 CREATE_TOPICS, VERSION = 19, 7
 TIMEOUT_MS: Final = 30_000
@@ -24,9 +26,14 @@ SEEN_S: Final = 5.0
 class ClusterTopics(TopicAdmin):
     """Creates topics through the active controller; client requests are forwarded earlier."""
 
-    def __init__(self, cluster: Cluster, defaults: TopicDefaults) -> None:
-        super().__init__(cluster.controller, defaults)
+    def __init__(self, cluster: Cluster, config: BrokerConfig) -> None:
+        super().__init__(cluster.controller, config)
         self._cluster = cluster
+
+    @property
+    def config(self) -> BrokerConfig:
+        """The quorum may have grown since this broker started."""
+        return for_voters(self._config, len(self._cluster.quorum.addresses))
 
     async def create(
         self, new_topics: Sequence[NewTopic], *, validate_only: bool = False

@@ -66,10 +66,15 @@ async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> Broker
         return config
     cluster_id = config.text(CLUSTER_ID) or found.get(CLUSTER_ID) or identity.get(CLUSTER_ID)
     found[CLUSTER_ID] = cluster_id or id_of_voters(found[VOTERS])
+    # The settings may name one voter that others have since joined.
     voter_count = max(text.count(",") + 1 for text in (found[VOTERS], identity.get(VOTERS, "")))
-    if voter_count >= 3:  # The settings may name one voter that others have since joined.
-        found |= {name: text for name, text in REPLICATED.items() if not config.is_given(name)}
-    return replace(config, properties={**config.properties, **found})
+    return for_voters(replace(config, properties={**config.properties, **found}), voter_count)
+
+
+def for_voters(config: BrokerConfig, voter_count: int) -> BrokerConfig:
+    """The settings with the defaults for a quorum of this size."""
+    defaults = REPLICATED if voter_count >= 3 else {}
+    return replace(config, properties={**defaults, **config.properties})
 
 
 def id_of_voters(voters: str) -> str:

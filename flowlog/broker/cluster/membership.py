@@ -125,6 +125,11 @@ class Membership:
         response = await self._controller.call(
             REGISTRATION, REGISTRATION_VERSION, request, timeout_s=TIMEOUT_S
         )
+        if response.error_code == ErrorCode.duplicate_broker_registration:
+            raise KafkaError(
+                ErrorCode.duplicate_broker_registration,
+                "another running broker has this id: stop it, or choose another --node-id",
+            )
         if response.error_code:
             raise KafkaError(ErrorCode(response.error_code))
         self.epoch = response.broker_epoch

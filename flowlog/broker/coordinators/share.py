@@ -49,7 +49,7 @@ def share_state_coordinator(
         clock,
         open_share_state_log(partitions, clock),
         partition_exists=partition_exists(image),
-        ensure_topic=ensure_share_state_topic(config, image, topics),
+        ensure_topic=ensure_share_state_topic(image, topics),
         delete_before=delete_share_state_before(partitions),
         partition_count=partial(image.partition_count, SHARE_STATE_TOPIC),
     )
@@ -104,7 +104,7 @@ def share_state_config(config: BrokerConfig) -> ShareStateConfig:
 
 
 def ensure_share_state_topic(
-    config: BrokerConfig, image: MetadataImage, topics: TopicAdmin
+    image: MetadataImage, topics: TopicAdmin
 ) -> Callable[[], Awaitable[None]]:
     """Return a function that creates the topic if it is missing.
 
@@ -115,7 +115,7 @@ def ensure_share_state_topic(
     async def ensure() -> None:
         if image.topic(SHARE_STATE_TOPIC) is not None:
             return
-        (outcome,) = await topics.create([SHARE_STATES.as_new(config)])
+        (outcome,) = await topics.create([SHARE_STATES.as_new(topics.config)])
         if isinstance(outcome, KafkaError) and image.topic(SHARE_STATE_TOPIC) is None:
             logger.info("%s cannot be created: %s", SHARE_STATE_TOPIC, outcome, extra=RARELY)
             raise KafkaError(ErrorCode.coordinator_not_available, outcome.message) from outcome

@@ -66,7 +66,7 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
         return _response(keys, errors, request.key_type, context)
     topic = TOPICS[request.key_type]
     if context.services.metadata.topic(topic.name) is None:
-        new = topic.as_new(context.services.config)
+        new = topic.as_new(context.services.topics.config)
         return _create_then_answer(keys, errors, request.key_type, context, new)
     return _response(keys, errors, request.key_type, context)
 

@@ -116,6 +116,7 @@ class LogCleaner:
             now_ms=expiry_ms,  # Decides which tombstones have expired.
             map_bytes=self._map_bytes,
             bytes_per_second=self._bytes_per_second,
+            keeps_expired=not self._node.partitions.are_all_in_sync(log),
         )
         before_bytes = after_bytes = 0
         cleaned_to = log.cleaned_to

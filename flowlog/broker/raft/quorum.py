@@ -43,6 +43,7 @@ from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
+from flowlog.logs import RARELY
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
@@ -77,6 +78,7 @@ RETRY_S: Final = 0.05
 LISTENER: Final = "CONTROLLER"
 """Apache Kafka's brokers look for the voters' listener by this name."""
 EVERYTHING: Final = 2**63 - 1
+SLOW_START_MS: Final = 10_000
 FORGOTTEN_MS: Final = 300_000
 """An observer that has not fetched for this long is considered gone."""
 
@@ -302,6 +304,20 @@ class Quorum:
         with anyio.move_on_after(timeout_s):
             await self._changed.wait()
 
+    async def wait_caught_up(self) -> None:
+        """Wait for `has_caught_up`, and say what may be wrong if that takes long."""
+        logger.info("waiting for a majority of the nodes %s", sorted(self.addresses))
+        warn_ms = self._now_ms() + SLOW_START_MS
+        while not self.has_caught_up:
+            await self.wait_changed(1)
+            if self._now_ms() > warn_ms:
+                logger.warning(
+                    "still waiting for the voters %s. Start them; if they have new addresses, pass"
+                    " those to every node with --voters",
+                    _voters_text(self.addresses),
+                    extra=RARELY,
+                )
+
     def _note_change(self) -> None:
         """Wake waiters only on a real change, or two parked fetches wake each other forever."""
         machine = self.machine
@@ -371,7 +387,8 @@ class Quorum:
         outbox, machine.outbox = machine.outbox, []
         if self._tasks is not None and self.is_running:
             for node_id, message in outbox:
-                self._tasks.start_soon(self._send, node_id, message)
+                for address in self._addresses_of(node_id):
+                    self._tasks.start_soon(self._send, node_id, address, message)
         self._note_change()
 
     def _write_leader_change(self) -> None:
@@ -413,10 +430,14 @@ class Quorum:
                 del self._calls[call]
         raise PeerError(f"{peer.address} is not the leader any more")
 
-    async def _send(self, node_id: int, message: Message) -> None:
-        address = self.addresses.get(node_id)
-        if address is None or node_id == self.node_id:  # Our own id, with a lost directory.
-            return
+    def _addresses_of(self, node_id: int) -> list[Address]:
+        """Where another voter may be. If a majority has moved, only the settings know where to."""
+        if node_id == self.node_id:  # Our own id, with a lost directory.
+            return []
+        known = dict.fromkeys((self.addresses.get(node_id), self._fixed.get(node_id)))
+        return [address for address in known if address and address != self.own_address]
+
+    async def _send(self, node_id: int, address: Address, message: Message) -> None:
         try:
             answer = await self._call(self._peers.at(address), node_id, message)
         except PeerError as error:
@@ -621,9 +642,7 @@ class Quorum:
         if self.voters:
             addresses = self.addresses
             logger.info("the metadata quorum's voters are %s", sorted(addresses))
-            self._remember_voters(
-                ",".join(f"{node}@{at}" for node, at in sorted(addresses.items()))
-            )
+            self._remember_voters(_voters_text(addresses))
         self._settle()
 
     async def write_voters(self, voters: Sequence[Voter]) -> None:
@@ -784,6 +803,10 @@ def _snapshot_request(quorum: Quorum, snapshot_id: SnapshotId, epoch: int, posit
         max_bytes=FETCH_BYTES,
         topics=(m.TopicSnapshot(name=TOPIC, partitions=(partition,)),),
     )
+
+
+def _voters_text(addresses: Mapping[int, Address]) -> str:
+    return ",".join(f"{node}@{at}" for node, at in sorted(addresses.items()))
 
 
 def _wall(monotonic_ms: float, ahead_ms: float) -> int:

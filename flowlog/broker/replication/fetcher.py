@@ -259,6 +259,8 @@ class ReplicaFetcher:
         if row.records:
             if throttle := self._throttle_of(followed):
                 throttle.record(len(row.records))
+            if log.log_start_offset == log.log_end_offset > 0:
+                followed.align_with(row.records)
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
         high_watermark = min(row.high_watermark, log.log_end_offset)
         if high_watermark > followed.high_watermark:
@@ -278,9 +280,7 @@ class ReplicaFetcher:
             return
         earliest = await self._list_offset(peer, followed, EARLIEST)
         logger.info("%s is reset to its leader's log start offset %d", log.name, earliest)
-        log.truncate_fully_and_start_at(earliest)
-        followed.high_watermark = earliest
-        followed.close_reader()
+        followed.restart_at(earliest)
 
     async def _list_offset(self, peer: Peer, followed: Followed, timestamp: int) -> int:
         m = messages.list_offsets.request

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 from uuid import UUID
@@ -34,6 +35,7 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
+from flowlog.records.batch import Buffer, CorruptBatchError, iter_batches
 
 from .partition import Partition
 from .replicas import Replicas
@@ -117,6 +119,18 @@ class Followed:
         self.high_watermark = min(self.high_watermark, self.log.log_end_offset)
         self.close_reader()
 
+    def restart_at(self, offset: int) -> None:
+        """Discard all records, and continue at this offset."""
+        self.high_watermark = self.log.truncate_fully_and_start_at(offset)
+        self.close_reader()
+
+    def align_with(self, records: Buffer) -> None:
+        """Move an empty log back to the first batch: DeleteRecords may have ended inside it."""
+        with suppress(CorruptBatchError):  # The append reports it.
+            first = next(iter_batches(records), None)
+            if first and first.base_offset < self.log.log_end_offset <= first.last_offset:
+                self.restart_at(first.base_offset)
+
     def close_reader(self) -> None:
         """Wake waiting consumers, so that they find another replica or a new reader."""
         if self.reader is not None:
@@ -188,6 +202,12 @@ class Partitions:
         """The logs of followers, and of leaders that have followers."""
         led = (one.log for one in self if one.replicas is not None)
         return [*led, *(one.log for one in self.followed.values())]
+
+    def are_all_in_sync(self, log: PartitionLog) -> bool:
+        """Whether every replica of the log's partition is in the ISR."""
+        topic = self._image.topics_by_id.get(log.topic_id)
+        image = None if topic is None else topic.partitions[log.partition]
+        return image is not None and len(image.isr) == len(image.replicas)
 
     def of_topic(self, topic: str) -> Mapping[int, Partition]:
         """The topic's partitions on this broker, by index."""
@@ -324,16 +344,12 @@ class Partitions:
 
     def _recreate_replica(self, key: tuple[UUID, int]) -> None:
         """Set aside a damaged replica, so that it is recreated from other brokers."""
-        aside = "nothing"
+        name = self.name(*key)
+        logger.error("storage.damage: the replica of %s is recreated from other brokers", name)
         if self.directories.has(*key):
             aside = self.directories.set_aside(*key)
+            logger.warning("%s is kept, and can be deleted once the replica is in sync", aside)
         self.directories.delete(*key)
-        logger.error(
-            "storage.damage: the replica of %s is damaged and is recreated from other brokers; %s is kept, "
-            "and can be deleted once the replica is in sync",
-            self.name(*key),
-            aside,
-        )
 
     def _has_other_replicas(self, image: PartitionImage) -> bool:
         """Whether another broker has every committed record, and so leads or could lead."""

@@ -268,6 +268,11 @@ class PartitionLog:
                     return self._duplicate(duplicate)
         if config.takes_append_time:
             batch = rewriting.with_append_time(batch, now_ms)
+        if batch.size_bytes > config.segment_bytes:  # Followers take it: the limit may be new.
+            raise KafkaError(
+                ErrorCode.record_list_too_large,
+                f"the batch has {batch.size_bytes} bytes, segment.bytes is {config.segment_bytes}",
+            )
         if self._free_space is not None and origin is CLIENT:
             try:
                 self._free_space.take(batch.size_bytes, now_ms)
@@ -418,11 +423,6 @@ class PartitionLog:
         config = self.config
         size_bytes = batch.size_bytes
         segment = self.segments.active
-        if size_bytes > config.segment_bytes:
-            raise KafkaError(
-                ErrorCode.record_list_too_large,
-                f"the batch has {size_bytes} bytes, segment.bytes is {config.segment_bytes}",
-            )
         file = segment.log.descriptor
         if file is not None and file.size_bytes() < segment.size_bytes:
             self.stop_writes_if_replaced()  # A write would hide the loss behind a hole of zeros.

@@ -16,6 +16,7 @@ from flowlog.broker.admin.topics import (
     decide_more_partitions,
     decide_topic,
 )
+from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.records import (
     BrokerEndpoint,
@@ -180,5 +181,5 @@ def test_names_that_metrics_cannot_tell_apart_are_refused() -> None:
 async def test_a_former_controller_refuses_each_topic() -> None:
     controller, error = AsyncMock(), KafkaError(ErrorCode.not_controller)
     controller.change_for_client.side_effect = error
-    admin = TopicAdmin(controller, DEFAULTS)
+    admin = TopicAdmin(controller, BrokerConfig({"num.partitions": str(DEFAULTS.partition_count)}))
     assert await admin.create([NewTopic("a"), NewTopic("b")]) == [error, error]

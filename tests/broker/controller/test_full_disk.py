@@ -18,7 +18,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.broker.admin.topics import NewTopic, TopicAdmin, TopicDefaults
+from flowlog.broker.admin.topics import NewTopic, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.metadata_log import UnknownOutcomeError
@@ -71,7 +71,7 @@ class World:
     async def start(self, port: int = 9092, *, registers: bool = True) -> None:
         self.node = await Node.open(CONFIG, SystemClock(), files=self.files)
         self.node.controller.add_listener(self.node.partitions.on_metadata)
-        self.admin = TopicAdmin(self.node.controller, TopicDefaults(1, 1))
+        self.admin = TopicAdmin(self.node.controller, self.node.config)
         if not registers:
             return
         try:

@@ -454,3 +454,25 @@ async def test_a_throttled_replica_asks_for_what_is_left_and_counts_what_it_gets
     assert [one.args for one in throttle.record.mock_calls] == [
         (len(records(0, 1)),)
     ] * is_throttled
+
+
+async def test_a_new_replica_copies_a_log_that_starts_inside_a_batch(
+    partitions: Partitions,
+) -> None:
+    fetched = {"records": records(5, 10), "high_watermark": 15, "log_start_offset": 8}
+    leader = ScriptedLeader([{0: {"error_code": ErrorCode.offset_out_of_range}}, {0: fetched}])
+    leader.offsets = {EARLIEST: 8, LATEST: 15}
+    await copy_until_done(partitions, leader)
+    log = partitions.followed[CLICKS, 0].log
+    assert (log.log_start_offset, log.log_end_offset) == (8, 15)
+
+
+async def test_a_replica_copies_batches_from_before_segment_bytes_was_lowered(
+    partitions: Partitions,
+) -> None:
+    log = partitions.followed[CLICKS, 0].log
+    log.config = LogConfig(segment_bytes=100)
+    await copy_until_done(
+        partitions, ScriptedLeader([{0: {"records": records(0, 50) + records(50, 50)}}])
+    )
+    assert log.log_end_offset == 100

@@ -95,7 +95,12 @@ class BatchCleaner:
         if not batch.has_delete_horizon:
             records = plain_records(batch, self._job.max_decompressed_bytes)
             return self._rewritten(batch, records, list(walk_records(records)), gets_horizon=True)
-        return batch.encoded if batch.base_timestamp_ms > self._job.now_ms else None
+        return None if self._has_expired(batch) else batch.encoded
+
+    def _has_expired(self, batch: RecordBatchView) -> bool:
+        """Whether the batch's marker or tombstones may be removed."""
+        is_due = batch.has_delete_horizon and batch.base_timestamp_ms <= self._job.now_ms
+        return is_due and not self._job.keeps_expired
 
     def _clean_data(
         self, batch: RecordBatchView, survivors: Sequence[int] | None = None
@@ -106,9 +111,7 @@ class BatchCleaner:
             found = walk_chosen(records, [code >> 1 for code in survivors])
         else:
             found = walk_records(records)
-        keeps_tombstones = (
-            not batch.has_delete_horizon or batch.base_timestamp_ms > self._job.now_ms
-        )
+        keeps_tombstones = not self._has_expired(batch)
         base_offset = batch.base_offset
         kept = [
             record

@@ -30,6 +30,8 @@ class CleaningJob(msgspec.Struct, frozen=True):
         markers_only: producer id and epoch of active producers whose epoch is known
             from markers alone.
         bytes_per_second: of reading and writing together; 0 is unlimited.
+        keeps_expired: keep tombstones and markers beyond their delete horizon. A replica that is
+            out of sync needs them, or it would serve deleted keys and aborted records.
     """
 
     directory: str
@@ -47,6 +49,7 @@ class CleaningJob(msgspec.Struct, frozen=True):
     last_offsets: frozenset[int] = frozenset()
     markers_only: frozenset[tuple[int, int]] = frozenset()
     bytes_per_second: int = 0
+    keeps_expired: bool = False
 
     @property
     def keys_max(self) -> int:

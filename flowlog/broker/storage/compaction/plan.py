@@ -62,7 +62,13 @@ def is_due(dirty: DirtyRange, config: LogConfig) -> bool:
 
 
 def plan_cleaning(
-    log: PartitionLog, dirty: DirtyRange, *, now_ms: int, map_bytes: int, bytes_per_second: int
+    log: PartitionLog,
+    dirty: DirtyRange,
+    *,
+    now_ms: int,
+    map_bytes: int,
+    bytes_per_second: int,
+    keeps_expired: bool = False,
 ) -> CleaningJob:
     """Build the cleaner's job. The log must be flushed to the end of the dirty range and the
     recovery point checkpointed: recovery treats a gap above that point as data loss.
@@ -98,6 +104,7 @@ def plan_cleaning(
             (entry.producer_id, entry.epoch) for entry in log.producers if entry.last_offset < 0
         ),
         bytes_per_second=bytes_per_second,
+        keeps_expired=keeps_expired,
     )
 
 
