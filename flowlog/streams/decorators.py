@@ -330,6 +330,11 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
             hint="leave out window=, or fold the changes: begin with @app.stream(table)",
         )
     key_serde = parent.key_serde or STR
+    if options.window is not None and key_serde.name.startswith("windowed"):
+        raise ConfigError(
+            f"{name}: the keys of {parent.name} include their windows, so none would be combined",
+            hint="put a step before it that returns fl.rec(value, key=ctx.key.key)",
+        )
     node = FoldNode(
         name=name,
         key_serde=_window_key_serde(key_serde, options.window),

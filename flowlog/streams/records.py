@@ -16,6 +16,10 @@ Headers = Sequence[tuple[str, bytes | None]]
 class Unset:
     """The type of the "not given" sentinel; None is a valid value."""
 
+    def __reduce__(self) -> str:
+        """Stay a singleton in an app that is pickled."""
+        return "UNSET"
+
 
 UNSET: Final = Unset()
 _KEEP: Final[Any] = UNSET

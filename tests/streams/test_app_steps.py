@@ -11,7 +11,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import ProcessingError, TopologyError
+from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 
 
 def values(records: list[Any]) -> list[Any]:
@@ -331,3 +331,43 @@ def test_ctx_send_takes_the_name_of_a_declared_topic() -> None:
         assert [record.value for record in t.read(north)] == [5]
         with pytest.raises(ProcessingError, match="is not declared"):
             t.send(names, "south")
+
+
+def test_a_delete_is_copied_and_steps_warn_that_they_skip_it(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = fl.App("app")
+    rows, copy = app.topic("rows", value=int), app.topic("copy", value=int)
+    rows.to(copy)
+    rows.count(name="counts")
+    with app.test() as t:
+        t.send(rows, None, key="a")
+        assert [(record.key, record.value) for record in t.read(copy)] == [("a", None)]
+    assert "records of rows that have no value" in caplog.text
+
+
+@dataclass(frozen=True)
+class Payment:
+    details: dict[str, Any]
+
+
+class Refund(Payment): ...
+
+
+@pytest.mark.parametrize(("value", "earlier_count"), [(Payment({"ids": {1}}), 0), (Refund({}), 30)])
+def test_a_value_that_a_repartition_topic_would_change_is_refused(
+    value: Payment, earlier_count: int
+) -> None:
+    app = fl.App("app")
+    flags = app.topic("flags", value=int)
+
+    @app.stream(flags)
+    def payments(flag: int) -> Payment:
+        return value if flag else Payment({})
+
+    payments.repartition(name="again").count(name="counts")
+    with app.test() as t:
+        for _ in range(earlier_count):
+            t.send(flags, 0, key="a")
+        with pytest.raises(StateError, match="would be read back as"):
+            t.send(flags, 1, key="a")

@@ -153,3 +153,23 @@ def test_a_handler_that_does_not_fit_is_refused(name: str, handler: Any, said: s
 def test_a_step_without_state_has_no_timers() -> None:
     with pytest.raises(FlowlogError, match="has no state"):
         fl.App("shop").stream("numbers")(takes_value).on_timer("due")(other_result)
+
+
+def test_a_record_that_is_older_than_a_fired_timer_is_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = fl.App("app")
+    beats = app.topic("beats", value=int)
+
+    @app.stream(beats)
+    def watch(beat: int, ctx: fl.Ctx, last: fl.State[int]) -> None:
+        ctx.timer("silent", after=30)
+
+    @watch.on_timer("silent")
+    def silent(last: fl.State[int]) -> None: ...
+
+    with app.test() as t:
+        for timestamp in (1, 40, 20):
+            assert not caplog.text
+            t.send(beats, 1, key="a", timestamp=timestamp)
+    assert "after a later timer" in caplog.text

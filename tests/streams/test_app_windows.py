@@ -414,3 +414,10 @@ def test_a_record_that_misses_some_of_its_windows_is_reported(
         assert not caplog.messages
         t.send(lines, "late", key="k", timestamp=109)
     assert "missing from some of their windows so far: 1" in caplog.text
+
+
+def test_a_window_over_windowed_keys_is_refused() -> None:
+    app = fl.App("app")
+    minutes = app.topic("in", value=int).count(name="minutes", window=fl.tumbling("1m"))
+    with pytest.raises(ConfigError, match="include their windows"):
+        app.table(minutes, name="hours", window=fl.tumbling("1h"), agg=fl.agg(n=fl.count()))

@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from .rows import Row
 from .schedule import Schedule
 from .stateful_step import Record
+
+FIRED_KEYS_MAX: Final = 10_000
 
 Call = Callable[..., Sequence[Any]]
 
@@ -31,6 +34,9 @@ class Timers:
         self._schedule = schedule
         self._names = names
         self._now_ms = stream_time_ms
+        self.on_late: Callable[[Sequence[Row]], None] = lambda _: None
+        """Told of records that are older than a timer that has fired for their key."""
+        self._fired_ms: dict[bytes, int] = {}
         self._firing_ms = -1
         self._requests: list[tuple[bytes, int | None, int]] = []
 
@@ -77,6 +83,8 @@ class Timers:
                 # Stream time lags after rekeying: the record must not replace a timer that is due.
                 own = [_stored_key(name, key) for name in self._names]
                 yield from self._fire(partial(self._schedule.pop_due_of, own), timestamp_ms)
+            if key in self._fired_ms and timestamp_ms < (fired_ms := self._fired_ms[key]):
+                self.on_late([(key, None, timestamp_ms, None, fired_ms)])
             yield record
             yield from self._fire(pop_due, now_ms)
         yield from self._fire(pop_due, stream_time_ms)
@@ -91,7 +99,9 @@ class Timers:
                 at_ms += (now_ms - at_ms) // every_ms * every_ms
                 self._schedule.put(stored_key, at_ms + every_ms, note)
             name, _, key = stored_key.partition(b"\0")
-            self._firing_ms = at_ms
+            if len(self._fired_ms) >= FIRED_KEYS_MAX:
+                self._fired_ms.clear()
+            self._firing_ms = self._fired_ms[key] = at_ms
             # Downstream steps have not seen time jump yet, so the results are not late.
             yield key, Fired(name.decode()), at_ms, None, max(at_ms, self._now_ms), None
         self._firing_ms = -1

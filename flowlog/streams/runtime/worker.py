@@ -385,6 +385,8 @@ class Worker:
             task = self._task_of(part)
             if task is not None:
                 task.note_end(part[0], end_offset)
+                if self._guard.will_admit_more(part):
+                    task.inputs.note_more(part[0])
                 self._maybe_pause(part, self._guard.held_count(part))
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:

@@ -1,15 +1,49 @@
-"""Finds the parts of a state that JSON does not bring back, such as a date in a bare `dict`.
+"""Finds the parts of a value that JSON does not bring back, such as a date in a bare `dict`.
 
-States stay in memory between records, so such a loss would show only after a restart.
+Such a loss would show only after a restart, or behind a repartition topic.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import is_dataclass
-from typing import Any
+from dataclasses import is_dataclass, replace
+from typing import Any, Final
 
 import msgspec
+
+from flowlog.streams.errors import StateError
+
+from .serde import Serde
+
+CHECKED_BYTES_MAX: Final = 10_000
+
+
+def with_round_trips(serde: Serde[Any], what: str, step: str) -> Serde[Any]:
+    """A serde that reads a sample of what it writes back, and raises StateError on a change.
+
+    The sample has the first values, and the first of each class. `what`: "state" or "value".
+    """
+    if not serde.name.startswith("json:"):
+        return serde
+    encode, classes, count = serde.encode, set[type](), 0
+
+    def encode_and_check(value: Any) -> bytes:
+        nonlocal count
+        count += 1
+        encoded = encode(value)
+        is_sampled = count <= 20 or count % 500 == 0 or type(value) not in classes
+        if is_sampled and len(encoded) <= CHECKED_BYTES_MAX:
+            for loss in losses(value, serde.decode(encoded), what):
+                raise StateError(
+                    f"a {what} of {step} cannot be stored: {loss}",
+                    code=f"{what.upper()}_INVALID",
+                    hint="use a dataclass with a typed field for every value, and no subclass of it;"
+                    " JSON has no inf or nan",
+                )
+            classes.add(type(value))
+        return encoded
+
+    return replace(serde, encode=encode_and_check)
 
 
 def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
@@ -19,11 +53,18 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
         if isinstance(after, str | int | float | list | set | None) and before != after:
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
+    if not isinstance(before, dict | list | tuple) and _class_of(before) != _class_of(after):
+        yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
     for name, part in old.items():
         if name in new:
             yield from losses(part, new[name], f"{path}[{name!r}]")
         elif not (is_dataclass(before) and hasattr(type(before), name)):  # a cached property
             yield f"{path}[{name!r}] would not be read back"
+
+
+def _class_of(value: Any) -> str:
+    """By name, because a notebook may have defined the class again."""
+    return type(value).__name__
 
 
 def _parts(value: Any) -> dict[Any, Any] | None:

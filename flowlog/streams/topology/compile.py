@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
+from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.windows.kinds import SessionWindow
 
@@ -265,7 +266,9 @@ def _repartition(app: str, node: Node) -> Topic[Any, Any]:
             hint="annotate the result of the step before, and pass key= for the key",
         )
     return Topic(
-        repartition_topic(app, node.name), key_serde=node.key_serde, value_serde=node.value_serde
+        repartition_topic(app, node.name),
+        key_serde=node.key_serde,
+        value_serde=with_round_trips(node.value_serde, "value", node.name),
     )
 
 

@@ -117,7 +117,7 @@ class Fuser(CodeWriter):
             self._versions(source, cursor)
         else:
             self._open("if raw is None:")
-            self._line("dropped(message)")
+            self._tombstone(source)
             self._line("continue")
             self._close()
             if topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
@@ -232,6 +232,15 @@ class Fuser(CodeWriter):
             case _:
                 raise AssertionError(f"{child} is not a step after another")
         self._step = before
+
+    def _tombstone(self, node: Node) -> None:
+        """A record without a value goes to the topics that copy the stream. No function gets it."""
+        for child in node.children:
+            if isinstance(child, SinkNode):
+                row = "key, None, message.timestamp()[1], message.headers(), message"
+                self._line(f"{self._append_to(child.topic)}(({row}))")
+        if not all(isinstance(child, SinkNode) for child in node.children):
+            self._line("dropped(message)")
 
     def _filter(self, node: FilterNode, cursor: Cursor) -> None:
         outside = self._indent

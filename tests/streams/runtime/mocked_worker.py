@@ -76,6 +76,7 @@ class MockedWorker:
             admit=lambda polled, _: polled,
             held_count=lambda _: 0,
             query_refusal_reason=lambda: None,
+            will_admit_more=lambda _: False,
             drain_request=0,
         )
         mocks.reader.configure_mock(

@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.runtime.shipping import pack_app
+from flowlog.streams.runtime.shipping import pack_app, unpack_app
 
 PROGRAM = """
 import enum, sys
@@ -87,3 +87,9 @@ def test_what_cannot_be_sent_is_refused_with_a_way_out() -> None:
     with pytest.raises(ConfigError, match="locked cannot be sent to other processes") as told:
         pack_app(app)
     assert "inside the functions" in told.value.hint
+
+
+def test_an_app_with_an_unannotated_function_compiles_in_the_worker() -> None:
+    app = fl.App("app")
+    app.topic("in", value=str).map(lambda text: len(text)).to(app.topic("out", value=int))
+    unpack_app(pack_app(app)).topology()

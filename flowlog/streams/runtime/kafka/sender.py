@@ -12,7 +12,9 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
+from threading import Thread
 from typing import Any, Final
 from uuid import uuid4
 
@@ -112,6 +114,7 @@ TRANSACTION_LINGER_MS: Final = 500
 librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
 _ANY_PARTITION: Final = -1
 _CALL_S: Final = 5.0
+STUCK_S: Final = 2 * _CALL_S
 START_WAIT_S: Final = 30.0
 """How long a producer waits, per attempt, for the cluster to be ready for transactions."""
 _RETRY_PAUSE_S: Final = 0.1
@@ -454,15 +457,34 @@ class TransactionalSender(KafkaSender):
         self._begin()
         if not self._flush(give_up):
             return False
-        producer, member = self._producer, reader.membership
-        if offsets and not self._call(
-            lambda: producer.send_offsets_to_transaction(list(offsets), member, _CALL_S), give_up
-        ):
+        if offsets and not self._call(lambda: self._send_offsets(offsets, reader), give_up):
             return False
-        if not self._call(lambda: producer.commit_transaction(_CALL_S), give_up):
+        if not self._call(lambda: self._producer.commit_transaction(_CALL_S), give_up):
             return False
         self._is_open = False
         return True
+
+    def _send_offsets(self, offsets: Sequence[Any], reader: GroupReader) -> None:
+        """Add the offsets to the transaction, in a thread that can be abandoned.
+
+        librdkafka 2.16 ignores the timeout while it looks for the group's coordinator, and may stop
+        looking. The next producer aborts the transaction.
+        """
+        producer, outcome = self._producer, Future[None]()
+
+        def send() -> None:
+            try:
+                producer.send_offsets_to_transaction(list(offsets), reader.membership, _CALL_S)
+                outcome.set_result(None)
+            except Exception as error:
+                outcome.set_exception(error)
+
+        Thread(target=send, name="flowlog-offsets", daemon=True).start()
+        try:
+            outcome.result(STUCK_S)
+        except TimeoutError:
+            self._is_broken = True
+            raise CommitRefusedError("the group's coordinator does not respond") from None
 
     def roll_back(self) -> None:
         if self._is_open:

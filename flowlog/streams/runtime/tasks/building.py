@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -34,7 +33,7 @@ from flowlog.streams.operators.window_table import WindowTable
 from flowlog.streams.operators.windowed import CACHE_ENTRIES
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.copying import copy_value
-from flowlog.streams.serdes.round_trip import losses
+from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.store import Store
@@ -60,9 +59,8 @@ from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
 
 from .async_steps import AsyncRunner
-from .failures import LateWarning, log
+from .failures import AFTER_TIMER, PARTLY_LATE, LateWarning, log
 from .stages import (
-    CHECKED_BYTES_MAX,
     AsyncStage,
     Continue,
     ExpiringStage,
@@ -158,6 +156,7 @@ def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> Ta
     if node.schedule is not None:
         schedule = task.schedules[node.schedule]
         timers = Timers(schedule, node.timers, stream_time_ms=now_ms)
+        timers.on_late = LateWarning(node.name, task.partition, AFTER_TIMER)
         context.set_timer = timers.set
         handlers = {
             name: _with_injected(node, one, context, state) for name, one in node.timers.items()
@@ -207,7 +206,7 @@ def _stream_join(task: Task, node: StreamJoinNode, then: Continue, now_ms: int) 
 
 
 def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
-    left, right = node.side_serdes
+    left, right = (with_round_trips(serde, "value", node.name) for serde in node.side_serdes)
     if isinstance(node, AsOfJoinNode):
         return AsOfJoin(
             task.stores[node.name],
@@ -239,7 +238,7 @@ def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
     left, right = node.tables
     join = TableJoin(
         task.stores[node.name],
-        node.state_serde,
+        with_round_trips(node.state_serde, "value", node.name),
         node.function,
         task.reader_of(left),
         task.reader_of(right),
@@ -261,7 +260,7 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
     subscriptions = Subscriptions(
         task.stores[node.name],
         node.row_serde,
-        node.joined_serde,
+        with_round_trips(node.joined_serde, "value", node.name),
         node.function,
         task.reader_of(node.table),
         how="inner" if node.is_inner else "left",
@@ -296,27 +295,8 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
         return node.state_serde.encode(state)
 
     encode = encode_dict if node.state_serde.type is dict else node.state_serde.encode
-    if node.state_serde.name.startswith("json:") and not node.state_serde.is_immutable:
-        encode = _with_round_trips(node, encode)
-    return replace(node.state_serde, encode=encode, decode=decode_stored)
-
-
-def _with_round_trips(node: StoreNode, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """Also decode the first states and a sample of the rest, and raise if one comes back changed."""
-    numbers = itertools.count()
-
-    def encode_and_check(state: Any) -> bytes:
-        encoded, number = encode(state), next(numbers)
-        if (number < 20 or number % 500 == 0) and len(encoded) <= CHECKED_BYTES_MAX:
-            for loss in losses(state, node.state_serde.decode(encoded)):
-                raise StateError(
-                    f"a state of {node.name} cannot be stored: {loss}",
-                    code="STATE_INVALID",
-                    hint="use a dataclass with a typed field for every value; JSON has no inf or nan",
-                )
-        return encoded
-
-    return encode_and_check
+    checked = with_round_trips(replace(node.state_serde, encode=encode), "state", node.name)
+    return replace(checked, decode=decode_stored)
 
 
 def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:
@@ -361,7 +341,7 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
         cache_entries=task.cache_entries,
     )
     late = _late(task, node, node.input_value_serde)
-    partly_late = LateWarning(node.name, task.partition, is_partial=True)
+    partly_late = LateWarning(node.name, task.partition, PARTLY_LATE)
     return WindowStage(windows, then, late, partly_late=partly_late, now_ms=now_ms)
 
 

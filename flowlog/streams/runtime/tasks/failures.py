@@ -103,18 +103,21 @@ _LATE: Final = (
     "%s, partition %d: late records dropped so far: %d, the last one %.1f s behind stream time;"
     " allow more time (grace=), or keep them in a topic (late=)"
 )
-_PARTLY_LATE: Final = (
+AFTER_TIMER: Final = (
+    "%s, partition %d: records that came after a later timer of their key had fired: %d, the last"
+    " one %.1f s before that timer; the step's input is out of order or behind its task's time"
+)
+PARTLY_LATE: Final = (
     "%s, partition %d: late records missing from some of their windows so far: %d, the last one"
     " %.1f s behind stream time; allow more time (grace=)"
 )
 
 
 class LateWarning:
-    """Counts the late records that a step drops; warns of the first, and each time they double."""
+    """Counts a step's late records; warns of the first, and each time they double."""
 
-    def __init__(self, step: str, partition: int, *, is_partial: bool = False) -> None:
-        """`is_partial`: the records still count in their windows that are open."""
-        self._message = _PARTLY_LATE if is_partial else _LATE
+    def __init__(self, step: str, partition: int, message: str = _LATE) -> None:
+        self._message = message
         self._step = step
         self._partition = partition
         self._count = self._warned_count = 0

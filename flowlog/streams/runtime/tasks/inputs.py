@@ -169,6 +169,11 @@ class Inputs:
         if not found:
             found.is_loading = False
 
+    def note_more(self, topic: str) -> None:
+        """The topic has more messages after all; a table's initial load does not wait for them."""
+        found = self._by_name[topic]
+        found.is_at_end = found.is_at_end and found.is_loading
+
     def settle(self) -> None:
         """Called periodically: release messages that were already buffered at the last call.
 

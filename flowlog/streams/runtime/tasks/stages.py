@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -12,6 +12,7 @@ from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, Row
 from flowlog.streams.operators.timers import Timers
+from flowlog.streams.serdes.round_trip import CHECKED_BYTES_MAX
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
@@ -21,8 +22,6 @@ from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 from .async_steps import AsyncRunner, Concurrency, may_suspend, run_at_once
-
-CHECKED_BYTES_MAX: Final = 10_000
 
 Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""

@@ -143,6 +143,7 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._written_changelogs: set[str] = set()
         self._keyless_topics: set[str] = set()
+        self._tombstone_topics: set[str] = set()
         self._keyless_steps: set[str] = set()
         self._flushed: dict[str, Flushed] = {}
         self._is_dirty = False
@@ -604,8 +605,16 @@ class Task:
                 left += node.children
         return None
 
-    def _count_dropped(self, _message: Any) -> None:
+    def _count_dropped(self, message: Any) -> None:
+        """Count a record without a value, which steps skip."""
         self.dropped_count += 1
+        if (topic := message.topic()) not in self._tombstone_topics:
+            self._tombstone_topics.add(topic)
+            log.warning(
+                'steps skip the records of %s that have no value; app.table("%s") treats them as deletes',
+                topic,
+                topic,
+            )
 
     def _count_keyless(self, step: str) -> None:
         """Count a record that a rekeying step or a join drops because its key is None."""

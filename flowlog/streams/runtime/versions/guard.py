@@ -186,6 +186,13 @@ class VersionGuard:
                 del admitted.ends[part]  # A table would count as loaded while it is still empty.
         return admitted
 
+    def will_admit_more(self, part: TopicPart) -> bool:
+        """Whether held messages follow as soon as the live version has committed them.
+
+        A task's other inputs must wait for them, or they would be late.
+        """
+        return part in self._held and not self._role.drain_request
+
     def held_count(self, part: TopicPart) -> int:
         """The number of messages held for a partition."""
         return self._held.count(part)
@@ -294,7 +301,7 @@ class VersionGuard:
             log.info("version %d of %s is live", self._version, self._app)
             self._stop_following()
         if self._role.drain_request and not before.drain_request:
-            self._draining_since_s = time.monotonic()
+            self._draining_since_s = self._next_follow_s = time.monotonic()
             log.info("version %d of %s is finishing its in-flight work", self._version, self._app)
 
     def _maybe_resume(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import count
+from threading import Event
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import ANY, Mock, call
@@ -305,3 +306,17 @@ def test_a_pending_delivery_report_explains_why_rows_are_not_taken(
     client.poll.side_effect = lambda _: report(client, error("TOPIC_AUTHORIZATION_FAILED"))
     with pytest.raises(SendError):
         sender.send("out", [ROW])
+
+
+def test_a_producer_that_hangs_on_offsets_is_replaced(
+    client: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "STUCK_S", 0.01)
+    sender, released = transactional(), Event()
+    client.send_offsets_to_transaction.side_effect = lambda *_: released.wait(10)
+    with pytest.raises(CommitRefusedError):
+        commit(sender, client)
+    released.set()
+    sender.roll_back()
+    sender.send("out", [ROW])
+    assert (client.create.call_count, client.commit_transaction.call_count) == (2, 0)
