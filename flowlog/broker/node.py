@@ -30,8 +30,10 @@ from flowlog.broker.controller.image import (
     METADATA_VERSION,
     UNFENCE,
     MetadataImage,
+    ResourceType,
     newest_levels,
 )
+from flowlog.broker.controller.leadership import MIN_ISR
 from flowlog.broker.controller.metadata_log import (
     TOPIC,
     TOPIC_ID,
@@ -56,7 +58,7 @@ from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, reconcile_logs
-from flowlog.broker.storage.directory_files import START_ANEW
+from flowlog.broker.storage.directory_files import START_ANEW, VOTERS, read_identity
 from flowlog.broker.storage.directory_survey import (
     RESTORE,
     DirectoriesError,
@@ -172,7 +174,6 @@ class Node:
             raise ConfigError(f"{RESTORE} works only on a single broker", hint="remove it")
         directory = self.directory
         directory.settle_identity(directory.cluster_id)
-        directory.remember_voters(self.config.text("controller.quorum.voters") or "")
         snapshot_bytes = self.config.integer(SNAPSHOT_BYTES)
         kept = replace(KEPT, segment_bytes=snapshot_bytes)  # Only whole segments are deleted.
         log = directory.get(TOPIC_ID, 0)
@@ -200,16 +201,31 @@ class Node:
             remember_voters=directory.remember_voters,
             bootstrap=[Address(one.host, one.port) for one in map(Endpoint.parse, servers)],
         )
-        if servers and len(voters) > 1 and self.quorum.machine.is_alone:
-            raise ConfigError(
-                f"the data in {directory.paths[0]} is from before the cluster grew: this broker"
-                " would lead alone, and lose records",
-                hint="start it with an empty folder; it gets its data from the other brokers",
-            )
+        self._check_voters(self.quorum, is_joining=bool(servers))
+        directory.remember_voters(self.config.text(VOTERS) or "")
         image = MetadataImage()
         image.kraft_version = 0  # Until a record raises it, the configured voters apply.
         self._set_up(ClusterController(self.quorum, image))
         self.partitions.may_lead = False
+
+    def _check_voters(self, quorum: Quorum, *, is_joining: bool) -> None:
+        """Raise ConfigError if this node would form a quorum apart from its cluster's."""
+        path, given = self.directory.paths[0], self.config.voters
+        if len(given) > 1 and quorum.machine.is_alone:
+            raise ConfigError(
+                f"the data in {path} is from before the cluster grew: this broker"
+                " would lead alone, and lose records",
+                hint="if the other brokers have the data, start it with an empty folder. To grow a"
+                " cluster from this data, list only this broker in --voters and let the others --join",
+            )
+        stored = (read_identity(self.directory.files, path) or {}).get(VOTERS, "")
+        is_static_voter = not (is_joining or quorum.voters) and self.node_id in given
+        has_history = stored and is_static_voter and quorum.log.log_end_offset
+        if has_history and BrokerConfig({VOTERS: stored}).voters.keys() != given.keys():
+            raise ConfigError(
+                f"the data in {path} belongs to the voters {stored}: another list could split the cluster",
+                hint="start with those voters, or with --join; flowlog cluster quorum changes them",
+            )
 
     def _recreate_metadata_log(self) -> PartitionLog:
         """Create an empty metadata log, to be filled by replication. The node is then `is_new`."""
@@ -229,6 +245,21 @@ class Node:
         reconcile_logs(self.controller.image, self.directory)
         self.partitions.open_all()
         self._is_joining = False
+        self._maybe_warn_of_min_isr()
+
+    def _maybe_warn_of_min_isr(self) -> None:
+        """The cluster keeps the value of its first start, because all brokers must agree on it."""
+        own = self.config.properties.get(MIN_ISR)
+        shared = self.controller.image.overrides(ResourceType.BROKER, "").get(MIN_ISR, own)
+        if own is not None and own != shared:
+            logger.warning(
+                "the cluster's %s=%s overrides this broker's %s. To change it: flowlog cluster set %s=%s",
+                MIN_ISR,
+                shared,
+                own,
+                MIN_ISR,
+                own,
+            )
 
     def _check_unreplicated_partitions(self, image: MetadataImage) -> None:
         """Raise ConfigError if the folder is new, and the old one had a partition's only replica."""

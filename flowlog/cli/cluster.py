@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from flowlog.client.placement import Replicas, TopicPartition
     from flowlog.client.settings import Address
 
+METADATA_LAG_S = 3.0
 POLL_S: Final = 0.5
 IN_SYNC: Final = "min.insync.replicas"
 PROGRESS_INTERVAL_S: Final = 10.0
@@ -403,7 +404,23 @@ def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | 
         if not plan:
             _reassign(chosen, admin, moves, wait=wait, throttle=throttle)
             for node in nodes if wait else ():
+                _check_drained(admin, node)
                 chosen.note(f"broker {node} has no partitions any more")
+
+
+def _check_drained(admin: ClusterAdmin, node: int) -> None:
+    """Raise FlowlogError if the broker keeps a replica. The metadata may lag for a moment."""
+    deadline_s = time.monotonic() + METADATA_LAG_S
+    while left := [one for one in admin.describe().partitions if node in one.replicas]:
+        if time.monotonic() > deadline_s:
+            raise FlowlogError(
+                f"broker {node} still has {plural(len(left), 'partition')}, such as"
+                f" {left[0].topic}-{left[0].partition}",
+                code="NOT_DRAINED",
+                hint="a topic was created meanwhile, or a move was cancelled",
+                try_command=f"flowlog cluster drain {node}",
+            )
+        time.sleep(POLL_S)
 
 
 @command.command("reassign")
@@ -437,13 +454,36 @@ def reassign_command(
         wanted = _plan(state, copies=copies)
         _emit_plan(chosen, state, wanted)
         if apply:
+            if copies > 2:  # First: a partition needs it only once its new replicas are in sync.
+                _raise_min_isr(chosen, admin, state, (copies + 1) // 2)
             _reassign(chosen, admin, wanted, wait=wait, throttle=throttle)
-            if copies > 1 and wait:
-                admin.set_for_all_brokers(IN_SYNC, str((copies + 1) // 2))
         elif wanted:
             chosen.note("nothing was changed; add --apply to move these partitions")
     if not wanted:
         chosen.note("partitions are spread evenly")
+
+
+def _raise_min_isr(chosen: Options, admin: ClusterAdmin, state: ClusterState, count: int) -> None:
+    from flowlog.client.configs import ResourceKind, describe_settings
+
+    node = next(broker.node_id for broker in state.brokers if not broker.is_away)
+    settings = describe_settings(chosen.cluster(), ResourceKind.BROKER, str(node))
+    if all(int(one.value or 1) < count for one in settings if one.name == IN_SYNC):
+        admin.set_for_all_brokers(IN_SYNC, str(count))
+        chosen.note(f"set {IN_SYNC}={count} for all brokers")
+
+
+@command.command("set")
+@click.argument("setting", metavar="KEY=VALUE")
+def set_command(setting: str) -> None:
+    """Change a setting for all brokers, such as min.insync.replicas=2."""
+    name, has_value, value = setting.partition("=")
+    if not has_value:
+        raise click.UsageError(f"{setting!r} is not KEY=VALUE")
+    chosen = options.current()
+    with _admin(chosen) as admin:
+        admin.set_for_all_brokers(name, value)
+    chosen.note(f"set {setting} for all brokers")
 
 
 @command.command("throttle")
@@ -565,6 +605,12 @@ def unregister_command(node: int, yes: bool) -> None:
     """Unregister broker NODE, which has left permanently."""
     chosen = options.current()
     with _admin(chosen) as admin:
+        if left := [one for one in admin.describe().partitions if node in one.replicas]:
+            chosen.note(
+                f"warning: broker {node} still has {plural(len(left), 'replica')}, and is the only"
+                f" replica of {sum(len(one.replicas) == 1 for one in left)}. Keep its disk until"
+                f" flowlog cluster drain {node} has finished"
+            )
         if not yes:
             confirm(str(node), f"this unregisters broker {node}")
         admin.unregister(node)

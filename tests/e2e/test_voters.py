@@ -229,3 +229,13 @@ def test_an_empty_folder_is_refused_for_the_only_replica_of_a_partition(
             third.start()
     third.properties[START_ANEW] = "true"
     third.start()
+
+
+def test_a_voter_does_not_start_as_a_quorum_of_its_own(flowlog_cluster: ClusterProcess) -> None:
+    third = flowlog_cluster.brokers[3]
+    third.kill()
+    third.properties[VOTERS] = f"3@{third.bootstrap}"
+    with pytest.raises(FlowlogError, match="could split the cluster"):
+        third.start()
+    del third.properties[VOTERS]
+    third.start()
