@@ -202,7 +202,9 @@ def _print_health(chosen: Options, problems: Sequence[Problem]) -> None:
     if rows or chosen.output in ("json", "csv"):
         emit(chosen, PROBLEM_COLUMNS, rows)
     if not rows:
-        chosen.note("healthy: all brokers are up and all replicas are in sync")
+        chosen.note(
+            "healthy: all brokers are up and all replicas are in sync, except any being added"
+        )
 
 
 @command.command("quorum")

@@ -36,7 +36,7 @@ def plan_placement(
             raise FlowlogError(
                 f"{topic}-{index}: {count} replicas, but only {len(racks)} eligible broker(s)",
                 code="NOT_ENOUGH_BROKERS",
-                hint="add a broker first",
+                hint="start the brokers that are down, or add a broker first",
             )
     plan = _Plan(now, racks, wanted)
     plan.fill({key: max(copies, len(now[key])) for key in wanted})

@@ -40,6 +40,20 @@ def ask(run: Run, brokers: ClusterProcess) -> Callable[..., Any]:
     return ask
 
 
+def test_a_drain_that_leaves_a_partition_fails_and_more_copies_raise_the_minimum(
+    run: Run, flowlog_cluster: ClusterProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def say(command: str) -> str:
+        return run(*command.split(), "-b", flowlog_cluster.bootstrap, "--timeout", "30")[2]
+
+    say("topics create t -p 3 -r 1")
+    say("cluster set min.insync.replicas=1")
+    with monkeypatch.context() as patch:
+        patch.setattr("flowlog.cli.cluster._reassign", lambda *_, **__: None)  # As if cancelled.
+        assert "broker 3 still has 1 partition" in say("cluster drain 3")
+    assert "min.insync.replicas=2" in say("cluster reassign --copies 3 --apply --no-wait")
+
+
 def test_partitions_move_and_brokers_come_and_go(
     ask: Callable[..., Any], run: Run, brokers: ClusterProcess
 ) -> None:

@@ -315,7 +315,9 @@ class Partitions:
                         UNFINISHED if topic.name == "__transaction_state" else "",
                     )
                 if log is None and self.directories.is_lost(*key):
-                    if self._has_other_replicas(image):
+                    if self._node_id not in image.replicas and not self.directories.has(*key):
+                        self.directories.delete(*key)  # It was reassigned just before a crash.
+                    elif self._has_other_replicas(image):
                         self._recreate_replica(key)
                     else:
                         self._offline.add(key)

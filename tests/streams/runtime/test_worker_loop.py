@@ -549,3 +549,15 @@ def test_the_version_guard_learns_which_partitions_have_a_task(start: Start) -> 
     run.step()
     _, has_task = run.mocks.guard.admit.call_args.args
     assert (has_task(FIRST), has_task(SECOND)) == (True, False)
+
+
+def test_in_a_rebuild_a_topic_waits_for_the_held_records_of_another(start: Start) -> None:
+    app = fl.App("app")
+    merged = app.topic(FIRST[0], value=int).merge(app.topic(OTHER[0], value=int))
+    merged.count(name="counts").to(app.topic("out", value=int))
+    run = start(app, FIRST, OTHER)
+    for is_held, count in (True, 1), (False, 0):
+        run.mocks.guard.will_admit_more = {OTHER: is_held}.get
+        for new_count in (count, 0, 0):
+            run.step({FIRST: new_count, OTHER: 0}, after_s=0.2)
+        assert bool(run.sent) != is_held
