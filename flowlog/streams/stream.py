@@ -344,7 +344,7 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
         )
     has_results = handler.result_type not in (UNSET, type(None))
     has_same_types = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
-    if has_results and not (has_same_types and handler.may_give_rec <= own.may_give_rec):
+    if has_results and not has_same_types:
         raise TopologyError(
             f"{handler.name} and {own.name} emit to the same stream, but their results differ in"
             " type",

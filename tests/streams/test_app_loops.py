@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.runtime.sandbox import Sandbox
 
 CLIENT_THREADS = "abcdef"
 
@@ -146,3 +148,41 @@ def test_windows_that_would_wait_for_each_other_are_refused() -> None:
     app.join(first.by(lambda text: text, name="again"), right, within="1s", name="second")(pair)
     with pytest.raises(TopologyError, match="first and second"):
         app.topology()
+
+
+def table_behind_a_loop() -> fl.App:
+    """The table `last` is read beside the results of a task that reads its own."""
+    app = fl.App("app")
+    first, last = app.table("first", value=int), app.table("last", value=int)
+    counts = app.topic("events", value=int).count(name="counts")
+
+    def add(left: int, right: int) -> int:
+        return left + right
+
+    once = app.join(first, counts, fk=str, name="once")(add)
+    app.join(once, counts, name="twice")(add)
+    app.join(counts, last, fk=str, name="behind")(add)
+    last.to("out")
+    return app
+
+
+def test_a_table_behind_a_loop_is_read_while_only_tables_change() -> None:
+    app = table_behind_a_loop()
+    with app.test(partitions=3) as t:
+        t.crash()
+        t.restart()
+        t.send_raw("first", b"3", key=b"1")
+        t.send_raw("last", b"4", key=b"0")
+        assert len(t.read_raw("out")) == 1
+
+
+def test_a_table_behind_a_loop_is_read_while_the_loop_is_never_idle() -> None:
+    with closing(Sandbox(table_behind_a_loop().topology(), partitions=1, now_ms=0)) as sandbox:
+        sandbox.start()
+        for second in range(10):
+            sandbox.write("last" if second == 1 else "first", (b"1", b"3", second, None, None))
+            sandbox.run(commit=False)
+            for task in sandbox.running().values():
+                task.note_held(second, is_restoring=False)
+            sandbox.commit()
+        assert len(sandbox.topic("out")[0]) == 1

@@ -371,3 +371,16 @@ def test_a_value_that_a_repartition_topic_would_change_is_refused(
             t.send(flags, 0, key="a")
         with pytest.raises(StateError, match="would be read back as"):
             t.send(flags, 1, key="a")
+
+
+def test_a_step_sets_a_timestamp_without_saying_so_in_its_annotation() -> None:
+    app = fl.App("app")
+    times, out = app.topic("times", value=int), app.topic("out", value=int)
+
+    @app.stream(times, to=out)
+    def stamp(time: int) -> int:
+        return fl.rec(time, timestamp=time)  # type: ignore[return-value]  # a user's slip
+
+    with app.test() as t:
+        t.send(times, 7)
+        assert [record.timestamp for record in t.read(out)] == [7]

@@ -58,7 +58,6 @@ class Function:
     parameters: None where Python cannot tell, as for some built-in functions.
     result_type: of one value, without None and Tombstone; UNSET without an annotation.
     key_type: of the keys it sets by `fl.Rec[K, V]`; UNSET if it sets none.
-    may_give_rec: whether results have to be looked at for `fl.rec`.
     returns_nothing: it has no `return` with a value, and does not say that this is meant.
     """
 
@@ -67,7 +66,6 @@ class Function:
     parameters: tuple[Parameter, ...] | None
     result_type: Any
     key_type: Any
-    may_give_rec: bool
     returns_nothing: bool
     takes_context: bool
 
@@ -113,12 +111,10 @@ def read_function(
         result = _item_type(result)
     parameters = _parameters_of(function, hints)
     may_be_none = result in (None, type(None), Any, object) or without_none(result) != result
-    may_give_rec = result is UNSET
     key_type: Any = UNSET
     if result is not UNSET:
         result = _without_markers(result)
         if _is_rec(result):
-            may_give_rec = True
             key_type, result = _rec_types(result)
     return Function(
         function,
@@ -126,7 +122,6 @@ def read_function(
         parameters,
         result,
         key_type,
-        may_give_rec,
         returns_nothing=(
             form is not Form.GENERATOR and not may_be_none and _returns_nothing(function)
         ),

@@ -320,8 +320,7 @@ class Fuser(CodeWriter):
         cursor = replace(cursor, raw=None, serde=node.value_serde, may_delete=True)
         if node.children:
             self._open(f"if {cursor.value} is not None:")
-            if node.function.may_give_rec:
-                cursor = self._unpack_rec(node, cursor)
+            cursor = self._unpack_rec(node, cursor)
         self._children(node, cursor)
         self._indent = depth
 
@@ -345,7 +344,8 @@ class Fuser(CodeWriter):
         self._open("else:")
         self._line(f"{key}, {time}, {headers} = {cursor.key}, {cursor.time}, {cursor.headers}")
         self._close()
-        return replace(cursor, key=key, time=time, headers=headers, key_serde=node.key_serde)
+        key_serde = node.key_serde or cursor.key_serde
+        return replace(cursor, key=key, time=time, headers=headers, key_serde=key_serde)
 
     def _rec_key_encoder(self, node: FunctionNode) -> Any:
         if node.function.key_type is not UNSET:

@@ -92,7 +92,7 @@ class WriterTimes:
         self._times = [-1] * writer_count
         self._is_idle = [False] * writer_count
         self._holding: set[int] = set()
-        self._moves_time = moves_time
+        self.moves_time = moves_time
         self._stale_until: dict[int, int] = {}
         """Writers with new input since their last mark, and the offset where newer marks begin."""
 
@@ -159,7 +159,7 @@ class WriterTimes:
     @property
     def latest_ms(self) -> int:
         """The time of the writer that is furthest ahead."""
-        return max(self._times) if self._moves_time else -1
+        return max(self._times) if self.moves_time else -1
 
     def blocker(self, now_ms: int) -> tuple[int, bool] | None:
         """A writer that keeps stream time at `now_ms`, and whether it holds results back."""
@@ -227,7 +227,8 @@ class StreamTime:
 
     def marked(self, topic: str, mark: bytes, offset: int = 0) -> int:
         """Apply a mark and return the new stream time."""
-        if loops := self._loops.get(topic):
+        # A table's time would never be reached, so the woken writers might never report again.
+        if (loops := self._loops.get(topic)) and self._writers[topic].moves_time:
             _, time_ms, _ = read_mark(mark)
             if time_ms > max(self.now_ms, self._writers[topic].latest_ms):
                 for loop in loops:

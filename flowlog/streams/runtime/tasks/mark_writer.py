@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from flowlog.streams.runtime.kafka.positions import TaskPosition
@@ -26,6 +27,8 @@ from .mark_reader import MarkReader
 from .outputs import Outputs
 
 NEVER_LATE: Final = 2**62
+LOOP_S: Final = 3.0
+"""A task cannot see the records in its loop. After keeping up for this long it assumes none are old."""
 QUIET_S: Final = 10.0
 """A task that keeps up, and has filtered out all records for this long, is not waited for."""
 
@@ -57,8 +60,8 @@ class MarkWriter:
         self.is_idle = False
         self.is_recent = False
         """Whether the task keeps up with its input without reaching the end; see `Recency`."""
-        self.now_s: float | None = None
-        """The monotonic time, set periodically."""
+        self._now_s: float | None = None
+        self._caught_up_since_s = inf
         self.sent: dict[str, SentTime] = {}
         self._upstream, self._inputs, self._outputs = upstream, inputs, outputs
         self._partition_counts = partition_counts
@@ -84,6 +87,11 @@ class MarkWriter:
         self.progress_topics = tuple(filter(topology.reports_progress, self.sent))
         """The topics whose marks also say how far the task has read its input."""
         self._ordered_topics = tuple(filter(topology.needs_order, self.sent))
+
+    def note_time(self, now_s: float) -> None:
+        """Called periodically with the monotonic time."""
+        self._now_s = now_s
+        self._caught_up_since_s = min(self._caught_up_since_s, now_s) if self._is_caught_up else inf
 
     def note_input(self, topic: str) -> None:
         """The task has received messages."""
@@ -124,6 +132,7 @@ class MarkWriter:
     def reset(self) -> None:
         """Readers distrust the marks written so far: report everything again."""
         self._marked.clear()
+        self._caught_up_since_s = inf
         self.is_idle = False
         for loop in self._loops.values():
             loop.is_idle = False
@@ -165,7 +174,7 @@ class MarkWriter:
                     self._outputs.add_to(topic, partition, [(None, mark, max(0, processed_ms))])
 
     def _is_quiet(self, topic: str) -> bool:
-        return self.now_s is not None and self._outputs.quiet_s(topic, self.now_s) >= QUIET_S
+        return self._now_s is not None and self._outputs.quiet_s(topic, self._now_s) >= QUIET_S
 
     def _holds_results(self, written: Repartition, is_holding: Callable[[Node], bool]) -> bool:
         """Whether results for a topic are held until time advances, here or upstream."""
@@ -185,7 +194,11 @@ class MarkWriter:
     def _is_at_end(self) -> bool:
         """Whether all input is processed and no more is in flight."""
         if any(topic not in self._upstream.progress for topic in self._upstream.writers):
-            return self.is_idle  # in a loop, this cannot be known sooner
+            return self.is_idle or self._caught_up_since_s + LOOP_S <= (self._now_s or 0)
+        return self._is_caught_up
+
+    @property
+    def _is_caught_up(self) -> bool:
         return (self.is_recent or self._inputs.is_idle) and self._upstream.has_everything
 
 

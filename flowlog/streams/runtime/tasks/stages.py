@@ -100,7 +100,7 @@ def _flush_states(table: Any, node: FoldNode | StatefulNode) -> Flushed:
         for _, state, _ in flushed.changelog[:1]:
             if state is not None and len(state) <= CHECKED_BYTES_MAX:
                 node.state_serde.decode(state)
-    except (TypeError, ValueError, msgspec.MsgspecError) as error:
+    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise StateError(
             f"a state of {node.name} cannot be stored as {type_name(node.state_serde.type)}: {error}",
             code="STATE_INVALID",

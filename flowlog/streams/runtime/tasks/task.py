@@ -434,7 +434,7 @@ class Task:
 
         `is_restoring`: some writers may be waiting for their tables to be restored.
         """
-        self.marks.now_s = now_s
+        self.marks.note_time(now_s)
         self.upstream.check_writers(self.inputs, now_s, is_restoring=is_restoring)
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
