@@ -154,7 +154,12 @@ def _enqueue(handle: _Handle, chunk: Any, partitions: int, total: int) -> None:
 
 def consume(port: int, topic: str, *, partitions: int, total: int) -> Measured:
     """Consume `total` records from the beginning; each reaches a C function that does nothing."""
-    handle = _Handle(_CONSUMER, port, topic, {"group.id": "bench", "fetch.wait.max.ms": "100"})
+    settings = {
+        "group.id": "bench",
+        "fetch.wait.max.ms": "100",
+        "fetch.queue.backoff.ms": "5",  # By default a full queue stops fetching for a second.
+    }
+    handle = _Handle(_CONSUMER, port, topic, settings)
     library = handle.library
     queue = library.rd_kafka_queue_new(handle.kafka)
     ignore = ctypes.cast(library.rd_kafka_message_status, ctypes.c_void_p)
