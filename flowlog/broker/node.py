@@ -219,9 +219,8 @@ class Node:
                 " cluster from this data, list only this broker in --voters and let the others --join",
             )
         stored = (read_identity(self.directory.files, path) or {}).get(VOTERS, "")
-        is_static_voter = not (is_joining or quorum.voters) and self.node_id in given
-        has_history = stored and is_static_voter and quorum.log.log_end_offset
-        if has_history and BrokerConfig({VOTERS: stored}).voters.keys() != given.keys():
+        is_static = stored and quorum.log.log_end_offset and not (is_joining or quorum.voters)
+        if is_static and BrokerConfig({VOTERS: stored}).voters.keys() != given.keys():
             raise ConfigError(
                 f"the data in {path} belongs to the voters {stored}: another list could split the cluster",
                 hint="start with those voters, or with --join; flowlog cluster quorum changes them",

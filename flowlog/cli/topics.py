@@ -42,6 +42,7 @@ def describe_with_readers(
     detail = describe_topic(cluster, topic)
     partitions = [_partition_row(partition) for partition in detail.partitions]
     settings = describe_settings(cluster, ResourceKind.TOPIC, topic)
+    is_online = all(one.leader is not None for one in detail.partitions)  # Lag needs end offsets.
     return {
         "topic": topic,
         "topic_id": detail.topic_id,
@@ -51,7 +52,7 @@ def describe_with_readers(
         "records": sum(row["records"] or 0 for row in partitions),
         "settings": [setting_row(s) for s in settings if all_settings or not s.is_default],
         "partitions": partitions,
-        "groups": _reader_rows(cluster, topic) if groups else [],
+        "groups": _reader_rows(cluster, topic) if groups and is_online else [],
     }
 
 

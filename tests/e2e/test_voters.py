@@ -212,7 +212,7 @@ def test_a_changed_quorum_starts_when_all_addresses_are_new(
     first.port, second.port, third.port = free_ports(3)
     flowlog_cluster.kill()
     for broker in (first, second, third):
-        broker.properties[VOTERS] = f"1@{first.bootstrap},2@{second.bootstrap}"
+        broker.properties[VOTERS] = f"1@{first.bootstrap},2@{second.bootstrap},3@{third.bootstrap}"
     flowlog_cluster.start()
     flowlog(third, "topics", "create", "t")
 

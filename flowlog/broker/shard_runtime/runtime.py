@@ -314,7 +314,12 @@ class ShardRuntime(Generic[M]):
                 await self._log.wait_committed(self._uncommitted[0].end_offset)
             except (KafkaError, OSError) as error:
                 # The replayed state includes records that will never commit: stop serving it.
-                logger.error("%s: records will not be committed, closing: %s", self.name, error)
+                level = (
+                    logging.INFO if isinstance(error, KafkaError) else logging.ERROR
+                )  # Failover.
+                logger.log(
+                    level, "%s: records will not be committed, closing: %s", self.name, error
+                )
                 self.close()
                 return
             while self._uncommitted and self._log.is_committed(self._uncommitted[0].end_offset):

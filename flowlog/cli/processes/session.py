@@ -126,6 +126,9 @@ class DevSession:
             self._arguments["broker"] = self._broker_arguments("broker", self._port)
         else:
             self._check_folders(("broker",), "one broker")
+            self._check_folders((f"broker-{self._count + 1}",), "more brokers")
+            if self._count >= 3 and not (self.data_dir / "broker-3").exists():
+                self._check_folders(("broker-2",), "two brokers, with one voter")
             ports = _ports_from(self._port, self._count)
             voters = ports[: 3 if self._count >= 3 else 1]
             addresses = ",".join(f"{node}@127.0.0.1:{port}" for node, port in enumerate(voters, 1))
@@ -138,7 +141,7 @@ class DevSession:
         self.bootstrap = ",".join(self._wait_ready() for _ in self._arguments)
 
     def _check_folders(self, patterns: Sequence[str], whose: str) -> None:
-        """A single broker and a cluster use different folders and would miss each other's data."""
+        """Refuse the data of another number of brokers: some of it would be missing."""
         if any(path for pattern in patterns for path in self.data_dir.glob(pattern)):
             raise FlowlogError(
                 f"{self.data_dir} has the data of {whose}",
