@@ -160,15 +160,16 @@ class ClusterAdmin:
         self._wire.close()
 
     def _call(self, api_key: int, versions: Range, request: Any) -> Any:
-        addresses = self._settings.addresses()
-        for address in addresses:
+        addresses = list(self._settings.addresses())
+        while True:
+            address = self._wire.pick(addresses)
+            addresses.remove(address)
             try:
                 return self._wire.call(address, api_key, versions, request)
             except ClientError as error:
                 self._wire.close()
-                if error.code != CANNOT_CONNECT or address is addresses[-1]:
+                if error.code != CANNOT_CONNECT or not addresses:
                     raise
-        raise AssertionError("settings have an address")
 
     def describe(self) -> ClusterState:
         """Brokers, partitions, reassignments and the quorum; works without a controller too."""

@@ -10,6 +10,7 @@ import itertools
 import socket
 import ssl
 import struct
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from kio.schema.errors import ErrorCode
@@ -21,10 +22,11 @@ from flowlog.wire import codec, messages
 from flowlog.wire.schema import is_flexible
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 CLIENT_ID: Final = b"flowlog"
 API_VERSIONS: Final = 18
+PICK_S: Final = 2.0
 RESPONSE_BYTES_MAX: Final = 100 * 2**20
 
 RETRIABLE: Final = frozenset(
@@ -66,34 +68,51 @@ class WireClient:
             ClientError: CANNOT_CONNECT, TIMED_OUT, or UNSUPPORTED_VERSION.
         """
         try:
-            connection = self._connection(address)
+            connection = self._connection(address, connect_s=self._settings.timeout_s)
             return connection.call(api_key, connection.version(api_key, versions), request)
         except TimeoutError:
             raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
             raise ClientError(f"cannot talk to {address}: {error}", code=CANNOT_CONNECT) from None
 
+    def pick(self, addresses: Sequence[Address]) -> Address:
+        """An address that responds soon, or else the last one: a dead machine is silent."""
+        for address in sorted(addresses, key=lambda one: one not in self._connections)[:-1]:
+            with suppress(OSError, EOFError):
+                self._connection(address, connect_s=min(PICK_S, self._settings.timeout_s))
+                return address
+        return addresses[-1]
+
     def close(self) -> None:
         for connection in self._connections.values():
             connection.close()
         self._connections.clear()
 
-    def _connection(self, address: Address) -> _Connection:
+    def _connection(self, address: Address, *, connect_s: float) -> _Connection:
         if address not in self._connections:
-            self._connections[address] = _Connection(address, self._tls, self._settings.timeout_s)
+            self._connections[address] = _Connection(
+                address, self._tls, connect_s=connect_s, timeout_s=self._settings.timeout_s
+            )
         return self._connections[address]
 
 
 class _Connection:
     """One socket, and the versions that its broker serves."""
 
-    def __init__(self, address: Address, tls: ssl.SSLContext | None, timeout_s: float) -> None:
+    def __init__(
+        self, address: Address, tls: ssl.SSLContext | None, *, connect_s: float, timeout_s: float
+    ) -> None:
         self._address = address
-        self._socket = socket.create_connection((address.host, address.port), timeout_s)
+        self._socket = socket.create_connection((address.host, address.port), connect_s)
         if tls is not None:
             self._socket = tls.wrap_socket(self._socket, server_hostname=address.host)
         self._numbers = itertools.count(1)
-        response = self.call(API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest())
+        try:
+            response = self.call(API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest())
+        except (OSError, EOFError):
+            self.close()
+            raise
+        self._socket.settimeout(timeout_s)
         self._served: Mapping[int, Range] = {
             row.api_key: (row.min_version, row.max_version) for row in response.api_keys
         }

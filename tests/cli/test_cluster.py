@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -38,6 +39,12 @@ def ask(run: Run, brokers: ClusterProcess) -> Callable[..., Any]:
         return json.loads(out) if out else None
 
     return ask
+
+
+def test_a_silent_bootstrap_broker_is_skipped(run: Run, brokers: ClusterProcess) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        bootstrap = f"127.0.0.1:{silent.getsockname()[1]},{brokers.bootstrap}"
+        assert run("cluster", "quorum", "-b", bootstrap)[0] == 0
 
 
 def test_a_drain_that_leaves_a_partition_fails_and_more_copies_raise_the_minimum(

@@ -33,7 +33,10 @@ OFFSET_BEGINNING: Final = -2
 OFFSET_UNKNOWN: Final = -1001
 _NOT_FETCHING: Final = ("_STATE", "_PREV_IN_PROGRESS")
 """librdkafka's seek errors for a partition not yet fetched; it will start at its first offset."""
+SILENT_BROKER_MS: Final = 10_000
+"""After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
 _SETTINGS: Final = {
+    "socket.timeout.ms": SILENT_BROKER_MS,
     "enable.auto.commit": False,
     "enable.auto.offset.store": False,
     "auto.offset.reset": "earliest",

@@ -27,7 +27,7 @@ from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
 from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
-from .group_reader import GroupReader
+from .group_reader import SILENT_BROKER_MS, GroupReader
 
 _BATCH_BYTES: Final = 61
 _RECORD_BYTES: Final = 24  # lengths, offset delta and timestamp delta
@@ -95,6 +95,7 @@ log: Final = logging.getLogger("flowlog.streams.commit")
 
 BATCH_BYTES: Final = 1 << 20
 _SETTINGS: Final = {
+    "socket.timeout.ms": SILENT_BROKER_MS,
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # same as Java, so that joined topics are co-partitioned
     "delivery.report.only.error": True,
@@ -578,11 +579,13 @@ def _transactional_producer(
     """
     from confluent_kafka import KafkaException, Producer
 
+    timeout_ms = int(settings.properties.get("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS))
     own = {
         **_SETTINGS,
+        "socket.timeout.ms": min(SILENT_BROKER_MS, timeout_ms),  # librdkafka refuses a longer one.
         "transactional.id": transactional_id,
-        "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
-        "message.timeout.ms": TRANSACTION_TIMEOUT_MS,
+        "transaction.timeout.ms": timeout_ms,
+        "message.timeout.ms": timeout_ms,
         "linger.ms": TRANSACTION_LINGER_MS,
         **own,
     }
