@@ -177,6 +177,15 @@ def reset_command(
         )
     if begin.anchor is Anchor.START:
         warn_of_deleted_records(chosen, plan.sources)
+    else:
+        chosen.note(
+            f"warning: windows and joins that span {position} lack their earlier records, and are"
+            " written that way. Tables of topics keep all rows"
+        )
+    chosen.note(
+        "output topics keep their old records, including rows that the app no longer computes:"
+        " delete a topic that must match its table"
+    )
     if dry_run:
         return
     if not yes:

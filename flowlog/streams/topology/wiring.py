@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from types import CodeType
+from contextlib import suppress
+from types import CodeType, FunctionType
 from typing import Final
 from zlib import crc32
 
@@ -15,10 +16,12 @@ from flowlog.streams.durations import to_text
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import window_text
 
+from .functions import Function
 from .nodes import (
     AsOfJoinNode,
     FoldNode,
     Node,
+    SinkNode,
     SourceNode,
     StatefulNode,
     StoreNode,
@@ -49,6 +52,8 @@ def _facts(stage: Stage) -> Iterator[str]:
     node = stage.node
     if isinstance(node, FoldNode | StatefulNode):
         yield from _key_origins(node)
+    if isinstance(node, FoldNode) and not node.folds_rows:
+        yield "stream input"
     match node:
         case FoldNode(window=window) if window is not None and node.emits_on_close:
             # With another wait, windows would close twice or never.
@@ -86,16 +91,29 @@ def _key_origins(node: Node) -> Iterator[str]:
 
 
 def code_checksums(sub_topology: SubTopology) -> dict[str, str]:
-    """By store, a checksum of the functions that are called again to retract an old row."""
+    """By store, a checksum of its output topics, and of its steps back to the previous stores."""
     checksums = {}
     for node in sub_topology.stores:
-        functions = [p.key_of for p in node.parents if isinstance(p, TableKeyNode | SubscribeNode)]
-        if isinstance(node, FoldNode) and node.folds_rows and node.function is not None:
-            functions.append(node.function)
-        if functions:
-            text = "".join(_code_text(getattr(one, "__code__", None)) for one in functions)
-            checksums[node.name] = f"{sys.version_info.minor}:{crc32(text.encode()):x}"
+        sinks = [child.topic.name for child in node.children if isinstance(child, SinkNode)]
+        text = repr((sorted(sinks), list(_definition(node))))
+        checksums[node.name] = f"{sys.version_info.minor}:{crc32(text.encode()):x}"
     return checksums
+
+
+def _definition(node: Node) -> Iterator[str]:
+    function = getattr(node, "key_of", None) or getattr(node, "function", None)
+    if isinstance(function, Function):
+        function = function.call
+    cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
+    with suppress(ValueError):  # An empty cell.
+        for one in (function, *(cell.cell_contents for cell in cells)):
+            if isinstance(one, FunctionType):
+                yield _code_text(one.__code__)
+    for parent in node.parents:
+        if isinstance(parent, SourceNode | StoreNode):
+            yield parent.name
+        else:
+            yield from _definition(parent)
 
 
 def is_other_code(before: str, now: str) -> bool:

@@ -25,7 +25,13 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import FoldNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    StoreNode,
+    StreamJoinNode,
+    TableSourceNode,
+    source_topics,
+)
 from flowlog.streams.topology.state_forms import form_change, state_form
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
 from flowlog.streams.topology.wiring import code_checksums, derived_from, is_other_code, wiring
@@ -76,13 +82,30 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     before: dict[str, str] = {}
     for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
         before |= position.code
-    for sub_topology in topology.sub_topologies:
-        for name, checksum in code_checksums(sub_topology).items():
-            if is_other_code(before.get(name, checksum), checksum):
-                yield (
-                    f"a function of {name} has changed. Unless it gives the same results for the"
-                    " existing rows, the table will be wrong"
-                )
+    now = {k: v for one in topology.sub_topologies for k, v in code_checksums(one).items()}
+    for _, node in topology.stores():
+        if not is_other_code(before.get(node.name, now[node.name]), now[node.name]):
+            continue
+        if any(derived_from(node)):
+            yield f"{node.name} has changed: it will be wrong unless the existing rows give the same results"
+        else:
+            yield f"{node.name} has changed: its existing rows are neither recomputed nor written again"
+    for node, topic in _new_on_consumed_topics(topology, inventory):
+        yield f"{node.name} is new, and lacks the records of {topic} that the app has already read"
+
+
+def _new_on_consumed_topics(
+    topology: Topology, inventory: Inventory
+) -> Iterator[tuple[StoreNode, str]]:
+    """The new stores, each with an input that it will not read from the start."""
+    consumed = {topic for topic, _ in inventory.positions}
+    for _, node in topology.stores():
+        is_new = (
+            node.name not in inventory.tables
+            and topology.changelog_of(node) not in inventory.partition_counts
+        )
+        if is_new and (old := consumed.intersection(source_topics(node))):
+            yield node, min(old)
 
 
 def _report_deleted_input(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
@@ -260,6 +283,15 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
             yield StateError(
                 f"{node.name} is new, and would lack the rows that table {old[0]} already has",
                 code="TABLE_ADDED",
+                hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
+                try_command=f"flowlog app reset {topology.app}",
+            )
+    for node, topic in _new_on_consumed_topics(topology, inventory):
+        if type(node) is StreamJoinNode and node.how != "inner":
+            yield StateError(
+                f"{node.name} is new, and would report records as unmatched because the app has"
+                f" already read their matches in {topic}",
+                code="JOIN_ADDED",
                 hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
                 try_command=f"flowlog app reset {topology.app}",
             )

@@ -362,3 +362,51 @@ def test_a_changed_function_that_regroups_a_table_is_reported(
     code = code_checksums(regrouping(lambda row: row[:1]).sub_topologies[1])
     inventory = Inventory("app", {("topic", 0): TaskPosition(code=code)}, {}, (), ())
     assert any(doubts(regrouping(key_of), inventory)) == is_doubted
+
+
+def after_running(app: fl.App) -> Inventory:
+    """What a worker of the app leaves on the cluster."""
+    topology = app.topology()
+    with closing(Sandbox(topology, partitions=1, now_ms=0)) as sandbox:
+        sandbox.start()
+        positions = {
+            (t, 0): task.position() for task in sandbox.running().values() for t in task.topics
+        }
+    topics = (*topology.external_topics, *topology.internal_topics)
+    return Inventory("app", positions, {topic.name: 1 for topic in topics}, (), ())
+
+
+def shop(change: str = "") -> fl.App:
+    app = fl.App("app")
+    payments: Any = (app.table if change == "table" else app.topic)("payments", value=str)
+    key_of = (lambda text: text[:2]) if change == "key" else (lambda text: text[:1])
+    counts = payments.by(key_of, name="by", key=str).count(name="counts")
+    counts.filter((lambda n: n > 2) if change == "filter" else (lambda n: n > 1), name="many")
+    if change == "to":
+        counts.to("out")
+    if change in ("inner", "left"):
+
+        @app.join(app.topic("orders", value=str), payments, within="1h", how=change)
+        def paid(order: str, payment: str | None) -> None: ...
+
+    return app
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("", ""),
+        ("key", "counts has changed"),
+        ("to", "counts has changed"),
+        ("filter", "many has changed"),
+        ("inner", "paid is new"),
+        ("left", "JOIN_ADDED"),
+        ("table", "STEP_CHANGED"),
+    ],
+)
+def test_a_change_that_differs_from_a_fresh_start_is_reported(change: str, expected: str) -> None:
+    topology, inventory = shop(change).topology(), after_running(shop())
+    reports = [error.code for error in problems(topology, inventory)] or [
+        *doubts(topology, inventory)
+    ]
+    assert [report[: len(expected)] for report in reports] == [expected] * bool(expected)
