@@ -261,7 +261,7 @@ class Node:
             )
 
     def _check_unreplicated_partitions(self, image: MetadataImage) -> None:
-        """Raise ConfigError if the folder is new, and the old one had a partition's only replica."""
+        """Raise ConfigError if the broker last used another folder, with a partition's only replica."""
         before, directory = image.brokers.get(self.node_id), self.directory
         if before is None or set(before.directories) & set(directory.directory_ids):
             return
@@ -270,12 +270,13 @@ class Node:
             for topic in image.topics.values()
             for one in topic.partitions
             if {*one.replicas} - {*one.adding_replicas} == {self.node_id}
+            and not directory.has(topic.topic_id, one.index)
         ]
-        if names and len(directory.log_keys()) == 1:  # Only the metadata log.
+        if names:
             raise ConfigError(
-                f"{directory.paths[0]} is a new folder, but broker {self.node_id} had the only"
-                f" replica of {len(names)} partition(s), such as {names[0]}",
-                hint="mount or specify its old folder. If that is lost, start once with"
+                f"{directory.paths[0]} is not the folder that broker {self.node_id} last used, which"
+                f" had the only replica of {len(names)} partition(s), such as {names[0]}",
+                hint="mount or specify that folder. If that is lost, start once with"
                 f" -X {START_ANEW}=true: these partitions are then empty",
             )
 

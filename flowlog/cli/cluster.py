@@ -595,7 +595,7 @@ def _note_offline(
         if one.leader is None and (one.topic, one.partition) in wanted:
             chosen.note(
                 f"{one.topic}-{one.partition} has no leader to copy from: start its brokers, or"
-                " delete the topic"
+                " unregister one that is gone for good"
             )
             return
 
@@ -609,8 +609,7 @@ def unregister_command(node: int, yes: bool) -> None:
     with _admin(chosen) as admin:
         if left := [one for one in admin.describe().partitions if node in one.replicas]:
             chosen.note(
-                f"warning: broker {node} still has {plural(len(left), 'replica')}, and is the only"
-                f" replica of {sum(len(one.replicas) == 1 for one in left)}. Keep its disk until"
+                f"warning: broker {node} still has {plural(len(left), 'replica')}. Keep its disk until"
                 f" flowlog cluster drain {node} has finished"
             )
         if not yes:

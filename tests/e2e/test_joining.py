@@ -84,3 +84,13 @@ def test_a_listed_voter_that_is_replaced_at_another_address_can_vote(tmp_path: P
             leader = admin.quorum().leader
             cluster.brokers[leader].kill()
             wait_until(lambda: admin.quorum().leader != leader, what="led by another node")
+
+
+def test_a_new_broker_needs_the_retention_of_the_others(tmp_path: Path) -> None:
+    with ClusterProcess(tmp_path, {"log.retention.hours": "-1"}, count=1) as cluster:
+        joined = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: cluster.bootstrap})
+        with pytest.raises(FlowlogError, match=r"runs with -X log\.retention\.ms=-1"), joined:
+            pass
+        joined.properties["log.retention.ms"] = "-1"
+        with joined:
+            pass

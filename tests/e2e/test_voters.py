@@ -239,3 +239,16 @@ def test_a_voter_does_not_start_as_a_quorum_of_its_own(flowlog_cluster: ClusterP
         third.start()
     del third.properties[VOTERS]
     third.start()
+
+
+def test_a_live_voter_is_not_removed_just_after_another_has_died(
+    flowlog_cluster: ClusterProcess,
+) -> None:
+    with closing(ClusterAdmin(ClientSettings(bootstrap=flowlog_cluster.bootstrap))) as admin:
+        quorum = admin.quorum()
+        dead, live = (
+            one for one in quorum.members if one.is_voter and one.node_id != quorum.leader
+        )
+        flowlog_cluster.brokers[dead.node_id].kill()
+        with pytest.raises(FlowlogError, match=r"too few voters|is offline"):
+            admin.remove_voter(live)

@@ -7,7 +7,7 @@ the data folder. So a former member never mistakes itself for a cluster of its o
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -16,6 +16,7 @@ from uuid import NAMESPACE_URL, uuid5
 import anyio.to_thread
 
 from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
+from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.controller.metadata_log import TOPIC
 from flowlog.broker.peers import Address, PeerError, Peers
 from flowlog.broker.storage.directory_files import VOTERS, read_identity
@@ -39,6 +40,9 @@ REPLICATED: Final[Mapping[str, str]] = {
     "share.coordinator.state.topic.min.isr": "2",
 }
 """Defaults for a cluster of three or more voters: losing one node loses no record."""
+SHARED: Final = ("durability", "log.cleanup.policy", "log.retention.ms")
+"""Each broker applies these to its own replicas, so they must be the same on all."""
+DESCRIBE_CONFIGS, STATIC_SOURCE = 32, 4
 ANSWER_S: Final = 5.0
 RETRY_S: Final = 0.5
 
@@ -57,8 +61,8 @@ async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> Broker
     found: dict[str, str] = {}
     if config.voters:
         found[VOTERS] = config.text(VOTERS) or ""
-    elif servers := config.strings(JOIN):
-        found = await _query_any_node(servers, identity)
+    elif config.strings(JOIN):
+        found = await _query_any_node(config, identity)
     elif remembered := identity.get(VOTERS):
         found[VOTERS] = _with_own_address(config, remembered)
         logger.info("rejoining the cluster of %s, as recorded in the data folder", remembered)
@@ -100,16 +104,24 @@ def _with_own_address(config: BrokerConfig, voters: str) -> str:
     return voters
 
 
-async def _query_any_node(servers: Iterable[str], identity: Mapping[str, str]) -> dict[str, str]:
+async def _query_any_node(config: BrokerConfig, identity: Mapping[str, str]) -> dict[str, str]:
     remembered = identity.get(VOTERS, "")
-    addresses = [*servers, *(one.partition("@")[2] for one in remembered.split(",") if one)]
+    addresses = [
+        *config.strings(JOIN),
+        *(one.partition("@")[2] for one in remembered.split(",") if one),
+    ]
     peers = Peers("joining")
     try:
         while True:
             for text in addresses:
                 endpoint = Endpoint.parse(text)
                 try:
-                    return await _describe_cluster(peers, Address(endpoint.host, endpoint.port))
+                    address = Address(endpoint.host, endpoint.port)
+                    found = await _describe_cluster(peers, address)
+                    if not remembered:
+                        with suppress(PeerError):  # A broker that is down must not block this one.
+                            await _check_shared_settings(peers, address, config)
+                    return found
                 except PeerError as error:
                     logger.info("%s", error)
             if remembered:
@@ -118,6 +130,36 @@ async def _query_any_node(servers: Iterable[str], identity: Mapping[str, str]) -
             await anyio.sleep(RETRY_S)
     finally:
         peers.close()
+
+
+async def _check_shared_settings(peers: Peers, address: Address, config: BrokerConfig) -> None:
+    """Raise ConfigError if a new broker leaves out a setting that another one was started with."""
+    who = messages.describe_cluster.DescribeClusterRequest()
+    cluster: Any = await peers.at(address).call(DESCRIBE_CLUSTER, 0, who, timeout_s=ANSWER_S)
+    others = [one for one in cluster.brokers if one.broker_id != config.integer("node.id")]
+    if not others:
+        return
+    broker, m = others[0], messages.describe_configs.request
+    resource = m.DescribeConfigsResource(
+        resource_type=ResourceType.BROKER,
+        resource_name=str(broker.broker_id),
+        configuration_keys=SHARED,
+    )
+    response: Any = await peers.at(Address(broker.host, broker.port)).call(
+        DESCRIBE_CONFIGS, 4, m.DescribeConfigsRequest(resources=(resource,)), timeout_s=ANSWER_S
+    )
+    missing = " ".join(
+        f"-X {row.name}={row.value}"
+        for row in response.results[0].configs
+        if row.config_source == STATIC_SOURCE
+        and not config.is_given(row.name)
+        and row.value != config.text(row.name)
+    )
+    if missing:
+        raise ConfigError(
+            f"broker {broker.broker_id} runs with {missing}: with its own defaults, this broker could lose records",
+            hint="pass the same settings to every broker",
+        )
 
 
 async def _describe_cluster(peers: Peers, address: Address) -> dict[str, str]:

@@ -63,6 +63,12 @@ class VoterChanges:
     async def remove(self, key: Key) -> None:
         """Remove a voter; a removed leader leads until that is committed. Raises as `add`."""
         keys = self._quorum.machine.without_voter(key, self._clock.monotonic_ms())
+        # A voter that died a moment ago still counts as online.
+        silent = [one for one in keys if await self._is_silent(one.node_id)]
+        if 2 * len(silent) >= len(keys):
+            message = f"too few voters would be online: node {silent[0].node_id} does not respond"
+            raise KafkaError(ErrorCode.invalid_request, message)
+        keys = self._quorum.machine.without_voter(key, self._clock.monotonic_ms())
         await self._quorum.write_voters(self._known(keys))
 
     async def upgrade(self) -> None:
@@ -76,7 +82,7 @@ class VoterChanges:
 
     async def update(self, voter: Voter) -> None:
         """Record a voter's new address. Raises as `add`."""
-        if not self._quorum.voters and await self._has_moved(voter.node_id):
+        if not self._quorum.voters and await self._is_silent(voter.node_id):
             await self._check_reachable(voter)
             await self.upgrade()  # A fixed list cannot change.
         voters = self._quorum.voters
@@ -95,7 +101,7 @@ class VoterChanges:
         addresses = self._quorum.addresses
         return [written.get(key.node_id) or _voter(key, addresses[key.node_id]) for key in keys]
 
-    async def _has_moved(self, node_id: int) -> bool:
+    async def _is_silent(self, node_id: int) -> bool:
         """Whether nothing responds at a voter's listed address."""
         try:
             if listed := self._quorum.addresses.get(node_id):
@@ -124,7 +130,7 @@ class VoterChanges:
         has_moved = address != quorum.addresses.get(quorum.node_id)  # Or it has two names.
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
-            has_moved = has_moved and not quorum.voters and await self._has_moved(quorum.node_id)
+            has_moved = has_moved and not quorum.voters and await self._is_silent(quorum.node_id)
             voter = _voter(quorum.me, address) if has_moved and address else self._corrected_entry()
             if voter is None:
                 continue

@@ -265,7 +265,7 @@ class Quorum:
         """Where the leader is, if there is one."""
         listed = self.addresses.get(self.leader_id) or self._fixed.get(self.leader_id)
         if self.leader_id == self.node_id:
-            return listed or self.own_address
+            return self.own_address or listed
         return self._named.get(self.leader_id) or listed
 
     def progress(self) -> list[ReplicaProgress]:
