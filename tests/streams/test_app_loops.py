@@ -186,3 +186,37 @@ def test_a_table_behind_a_loop_is_read_while_the_loop_is_never_idle() -> None:
                 task.note_held(second, is_restoring=False)
             sandbox.commit()
         assert len(sandbox.topic("out")[0]) == 1
+
+
+def test_a_stream_that_is_merged_with_its_own_new_key_is_refused_or_in_order() -> None:
+    def seen(*, is_repartitioned: bool) -> list[int]:
+        app = fl.App("app")
+        times = app.topic("times", key=str, value=int)
+        kept = times.repartition(name="kept") if is_repartitioned else times
+        merged = kept.merge(times.by(lambda _: "a", name="moved"))
+        table = app.table(merged, name="seen", agg=fl.agg(times=fl.collect(lambda time: time)))
+        with app.test(partitions=3) as t:
+            with t.backlog():
+                for time in range(5):
+                    t.send(times, time, key="a", timestamp=time)
+            return list(t.table(table)["a"]["times"])
+
+    with pytest.raises(TopologyError, match="merged with its own records"):
+        seen(is_repartitioned=False)
+    assert seen(is_repartitioned=True) == sorted(2 * [*range(5)])
+
+
+@pytest.mark.parametrize("change", ["", "rekeyed", "merged"])
+def test_a_fold_is_warned_if_the_app_s_own_topic_mixes_its_input(
+    change: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("app")
+    raw, own, other = (app.topic(name, key=str, value=str) for name in ("raw", "own", "other"))
+    (raw.by(str.upper, name="upper") if change == "rekeyed" else raw).to(own)
+
+    @app.table(own.merge(other) if change == "merged" else own)
+    def last(_: str, value: str) -> str:
+        return value
+
+    app.topology()
+    assert ("out of timestamp order" in caplog.text) == bool(change)

@@ -23,10 +23,11 @@ from .delays import (
     holders,
     input_delay_ms,
     is_awaited,
+    needs_order,
     output_delay_ms,
 )
 from .fuse import Fuser
-from .loops import check_loops, late_joins
+from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, repartition_topic
 from .nodes import (
     FilterNode,
@@ -49,7 +50,7 @@ from .nodes import (
     source_topics,
     tables_read,
 )
-from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
+from .rekeying import changes_key, find_repartitions, grace_behind_ms, leads_to_state
 from .topics import Topic
 from .topology import InternalTopic, Repartition, Source, Stage, SubTopology, Topology
 
@@ -247,6 +248,20 @@ def _check_own_topics(nodes: Sequence[Node]) -> None:
                 hint=f"read the step {writers[topic].name} instead of the topic; for a table, fold"
                 " that step with @app.table, or keep the value in an fl.State",
             )
+    for node in filter(needs_order, nodes):
+        topics = set(source_topics(node))
+        for topic in sorted(topics & writers.keys()):
+            sinks = [one for one in nodes if isinstance(one, SinkNode) and one.topic.name == topic]
+            if len(topics) > 1 or len(sinks) > 1 or _mixes_partitions(sinks[0]):
+                step = writers[topic].name
+                warn_of_order(node, f"the app writes {topic} itself. Read the step {step} instead")
+
+
+def _mixes_partitions(node: Node) -> bool:
+    """Whether several tasks may emit the same key at this step."""
+    if changes_key(node) or isinstance(node, StoreNode) or tables_read(node):
+        return changes_key(node)
+    return len(node.parents) > 1 or any(map(_mixes_partitions, node.parents))
 
 
 def _combining_steps(nodes: Sequence[Node]) -> Iterator[tuple[Node, set[str]]]:

@@ -9,14 +9,25 @@ one task, with a repartition topic between them. Such a task must not wait for i
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from flowlog.streams.errors import TopologyError
 
-from .delays import measures_gaps, waits_for_time
-from .nodes import AsOfJoinNode, FoldNode, MapNode, Node, TableSourceNode
+from .delays import measures_gaps, needs_order, waits_for_time
+from .nodes import (
+    AsOfJoinNode,
+    FoldNode,
+    MapNode,
+    Node,
+    StreamJoinNode,
+    TableSourceNode,
+    tables_read,
+)
 from .topology import Repartition, SubTopology, Topology
+
+log: Final = logging.getLogger("flowlog.streams.topology")
 
 _JOIN_A_COPY: Final = (
     "join a copy the second time: stream.repartition(name=...) for a stream,"
@@ -74,7 +85,7 @@ def check_loops(topology: Topology) -> None:
     """A task has one stream time: it cannot both release records into a loop and wait for them.
 
     Raises:
-        TopologyError: windows on both sides of a loop, or timers or a `ttl` behind one.
+        TopologyError: windows on both sides of a loop, or a step behind one that needs order.
     """
     for sub_topology in topology.sub_topologies:
         for written in sub_topology.writes:
@@ -94,15 +105,34 @@ def check_loops(topology: Topology) -> None:
 
 
 def _check_order(topology: Topology, written: Repartition) -> None:
-    """Records in a loop are not sorted, so on a backlog timers or a `ttl` would see false gaps."""
-    step = next(filter(measures_gaps, _after(written.node)), None)
-    if step is not None and written.delay_ms is None and topology.is_in_loop(written.topic.name):
+    """Records in a loop are not sorted, so on a backlog they can be hours out of order."""
+    after, name = _after(written.node), written.node.name
+    if written.delay_ms is not None or not topology.is_in_loop(written.topic.name):
+        return
+    if not (steps := list(filter(needs_order, after))):
+        return
+    if not any(tables_read(node) or isinstance(node, StreamJoinNode) for node in after):
+        raise TopologyError(
+            f"{steps[0].name} needs its records in order, but a stream is merged with its own records"
+            f" under the new key of {name}",
+            code="ORDER_IN_LOOP",
+            hint='put .repartition(name="...") on the branch that keeps its key, before the merge',
+        )
+    if step := next(filter(measures_gaps, steps), None):
         raise TopologyError(
             f"{step.name} needs its records in order for its timers or ttl, but a topic or table is"
-            f" joined both before and after the new key of {written.node.name}",
+            f" joined both before and after the new key of {name}",
             code="ORDER_IN_LOOP",
             hint=_JOIN_A_COPY,
         )
+    warn_of_order(steps[0], f"a topic or table is joined both before and after {name}")
+
+
+def warn_of_order(step: Node, reason: str) -> None:
+    """For apps that cannot be refused: the step may not depend on the order after all."""
+    log.warning(
+        "on a backlog, %s gets a key's records out of timestamp order: %s", step.name, reason
+    )
 
 
 def _delays(node: Node) -> bool:
