@@ -333,7 +333,7 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
     if options.window is not None and key_serde.name.startswith("windowed"):
         raise ConfigError(
             f"{name}: the keys of {parent.name} include their windows, so none would be combined",
-            hint="put a step before it that returns fl.rec(value, key=ctx.key.key)",
+            hint='give those emit="close", and rekey them in a step with fl.rec(value, key=ctx.key.key)',
         )
     node = FoldNode(
         name=name,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx
-from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.durations import Duration, to_ms, to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.foreign_key_join import ANSWER, SUBSCRIPTION
@@ -22,6 +22,7 @@ from flowlog.streams.topology.functions import Form, Function, caller_locals, re
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
     AsOfJoinNode,
+    FoldNode,
     ForeignKeyJoinNode,
     GlobalTableNode,
     How,
@@ -37,6 +38,7 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
     connect_join,
 )
+from flowlog.streams.windows.kinds import GridWindow, window_text
 
 from .decorators import late_topic, result_serde
 from .stream import StreamFunction, StreamLike, Topic, add_sink
@@ -97,11 +99,17 @@ def join_decorator(
                 "a join with a global table looks a key up for every record",
                 hint='on=lambda order: order.currency, how="inner" or "left"',
             )
+        if isinstance(left, Table):
+            raise ConfigError(
+                f"{left!r} is a table: a join with a global table would lose its deletes",
+                hint="use table.map(...) and call the global table's get in it, or join with fk=",
+            )
         return JoinDecorator(app, left, right, options)
     if on is not None:
         raise ConfigError(
             "on= is for global tables", hint="join by another key: left.by(..., name=...)"
         )
+    _check_windows(left._as_node(), right._as_node(), within)
     if within is not None:
         return JoinDecorator(app, left, right, options)
     if options.grace or options.late is not None or options.idle_close is not None:
@@ -128,6 +136,25 @@ def join_decorator(
             hint='how="left", or join two tables',
         )
     return JoinDecorator(app, left, right, options)
+
+
+def _check_windows(left: Node, right: Node, within: Within | None) -> None:
+    """Windows are joined like streams: by their start, and the time of their last record."""
+    if not (
+        isinstance(left, FoldNode) and isinstance(right, FoldNode) and left.window and right.window
+    ):
+        return
+    is_final = left.emits_on_close and right.emits_on_close
+    if not is_final or window_text(left.window) != window_text(right.window):
+        raise ConfigError(
+            f"the windows of {left.name} and {right.name} would not match one to one",
+            hint='give both the same window= and emit="close"',
+        )
+    if isinstance(left.window, GridWindow) and min(_bounds(within or 0)) < left.window.size_ms:
+        raise ConfigError(
+            f"a join of {left.name} and {right.name} must span a whole window, or some would not match",
+            hint=f'within="{to_text(left.window.size_ms)}"',
+        )
 
 
 def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions) -> None:

@@ -618,3 +618,23 @@ def test_a_record_whose_worker_is_away_meets_its_row_only_with_history(
         sandbox.detect_backlogs()
         sandbox.run()
         assert values(t.read_raw("out")) == [joined]
+
+
+def test_a_table_is_not_joined_with_a_global_table() -> None:
+    app = fl.App("app")
+    with pytest.raises(ConfigError, match="lose its deletes"):
+        app.join(app.table("rows", value=str), app.global_table("names", value=str), on=str)
+
+
+@pytest.mark.parametrize(
+    ("size", "within", "message"),
+    [("1h", None, "whole window"), ("1h", "5m", "whole window"), ("1m", "1h", "one to one")],
+)
+def test_windows_are_joined_only_if_all_can_match(size: str, within: Any, message: str) -> None:
+    app = fl.App("app")
+    events = app.topic("events", value=int)
+    hours = events.count(name="hours", window=fl.tumbling("1h"), emit="close")
+    other = events.count(name="other", window=fl.tumbling(size), emit="close")
+    app.join(hours, hours, within="1h")
+    with pytest.raises(ConfigError, match=message):
+        app.join(hours, other, within=within)

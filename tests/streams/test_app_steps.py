@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -354,7 +355,10 @@ class Payment:
 class Refund(Payment): ...
 
 
-@pytest.mark.parametrize(("value", "earlier_count"), [(Payment({"ids": {1}}), 0), (Refund({}), 30)])
+@pytest.mark.parametrize(
+    ("value", "earlier_count"),
+    [(Payment({"ids": {1}}), 0), (Payment(Counter("a")), 0), (Refund({}), 30)],
+)
 def test_a_value_that_a_repartition_topic_would_change_is_refused(
     value: Payment, earlier_count: int
 ) -> None:

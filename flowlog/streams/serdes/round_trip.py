@@ -37,8 +37,8 @@ def with_round_trips(serde: Serde[Any], what: str, step: str) -> Serde[Any]:
                 raise StateError(
                     f"a {what} of {step} cannot be stored: {loss}",
                     code=f"{what.upper()}_INVALID",
-                    hint="use a dataclass with a typed field for every value, and no subclass of it;"
-                    " JSON has no inf or nan",
+                    hint="use a dataclass with a typed field for every value, and no subclasses:"
+                    " dict(counter) instead of a Counter. JSON has no inf or nan",
                 )
             classes.add(type(value))
         return encoded
@@ -53,7 +53,7 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
         if isinstance(after, str | int | float | list | set | None) and before != after:
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
-    if not isinstance(before, dict | list | tuple) and _class_of(before) != _class_of(after):
+    if not isinstance(before, list | tuple) and _class_of(before) != _class_of(after):
         yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
     for name, part in old.items():
         if name in new:
