@@ -21,6 +21,7 @@ from typing import Final
 
 import confluent_kafka as ck
 
+from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
@@ -230,14 +231,25 @@ def wiped(scene: Scene) -> Iterator[None]:
     """A broker comes back with an empty folder, as after a new disk."""
     scene.wait_in_sync()
     broker = scene.some_broker
-    with _killed(scene, broker):
-        _wipe(broker)
-        yield
+    broker.kill()
+    yield
+    _stay_dead(scene)
+    _start_wiped(broker)
 
 
-def _wipe(broker: BrokerProcess) -> None:
+def _start_wiped(broker: BrokerProcess) -> None:
+    """Side topics have one replica and no records: confirm their loss if the broker asks."""
     for path in broker.data_dir.iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
+    known = len(broker.lines)
+    try:
+        broker.start()
+    except FlowlogError:
+        if not any("such as side-" in line for line in list(broker.lines)[known:]):
+            raise
+        broker.properties[START_ANEW] = "true"
+        broker.start()
+        del broker.properties[START_ANEW]
 
 
 @contextmanager
@@ -258,8 +270,7 @@ def metadata_corrupted(scene: Scene) -> Iterator[None]:
     except FlowlogError:
         if broker.exit_code == -signal.SIGKILL:  # It did not refuse, it hung.
             raise
-        _wipe(broker)
-        broker.start()
+        _start_wiped(broker)
 
 
 @contextmanager
