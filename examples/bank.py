@@ -49,7 +49,10 @@ def balances(balance: int, event: Event) -> int:
 
 @app.stream(commands, to=events)
 def decide(command: Command, balance: fl.State[int]) -> Event:
-    """Decide a command's outcome from the balance after all earlier commands."""
+    """Decide a command's outcome from the balance after all earlier commands.
+
+    `balances` is a commit behind, so this keeps its own copy. Nobody else may write events.
+    """
     before = balance.value or 0
     if command.kind == "deposit":
         event = Event("deposited", command.amount)

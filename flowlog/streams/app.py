@@ -33,6 +33,7 @@ from .decorators import (
     WindowedTableDecorator,
     add_aggregation,
     add_count,
+    add_latest,
 )
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .stream import StreamLike, Topic, add_merge, checked_emit
@@ -254,6 +255,8 @@ class App:
         return StreamDecorator(self, sources, to, name, on_error, concurrency, ordered)
 
     @overload
+    def table(self, source: str) -> TopicTable[Any, Any]: ...
+    @overload
     def table(self, source: str, *, value: type[V]) -> Table[str, V]: ...
     @overload
     def table(self, source: str, *, key: type[K], value: type[V]) -> Table[K, V]: ...
@@ -411,15 +414,16 @@ class App:
         Raises:
             ConfigError: options that do not go together.
         """
-        self._check_source(source, "@app.table(topic)")
-        if isinstance(source, str):
+        if isinstance(source, str) and value is not None:
             if ttl is not None:
                 raise ConfigError(
                     f"{source}: a topic read as a table has no ttl=: its producers decide what it"
                     " holds",
                     hint="fold it: @app.table(topic, ttl=...)",
                 )
-            return Table(self, self._table_of(self._declared(source, key, value)))
+            source = self._declared(source, None if by else key, value)
+            key = key if by else None
+        source = self._stream(source, "@app.table(topic)")
         if on_error is not None:
             policies.checked(on_error)
         options = TableOptions(
@@ -439,6 +443,8 @@ class App:
             node = add_aggregation(self, source, agg, options)
             return Table(self, node) if window is None else WindowedTable(self, node)
         if isinstance(source, Topic) and options == TableOptions():
+            if value is not None and source.name not in self._roots:
+                self._table_of(source)  # Sub-topologies are numbered in the order of declaration.
             return TopicTable(self, source, options)
         decorator = TableDecorator if window is None else WindowedTableDecorator
         return decorator(self, source, options)
@@ -627,8 +633,8 @@ class App:
     ) -> JoinDecorator[K, V | None, W | None]: ...
     def join(
         self,
-        left: StreamLike[Any, Any],
-        right: StreamLike[Any, Any] | GlobalTable[Any, Any],
+        left: str | StreamLike[Any, Any],
+        right: str | StreamLike[Any, Any] | GlobalTable[Any, Any],
         *,
         on: Callable[[Any], Any] | None = None,
         fk: str | Callable[[Any], Any] | None = None,
@@ -669,9 +675,9 @@ class App:
             ConfigError: options that do not go together.
             TopologyError: keys of different types.
         """
-        for source in (left, right):
-            if not isinstance(source, GlobalTable):
-                self._check_source(source, "@app.join(orders, users)")
+        usage = "@app.join(orders, users)"
+        left = self._stream(left, usage)
+        right = right if isinstance(right, GlobalTable) else self._stream(right, usage)
         if on_error is not None:
             policies.checked(on_error)
         options = JoinOptions(
@@ -793,6 +799,10 @@ class App:
         node = add_count(self, source, options)
         return Table(self, node) if window is None else WindowedTable(self, node)
 
+    def _to_table(self, source: StreamLike[K, V], name: str) -> Table[K, V]:
+        """Implement `source.to_table(...)`."""
+        return Table(self, add_latest(self, source, name))
+
     def _changed(self) -> None:
         self._topology = None
 
@@ -826,6 +836,18 @@ class App:
             )
         if not isinstance(source, str | StreamLike):
             raise ConfigError(f"{source!r} is not a topic, stream or table", hint=usage)
+
+    def _stream(self, source: str | StreamLike[Any, Any], usage: str) -> StreamLike[Any, Any]:
+        """The source, or the declared topic of that name. Raises as `_check_source`."""
+        self._check_source(source, usage)
+        if not isinstance(source, str):
+            return source
+        if source not in self.topics:
+            raise ConfigError(
+                f"the type of the values in topic {source!r} is not known",
+                hint=f'declare it first: app.topic("{source}", value=...)',
+            )
+        return self.topics[source]
 
     def _input(self, sources: Sequence[str | StreamLike[Any, Any]], value_type: Any) -> Node:
         """The step whose records a function gets.
@@ -884,13 +906,11 @@ class App:
             )
         return self._query_service
 
-    def _declared(
-        self, source: str | DeclaredTopic[Any, Any], key: Any, value: Any
-    ) -> DeclaredTopic[Any, Any]:
+    def _declared(self, source: str | Topic[Any, Any], key: Any, value: Any) -> Topic[Any, Any]:
         """The topic of a table; declare it if necessary."""
         if not isinstance(source, str):
             return source
-        known = self._topics.get(source)
+        known = self.topics.get(source)
         if known is not None:
             return known
         if value is None:

@@ -113,6 +113,7 @@ class StreamDecorator(Generic[K, V]):
         check_returns(read, wants_result=self._to is not None)
         self._check_async(read)
         node = self._step(name, read, parent)
+        node.takes_deletes = read.takes_none(0)
         if self._to is not None:
             add_sink(node, self._app._sink_topic(self._to, node))
         parent.add(node)
@@ -237,6 +238,9 @@ class TopicTable(Table[K, V]):
     ) -> TableFunction[Concatenate[S, V, P], S, K, S]:
         """Add a fold, as `@app.table(stream)` does."""
         self._app._topic_tables.remove(self)
+        root = self._app._roots.get(self._topic.name)
+        if isinstance(root, StoreNode) and not root.children:
+            del self._app._roots[root.name]
         node = add_fold(self._app, self._topic, function, self._options)
         return TableFunction(self._app, node, function)
 
@@ -281,7 +285,33 @@ def add_fold(
     node.function = function
     node.init = _init(function, state_type, options.init)
     node.takes_context = read.takes_context
+    node.takes_deletes = read.takes_none(1) and options.window is None and not node.folds_rows
     return node
+
+
+def add_latest(app: App, source: StreamLike[Any, Any], name: str) -> FoldNode:
+    """Add a table of each key's latest value."""
+    parent = source._as_node()
+    serde = known_value_serde(parent)
+    node = _fold_node(app, parent, checked_name(name, "table"), TableOptions())
+    node.state_serde = node.value_serde = serde
+    node.function, node.init, node.takes_deletes = _latest, type(None), True
+    return node
+
+
+def _latest(_state: Any, value: Any) -> Any:
+    return Tombstone if value is None else value
+
+
+def known_value_serde(node: Node) -> Serde[Any]:
+    """The serde of a step's results, for a step that stores them."""
+    if node.value_serde is None:
+        raise TopologyError(
+            f"the output type of {node.name} is not known",
+            code="TYPE_UNKNOWN",
+            hint="annotate the result of its function",
+        )
+    return node.value_serde
 
 
 def add_count(app: App, source: StreamLike[Any, Any], options: TableOptions) -> FoldNode:
@@ -298,12 +328,7 @@ def add_aggregation(
         raise ConfigError("a table made with fl.agg() needs a name", hint='name="..."')
     name = checked_name(options.name, "table")
     parent = source._as_node()
-    if parent.value_serde is None:
-        raise TopologyError(
-            f"the type of {parent.name} is not known",
-            code="TYPE_UNKNOWN",
-            hint="annotate its function's result",
-        )
+    known_value_serde(parent)
     ready = aggregation.for_values(given_by(parent)[1])
     node = _fold_node(app, _keyed(source, name, options), name, options)
     if node.folds_rows:

@@ -40,7 +40,7 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.windows.kinds import GridWindow, window_text
 
-from .decorators import late_topic, result_serde
+from .decorators import known_value_serde, late_topic, result_serde
 from .stream import StreamFunction, StreamLike, Topic, add_sink
 from .table import GlobalTable, Table, TableFunction
 
@@ -93,7 +93,17 @@ def join_decorator(
     if options.history is not None:
         _check_history(left, right._as_node(), options)
         return JoinDecorator(app, left, right, options)
+    if fk is not None and (within is not None or not isinstance(left, Table) or on is not None):
+        raise ConfigError(
+            "fk= joins two tables, without within= or on=",
+            hint="to join a stream by another key: stream.by(..., name=...)",
+        )
     if isinstance(right, GlobalTable):
+        if options.grace or options.late is not None or options.idle_close is not None:
+            raise ConfigError(
+                "a join with a global table never waits",
+                hint="leave out grace=, late= and idle_close=",
+            )
         if on is None or within is not None or how == "outer":
             raise ConfigError(
                 "a join with a global table looks a key up for every record",
@@ -125,11 +135,6 @@ def join_decorator(
         if fk is not None and how == "outer":
             raise ConfigError("a join by fk= is inner or left", hint='how="left"')
         return TableJoinDecorator(app, left, right, options)
-    if fk is not None:
-        raise ConfigError(
-            "fk= joins two tables",
-            hint="to join a stream by another key: stream.by(..., name=...)",
-        )
     if how == "outer":
         raise ConfigError(
             "a stream and a table have no outer join: only stream records produce results",
@@ -267,7 +272,7 @@ class JoinDecorator(Generic[K, A, B]):
             "state_key_serde": key_serde,
             "state_serde": BYTES,
             "function": read,
-            "side_serdes": (_value_serde(left), _value_serde(right)),
+            "side_serdes": (known_value_serde(left), known_value_serde(right)),
             "how": options.how,
             "grace_ms": to_ms(options.grace),
             "late_topic": late_topic(self._app, left, options.late),
@@ -469,17 +474,6 @@ def _key_serde(read: Function, left: Node, right: Node) -> Serde[Any] | None:
     if read.key_type is not UNSET:
         return serde_for(read.key_type)
     return left.key_serde or right.key_serde
-
-
-def _value_serde(node: Node) -> Serde[Any]:
-    """The serde of one side; required because the join stores records until they match."""
-    if node.value_serde is None:
-        raise TopologyError(
-            f"the output type of {node.name} is not known",
-            code="TYPE_UNKNOWN",
-            hint="annotate the result of its function",
-        )
-    return node.value_serde
 
 
 def _bounds(within: Within | None) -> tuple[int, int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from flowlog.errors import ConfigError
@@ -112,6 +113,7 @@ class StreamLike(Generic[K, V]):
             value_serde=serde,
             function=read,
             input_key_serde=parent.key_serde,
+            takes_deletes=read.takes_none(0),
         )
         parent.add(node)
         return Stream(self._app, node)
@@ -198,10 +200,14 @@ class StreamLike(Generic[K, V]):
 class Mergeable(StreamLike[K, V]):
     """A stream that can be merged with others; tables cannot, only their changes."""
 
-    def merge(self, *others: StreamLike[K, V], name: str | None = None) -> Stream[K, V]:
+    def merge(self, *others: str | StreamLike[K, V], name: str | None = None) -> Stream[K, V]:
         """The records of this stream and of others, in the order in which they come."""
-        parents = [self._as_node(), *(other._as_node() for other in others)]
-        return Stream(self._app, add_merge(parents, name))
+        streams = [self._app._stream(one, "stream.merge(other)") for one in (self, *others)]
+        return Stream(self._app, add_merge([one._as_node() for one in streams], name))
+
+    def to_table(self, *, name: str) -> Table[K, V]:
+        """A table of each key's latest value; a delete removes the key."""
+        return self._app._to_table(self, name)
 
 
 class Stream(Mergeable[K, V]):
@@ -313,7 +319,20 @@ def checked_predicate(predicate: F) -> F:
             "filter takes a plain function",
             hint="use @app.stream, and return None to drop a record",
         )
+    _check_takes_one_value(predicate)
     return predicate
+
+
+def _check_takes_one_value(function: Callable[..., Any]) -> None:
+    """Raises ConfigError unless a filter or key function can be called with a value alone."""
+    with suppress(ValueError):  # Some built-in functions have no signature.
+        try:
+            inspect.signature(function).bind(None)
+        except TypeError:
+            raise ConfigError(
+                f"{getattr(function, '__name__', function)} must take one value and nothing else",
+                hint="a function under @app.stream can take fl.Ctx, drop records and set keys",
+            ) from None
 
 
 def default_name(function: Callable[..., Any], parent: Node, what: str) -> str:
@@ -480,6 +499,7 @@ def add_row_key(
 
 
 def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: Any) -> Serde[Any]:
+    _check_takes_one_value(key_of)
     if key_type is None:
         key_type = annotations_of(key_of).get("return", UNSET)
     if key_type is UNSET and parent.value_serde is not None:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Generic, Literal, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, Literal, Protocol, Self, TypeVar, cast, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms
@@ -73,7 +73,7 @@ class TopologyTestDriver:
 
     def send(
         self,
-        topic: Topic[K, V] | Table[K, V] | GlobalTable[K, V],
+        topic: str | Topic[K, V] | Table[K, V] | GlobalTable[K, V],
         value: V | type[Tombstone] | None,
         *,
         key: K | None = None,
@@ -84,7 +84,7 @@ class TopologyTestDriver:
         """Write a record to a topic, process it and commit.
 
         Args:
-            topic: a topic, or the table of a topic.
+            topic: a topic, its name, or the table of a topic.
 
         Raises:
             ConfigError: the table has no source topic.
@@ -92,6 +92,8 @@ class TopologyTestDriver:
         """
         if isinstance(topic, Table | GlobalTable):
             topic = _topic_of(topic)
+        elif isinstance(topic, str):
+            topic = self._named(topic)
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         is_null = value is None or value is Tombstone
         value_bytes = None if is_null else topic.value_serde.encode(value)
@@ -149,8 +151,14 @@ class TopologyTestDriver:
         self._sandbox.detect_backlogs()
         self._work()
 
-    def read(self, topic: Topic[K, V]) -> list[Record[K, V]]:
+    @overload
+    def read(self, topic: Topic[K, V]) -> list[Record[K, V]]: ...
+    @overload
+    def read(self, topic: str) -> list[Record[Any, Any]]: ...
+    def read(self, topic: str | Topic[K, V]) -> list[Record[K, V]]:
         """The records written to a topic since the last `read`, by partition."""
+        if isinstance(topic, str):
+            topic = self._named(topic)
         key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
         return [
             Record(
@@ -242,6 +250,12 @@ class TopologyTestDriver:
             self._sandbox.work(records)
             self._sandbox.commit()
         self._work()
+
+    def _named(self, name: str) -> Topic[Any, Any]:
+        topics = {topic.name: topic for topic in self._app.topology().external_topics}
+        if name not in topics:
+            raise ConfigError(f"the app has no topic {name!r}", hint=f"one of {', '.join(topics)}")
+        return topics[name]
 
     def _work(self) -> None:
         if self._sandbox.is_running and not self._waits:

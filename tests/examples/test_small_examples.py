@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib.util
 import sys
 from datetime import UTC, datetime, timedelta
-from functools import reduce
 from pathlib import Path
 from types import ModuleType
 
@@ -128,7 +127,10 @@ def test_the_bank_declines_overdrafts_and_is_rebuilt_from_its_events() -> None:
             "declined",
         ]
         assert t.table(bank.balances)["ada"] == 40
-    assert reduce(bank.balances, events, 0) == 40
+    with bank.app.test(partitions=3) as t:
+        for event in events:
+            t.send(bank.events, event, key="ada")
+        assert t.table(bank.balances)["ada"] == 40
 
 
 def test_flights_is_the_demos_app() -> None:

@@ -388,3 +388,29 @@ def test_a_step_sets_a_timestamp_without_saying_so_in_its_annotation() -> None:
     with app.test() as t:
         t.send(times, 7)
         assert [record.timestamp for record in t.read(out)] == [7]
+
+
+def test_a_declared_topic_may_be_given_by_name() -> None:
+    app: Any = fl.App("shop")
+    app.topic("payments", value=int)
+
+    @app.table("orders", value=int)
+    def spent(total: int, order: int) -> int:
+        return total + order
+
+    @app.table("refunds", value=int, by=lambda refund: refund > 5)
+    def refunded(total: int, refund: int) -> int:
+        return total + refund
+
+    @app.join("orders", "payments", within="1m", to="open")
+    def unpaid(order: int, payment: int) -> int:
+        return order - payment
+
+    sizes = app.table("orders", agg=fl.agg(n=fl.count()), window=fl.tumbling("1m"), name="sizes")
+    with app.test() as t:
+        t.send("orders", 20, key="ada")
+        t.send("payments", 15, key="ada")
+        t.send("refunds", 7, key="ada")
+        assert [record.value for record in t.read("open")] == [5]
+        assert (t.table(spent)["ada"], t.table(refunded)[True]) == (20, 7)
+        assert len(t.windows(sizes, "ada")) == 1

@@ -280,6 +280,31 @@ def state_behind_a_default(w: World) -> None:
         return f"{greeting} {name}"
 
 
+@mistake("topic 'visits' is not known", 'app.topic("visits", value=...)')
+def name_of_no_topic(w: World) -> None:
+    w.clicks.merge("visits")
+
+
+@mistake("fk= joins two tables", "stream.by(")
+def foreign_key_of_streams(w: World) -> None:
+    w.app.join(w.clicks, w.names, within="1s", fk="user")
+
+
+@mistake("never waits", "leave out grace=")
+def grace_for_a_global_table(w: World) -> None:
+    w.app.join(w.clicks, w.app.global_table("rates", value=float), on=str, grace="1s")
+
+
+@mistake("must take one value", "@app.stream")
+def filter_with_a_context(w: World) -> None:
+    w.clicks.filter(lambda click, ctx: ctx.key)
+
+
+@mistake("must take one value", "@app.stream")
+def key_function_with_a_context(w: World) -> None:
+    w.users.group_by(lambda user, ctx: ctx.key, name="by-key", key=str)
+
+
 @pytest.mark.parametrize(
     ("make", "message", "fix"), [pytest.param(*row, id=row[0].__name__) for row in MISTAKES]
 )

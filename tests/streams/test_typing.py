@@ -14,6 +14,7 @@ from mypy import api
 
 HERE = Path(__file__).parent
 
+PROGRAMS = [*(HERE.parents[1] / "examples").glob("*.py"), HERE / "typed_example.py"]
 MISTAKES = """
 import flowlog as fl
 app = fl.App("wrong")
@@ -43,7 +44,7 @@ def mypy_cache() -> Path:
     return HERE.parents[1] / ".mypy_cache" / "user-programs"
 
 
-def check(path: Path, cache: Path) -> str:
+def check(cache: Path, *paths: Path) -> str:
     output, errors, _ = api.run(
         [
             "--strict",
@@ -51,7 +52,7 @@ def check(path: Path, cache: Path) -> str:
             f"--cache-dir={cache}",
             "--config-file",
             os.fspath(HERE.parents[1] / "pyproject.toml"),
-            os.fspath(path),
+            *map(os.fspath, paths),
         ]
     )
     assert errors == ""
@@ -59,14 +60,14 @@ def check(path: Path, cache: Path) -> str:
 
 
 def test_what_a_user_writes_has_precise_types(mypy_cache: Path) -> None:
-    output = check(HERE / "typed_example.py", mypy_cache)
+    output = check(mypy_cache, *PROGRAMS)
     assert output.startswith("Success"), output
 
 
 def test_mistakes_are_found_before_anything_runs(mypy_cache: Path, tmp_path: Path) -> None:
     program = tmp_path / "wrong.py"
     program.write_text(MISTAKES)
-    output = check(program, mypy_cache)
+    output = check(mypy_cache, program)
     lines = {int(line.split(":")[1]) for line in output.splitlines() if ": error:" in line}
     text = MISTAKES.splitlines()
     found = {text[number - 1].strip() for number in lines}
@@ -78,12 +79,11 @@ def test_mistakes_are_found_before_anything_runs(mypy_cache: Path, tmp_path: Pat
 @pytest.mark.node
 def test_pyright_infers_the_types_of_all_examples(tmp_path: Path) -> None:
     root = HERE.parents[1]
-    programs = [*(root / "examples").glob("*.py"), HERE / "typed_example.py"]
-    for program in programs:
+    for program in PROGRAMS:
         shutil.copy(program, tmp_path)
     settings = {"typeCheckingMode": "strict", "extraPaths": [str(root)]}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
     command = ["npx", "--yes", "pyright@1.1.414", "--outputjson", "--pythonpath", sys.executable]
     report = json.loads(subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE).stdout)
     assert report["generalDiagnostics"] == []
-    assert report["summary"]["filesAnalyzed"] == len(programs)
+    assert report["summary"]["filesAnalyzed"] == len(PROGRAMS)

@@ -22,7 +22,7 @@ class Cursor:
     """The names of the variables that hold the record at a place in the code.
 
     value is None where it is not decoded; raw is None where the bytes are not at hand.
-    may_delete: the value may be `Tombstone`, which goes to sinks only.
+    may_delete: the value may be `Tombstone`, which only sinks and steps that take deletes get.
     is_shared: a later branch or a table also has the value, so it must not be changed.
     """
 

@@ -84,6 +84,11 @@ class Function:
         """The type of its first parameter; UNSET without an annotation."""
         return self.parameter_types[0] if self.parameters else UNSET
 
+    def takes_none(self, position: int) -> bool:
+        """Whether the parameter at this position is annotated as `T | None`."""
+        wanted = self.parameter_types[position : position + 1]
+        return any(without_none(one) != one for one in wanted)
+
     @property
     def state_type(self) -> Any:
         """T of its parameter `fl.State[T]`; UNSET if it has none."""

@@ -7,7 +7,7 @@ through.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -117,7 +117,10 @@ class Fuser(CodeWriter):
             self._versions(source, cursor)
         else:
             self._open("if raw is None:")
-            self._tombstone(source)
+            if is_repartition:
+                self._line("dropped(message)")
+            else:
+                self._delete(source, cursor, moved)
             self._line("continue")
             self._close()
             if topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
@@ -233,14 +236,26 @@ class Fuser(CodeWriter):
                 raise AssertionError(f"{child} is not a step after another")
         self._step = before
 
-    def _tombstone(self, node: Node) -> None:
-        """A record without a value goes to the topics that copy the stream. No function gets it."""
-        for child in node.children:
-            if isinstance(child, SinkNode):
-                row = "key, None, message.timestamp()[1], message.headers(), message"
-                self._line(f"{self._append_to(child.topic)}(({row}))")
-        if not all(isinstance(child, SinkNode) for child in node.children):
+    def _delete(self, source: SourceNode, cursor: Cursor, clock: str | None) -> None:
+        """A record without a value goes to topics, and to the functions that take None."""
+        children = list(_past_merges(source))
+        takers = [child for child in children if child.takes_deletes]
+        sinks = [child for child in children if isinstance(child, SinkNode)]
+        for sink in sinks:
+            row = "key, None, message.timestamp()[1], message.headers(), message"
+            self._line(f"{self._append_to(sink.topic)}(({row}))")
+        if len(sinks) + len(takers) < len(children):
             self._line("dropped(message)")
+        if not takers:
+            return
+        if source.topic.timestamp_of is None:
+            self._source_time(cursor, clock)
+        else:  # There is no value to take the time from.
+            self._line("time = max(stream_time, 0)")
+        self._line("headers = message.headers()")
+        for child in takers:
+            with self._on_exception(_FAIL):
+                self._child(child, replace(cursor, value="None", raw=None))
 
     def _filter(self, node: FilterNode, cursor: Cursor) -> None:
         outside = self._indent
@@ -252,8 +267,7 @@ class Fuser(CodeWriter):
 
     def _map(self, node: MapNode, cursor: Cursor) -> None:
         outside = self._indent
-        cursor = self._own_value(cursor)
-        self._call(node, cursor)
+        self._call(node, self._argument(node, cursor))
         self._indent = outside
 
     def _call(self, node: MapNode, cursor: Cursor) -> None:
@@ -302,7 +316,7 @@ class Fuser(CodeWriter):
 
     def _stateful(self, node: StatefulNode, cursor: Cursor) -> None:
         outside = self._indent
-        cursor = self._own_value(cursor)
+        cursor = self._argument(node, cursor)
         self._gather_for_results(node, str(cursor.value), cursor)
         self._indent = outside
 
@@ -420,7 +434,7 @@ class Fuser(CodeWriter):
         # A count takes the value of a late record from its message, if that still has it.
         is_count = isinstance(node, FoldNode) and node.is_count
         if isinstance(node, FoldNode) and node.function is not None:
-            value = str(self._own_value(cursor).value)
+            value = str(self._argument(node, cursor).value)
         elif cursor.may_delete or cursor.raw is None or not is_count:
             value = str(self._value_only(cursor).value)
             if not _only_counts(node):
@@ -462,6 +476,8 @@ class Fuser(CodeWriter):
     def _repartition(self, node: Node, topic: Topic[Any, Any], cursor: Cursor) -> None:
         """Records without a key belong to no task and have no state: they are left out."""
         outside = self._indent
+        if not isinstance(node, KeyNode) or node.key_of is None:
+            _check_needs_no_deletes(node)
         if cursor.may_delete:
             cursor = self._value_only(cursor)
         self._open(f"if {cursor.key} is None:")
@@ -550,6 +566,17 @@ class Fuser(CodeWriter):
         self._line(f"{name} = {self._constant('copy', copy_value)}({cursor.value})")
         return replace(cursor, value=name)
 
+    def _argument(self, node: Node, cursor: Cursor) -> Cursor:
+        """Like `_own_value`, but a tombstone becomes None for a function that takes deletes."""
+        if not (node.takes_deletes and cursor.may_delete):
+            return self._own_value(cursor)
+        outside, name = self._indent, self._name_for("value")
+        self._line(f"{name} = None")
+        cursor = self._own_value(cursor)
+        self._line(f"{name} = {cursor.value}")
+        self._indent = outside
+        return replace(cursor, value=name, raw=None)
+
     def _encoded(self, cursor: Cursor, serde: Serde[Any]) -> str:
         """The expression of the value's bytes; None for a tombstone."""
         if cursor.raw is not None and cursor.serde == serde:
@@ -582,6 +609,24 @@ class Fuser(CodeWriter):
             self._open(f"if {condition}time > {clock}:")
             self._line(f"{clock} = time")
             self._close()
+
+
+def _past_merges(node: Node) -> Iterator[Node]:
+    """The step's children, with those of a merge in place of the merge."""
+    for child in node.children:
+        yield from _past_merges(child) if isinstance(child, MergeNode) else (child,)
+
+
+def _check_needs_no_deletes(writer: Node) -> None:
+    """Raises TopologyError: a repartition topic does not carry deletes."""
+    for child in _past_merges(writer):
+        if child.takes_deletes and leads_to_state(child):
+            raise TopologyError(
+                f"{child.name} would miss deletes: the repartition topic of {writer.name} drops them",
+                code="DELETES_LOST",
+                hint="send a value that stands for a delete, and fold with a function whose value"
+                " cannot be None. It may return fl.Tombstone",
+            )
 
 
 def _only_counts(node: Node) -> bool:

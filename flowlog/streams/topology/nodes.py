@@ -30,6 +30,8 @@ class Node:
     parents: list[Node] = field(default_factory=list)
     children: list[Node] = field(default_factory=list)
     on_error: OnError | None = None
+    takes_deletes: bool = False
+    """Whether its function is called with None for a record without a value."""
 
     def add(self, child: Node) -> None:
         """Add a downstream step."""

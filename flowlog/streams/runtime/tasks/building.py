@@ -391,7 +391,7 @@ def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable
 
     def call(state: Any, value: Any) -> Any:
         state = function(state, value)
-        return serde.decode(serde.encode(state)) if state is value else state
+        return serde.decode(serde.encode(state)) if state is value is not None else state
 
     return call
 

@@ -611,8 +611,8 @@ class Task:
         if (topic := message.topic()) not in self._tombstone_topics:
             self._tombstone_topics.add(topic)
             log.warning(
-                'steps skip the records of %s that have no value; app.table("%s") treats them as deletes',
-                topic,
+                "steps skip the records of %s that have no value; a function gets these deletes"
+                " if its value may be None",
                 topic,
             )
 

@@ -1,0 +1,136 @@
+"""A function whose value may be None gets deletes; `to_table` applies them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import flowlog as fl
+from flowlog.streams.errors import TopologyError
+
+
+@dataclass
+class User:
+    name: str
+    at: int = 0
+    tags: list[str] = field(default_factory=list)
+
+
+@pytest.mark.parametrize("source", ["topic", "merge", "table", "fold", "step"])
+def test_every_kind_of_step_gets_deletes_if_it_takes_none(source: str) -> None:
+    app = fl.App("shop")
+    topic = app.topic("users", value=User)
+
+    def copy(user: User | None) -> User | type[fl.Tombstone]:
+        return fl.Tombstone if user is None else user
+
+    users = {
+        "topic": lambda: topic,
+        "merge": lambda: topic.merge(app.topic("others", value=User)),
+        "table": lambda: app.table(topic),
+        "fold": lambda: topic.to_table(name="latest"),
+        "step": lambda: app.stream(topic)(copy),
+    }[source]()
+
+    @app.stream(users, to="plain")
+    def plain(user: User | None, ctx: fl.Ctx) -> str:
+        if user is not None:
+            user.name = "changed"
+        return f"{ctx.key} {'left' if user is None else 'came'} at {ctx.timestamp}"
+
+    @app.stream(users, to="later")
+    async def later(user: User | None) -> str:
+        return "nobody" if user is None else user.name
+
+    @app.stream(users, to="stateful")
+    def stateful(user: User | None, last: fl.State[User]) -> str:
+        before, last.value = last.value, user
+        return "new" if before is None else before.name
+
+    @app.stream(users, to="values")
+    def values(user: User) -> str:
+        return user.name
+
+    @app.table(users)
+    def deletes(count: int, user: User | None) -> int:
+        return count + (user is None)
+
+    with app.test() as t:
+        t.send(topic, User("Ada"), key="a", timestamp=1)
+        t.send(topic, None, key="a", timestamp=2)
+        t.send(topic, User("Al"), key="a", timestamp=3)
+        found = {
+            name: [record.value for record in t.read(name)]
+            for name in ("plain", "later", "stateful", "values")
+        }
+        assert t.table(deletes)["a"] == 1
+    assert found == {
+        "plain": ["a came at 1", "a left at 2", "a came at 3"],
+        "later": ["Ada", "nobody", "Al"],
+        "stateful": ["new", "Ada", "new"],
+        "values": ["Ada", "Al"],
+    }
+
+
+def test_a_delete_does_not_move_the_time_that_values_carry() -> None:
+    app = fl.App("shop")
+    users = app.topic("users", value=User, ts="at")
+
+    @app.stream(users)
+    def changes(user: User | None) -> int:
+        return 1
+
+    counts = changes.count(name="counts", window=fl.tumbling("1m"))
+    with app.test() as t:
+        t.send(users, User("Ada", at=61_000), key="a")
+        t.send(users, None, key="a")  # Its record's timestamp is decades later.
+        t.send(users, User("Ada", at=62_000), key="a")
+        assert [(one.start, one.value) for one in t.windows(counts, "a")] == [(60_000, 3)]
+
+
+@given(st.lists(st.tuples(st.sampled_from("abc"), st.none() | st.integers(0, 3), st.booleans())))
+def test_to_table_holds_the_latest_values_whatever_crashes(
+    changes: list[tuple[str, int | None, bool]],
+) -> None:
+    app = fl.App("shop")
+    numbers = app.topic("numbers", value=int)
+    latest = numbers.to_table(name="latest")
+    by_number = latest.group_by(lambda number: number, name="by-number").count(name="keys")
+    model: dict[str, int | None] = {}
+    with app.test(partitions=2) as t:
+        for key, number, crashes in changes:
+            if crashes:
+                t.crash(at="flushed")
+            t.send(numbers, number, key=key)
+            if crashes:
+                t.restart(wipe_state=True)
+            model[key] = number
+        rows = {key: number for key, number in model.items() if number is not None}
+        assert dict(t.table(latest).items()) == rows
+        for number in range(4):
+            assert (t.table(by_number).get(number) or 0) == [*rows.values()].count(number)
+
+
+def test_deletes_are_copied_through_a_merge() -> None:
+    app = fl.App("shop")
+    one = app.topic("one", value=int)
+    app.topic("two", value=int)
+    one.merge("two").to("both")
+    with app.test() as t:
+        t.send("two", None, key="a")
+        assert [(record.key, record.value) for record in t.read("both")] == [("a", None)]
+
+
+def test_deletes_that_a_repartition_topic_would_drop_are_refused() -> None:
+    app = fl.App("shop")
+
+    @app.stream(app.topic("users", value=User))
+    def by_name(user: User) -> fl.Rec[str, User]:
+        return fl.rec(user, key=user.name)
+
+    by_name.to_table(name="named")
+    with pytest.raises(TopologyError, match="named would miss deletes"):
+        app.topology()
