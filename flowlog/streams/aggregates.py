@@ -17,6 +17,7 @@ import keyword
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from datetime import date, datetime, timedelta
 from math import ceil, log
 from operator import attrgetter, itemgetter
 from typing import Any, Final, Generic, TypeVar, overload
@@ -200,6 +201,7 @@ class _Part:
 
 
 _TEXT: Final = (str, bytes)
+_TIMES: Final = (date, datetime, timedelta)
 _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _UNDOABLE: Final = ("count", "sum", "mean", "quantile")
@@ -284,6 +286,11 @@ class _Generator:
         known = column.of if isinstance(column.of, str) else f"({name})"
         if column.kind in _NUMBERS and kind in _TEXT:
             raise ConfigError(f"{name}: {known} is text and has no {column.kind}")
+        if column.kind in _NUMBERS and kind in _TIMES:
+            raise ConfigError(
+                f"{name}: {known} is a {kind.__name__} and has no {column.kind}",
+                hint="pass a function that gives a number, such as its total_seconds() or timestamp()",
+            )
         match column.kind:
             case "count":
                 return "s." + self._part(f"count {known}", x, _COUNT)

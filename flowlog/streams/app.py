@@ -14,7 +14,7 @@ from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import UNSET
-from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.topology.compile import Root, compile_topology
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
@@ -180,7 +180,7 @@ class App:
         topic: Topic[Any, Any] = Topic(
             self,
             name,
-            key_serde=None if key is None else serde_for(key),
+            key_serde=None if key is None else key_serde_for(key),
             value_serde=serde_for(value),
             timestamp_of=timestamp_reader(ts, value),
             partitions=partitions,

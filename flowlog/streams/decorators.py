@@ -17,7 +17,7 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import STOP, OnError
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import session_serde, windowed_serde
@@ -121,7 +121,7 @@ class StreamDecorator(Generic[K, V]):
 
     def _step(self, name: str, read: Function, parent: Node) -> MapNode | StatefulNode:
         is_rekeyed = read.key_type is not UNSET
-        key_serde = serde_for(read.key_type) if is_rekeyed else parent.key_serde
+        key_serde = key_serde_for(read.key_type) if is_rekeyed else parent.key_serde
         if read.state_type is not UNSET:
             return StatefulNode(
                 name=name,

@@ -14,7 +14,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.foreign_key_join import ANSWER, SUBSCRIPTION
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
 from flowlog.streams.topology.checks import check_arguments, check_returns, given_by, or_none
@@ -472,7 +472,7 @@ def _check_keys(left: Node, right: Node) -> None:
 
 def _key_serde(read: Function, left: Node, right: Node) -> Serde[Any] | None:
     if read.key_type is not UNSET:
-        return serde_for(read.key_type)
+        return key_serde_for(read.key_type)
     return left.key_serde or right.key_serde
 
 

@@ -14,7 +14,7 @@ from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.probe import key_type_of
-from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.topology.checks import (
@@ -510,7 +510,7 @@ def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: 
             code="TYPE_UNKNOWN",
             hint="declare it: key=str",
         )
-    return serde_for(key_type)
+    return key_serde_for(key_type)
 
 
 def checked_emit(emit: EmitOption, window: WindowKind | None, late: Any, idle_close: Any) -> Emit:

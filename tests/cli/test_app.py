@@ -15,8 +15,11 @@ import pytest
 from confluent_kafka import Producer
 
 from flowlog.cli.apps import load_app
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.admin.start_checks import check_start
 from flowlog.streams.runtime.worker import Worker
 from tests.e2e.waiting import wait_until
 
@@ -484,3 +487,17 @@ def copy(line: str) -> str:
             shop.send("orders", number, key=str(number))
         copies = ask("consume", f"{shop.name}-copies", "--from", "start", "-n", "20")
     assert {int(line.split()[-1]) for line in copies.splitlines()} == set(range(20))
+
+
+def test_an_app_does_not_take_over_the_topics_of_one_with_a_similar_name(
+    shop: Shop, tmp_path: Path
+) -> None:
+    shop.change('name="sizes"', 'name="eu-sizes"')
+    with shop.worker() as module:
+        shop.send("orders", 1)
+        wait_until(holds(module.sizes, "1", 1), what="counted")
+    other = Shop(shop.bootstrap, tmp_path, f"{shop.name}-eu")
+    with pytest.raises(FlowlogError, match=f"belongs to the app {shop.name}$"):
+        check_start(
+            Cluster(ClientSettings(bootstrap=shop.bootstrap)), load_app(other.file).topology()
+        )

@@ -283,3 +283,35 @@ def test_a_moving_table_or_an_exit_in_an_async_step_reaches_the_worker(kind: Any
 
     with app.test() as t, pytest.raises(kind):
         t.send(numbers, 1)
+
+
+def test_a_result_without_a_source_record_becomes_a_dead_letter_too() -> None:
+    app = fl.App("shop", on_error=fl.dlq())
+    orders, payments = app.topic("orders", value=int), app.topic("payments", value=int)
+    counts = orders.count(name="counts", window=fl.tumbling("1s"), emit="close")
+
+    @app.stream(counts)
+    def post(count: int) -> None:
+        raise ConnectionError
+
+    @app.stream(counts)
+    async def post_later(count: int) -> None:
+        raise ConnectionError
+
+    @app.join(orders, payments, within="1s", how="left")
+    def unpaid(order: int, payment: int | None) -> int:
+        raise ConnectionError
+
+    with app.test() as t:
+        t.send(orders, 7, key="ada", timestamp=1_000)
+        t.send(orders, 8, key="bob", timestamp=9_000)
+        letters = {
+            dict(letter.headers)["__streams.errors.step"]: (letter.key, letter.value)
+            for letter in t.read_raw("shop-dlq")
+        }
+    window = b"ada" + (1_000).to_bytes(8)
+    assert letters == {
+        b"post": (window, b"1"),
+        b"post-later": (window, b"1"),
+        b"unpaid": (b"ada", b"7"),
+    }

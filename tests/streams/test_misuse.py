@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, NewType, Protocol, TypedDict
 
 import pytest
@@ -288,6 +289,19 @@ def name_of_no_topic(w: World) -> None:
 @mistake("fk= joins two tables", "stream.by(")
 def foreign_key_of_streams(w: World) -> None:
     w.app.join(w.clicks, w.names, within="1s", fk="user")
+
+
+@mistake("cannot be a key", "tuple(sorted(")
+def set_as_a_key(w: World) -> None:
+    w.clicks.by(lambda click: frozenset([click.page]), name="by-pages", key=frozenset[str])
+
+
+@mistake("is a timedelta and has no sum", "total_seconds()")
+def sum_of_durations(w: World) -> None:
+    def duration(click: Click) -> timedelta:
+        return timedelta(seconds=click.user)
+
+    w.app.table(w.clicks, agg=fl.agg(total=fl.sum(duration)), name="totals")
 
 
 @mistake("never waits", "leave out grace=")

@@ -167,7 +167,7 @@ class Worker:
         self._counts: dict[str, int] = {}
         self._address = ""
         self._last_step_s = time.monotonic()
-        self._last_commit_s = self._last_tick_s = -inf
+        self._last_commit_s = self._last_tick_s = self._last_poll_s = -inf
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
@@ -334,6 +334,7 @@ class Worker:
             0.0 if waiting else self._poll_wait_s(),
             limit=self._poll_records if waiting < BATCH_RECORDS else 1,
         )
+        self._last_poll_s = time.monotonic()
         is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
         self._restorer.has_busy_tasks = is_behind
         try:
@@ -444,13 +445,14 @@ class Worker:
         """The running tasks, except those that must wait for others.
 
         A step that queries a local table that is still loading would deadlock, because loading
-        needs this thread. Writers of repartition topics should not get too far ahead of each other.
+        needs this thread. Writers of repartition topics should not get too far ahead of each other,
+        and one that was idle first commits a mark.
         """
         tasks = list(self._tasks.running.values())
         writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
             tasks = [task for task in tasks if not task.queries_tables or task.inputs.is_loading]
-        return [task for task in tasks if task.id not in writers_ahead]
+        return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
 
     def _has_room(self, part: TopicPart) -> bool:
         task = self._task_of(part)
@@ -474,14 +476,15 @@ class Worker:
             for task in self._tasks.running.values()
             if task.inputs.is_idle and self._guard.may_idle(task)
         ]
+        polled_ms = self._last_poll_s * 1000  # Input may have arrived since, during a slow step.
         for task in idle:
             if now_s - self._reader.last_error_s < IDLE_AFTER_MS / 1000:
                 self._idleness.note_input(task.id, now_s * 1000)  # There may be more on the broker.
-            elif self._idleness.idle_ms(task.id, now_s * 1000) >= IDLE_AFTER_MS:
+            elif self._idleness.idle_ms(task.id, polled_ms) >= IDLE_AFTER_MS:
                 task.note_idle()
             elif not self._guard.drain_request:
                 task.heartbeat()
-        for task, tables in self._idleness.idle_tables(idle, now_s * 1000):
+        for task, tables in self._idleness.idle_tables(idle, polled_ms):
             task.close_idle_windows(tables)
             task.outputs.drain(self._outlet)
         if self._guard.drain_request:
@@ -533,6 +536,8 @@ class Worker:
         if not tasks:
             return True
         for task in tasks:
+            self._has_more_work |= task.marks.is_waking
+            task.marks.since_poll_s = started_s - self._last_poll_s
             task.flush()
             task.outputs.drain(self._outlet)
         offsets = [

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import types
 import typing
+from collections.abc import Set
 from typing import Any, Final
 
+from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 
 from .serde import BYTES, FLOAT, INT, STR, Serde
-from .typed_json import json_serde
+from .typed_json import field_types, json_serde, type_name
 from .windowed import windowed_serde
 
 _BASIC: Final[dict[Any, Serde[Any]]] = {str: STR, bytes: BYTES, int: INT, float: FLOAT}
@@ -30,6 +32,23 @@ def serde_for(value_type: Any) -> Serde[Any]:
         (key_type,) = typing.get_args(value_type)
         return windowed_serde(serde_for(key_type))
     return json_serde(value_type)
+
+
+def key_serde_for(key_type: Any) -> Serde[Any]:
+    """Like `serde_for`. Also raises ConfigError for a set, whose order differs between processes."""
+    if _has_set(key_type):
+        raise ConfigError(
+            f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",
+            hint="use tuple(sorted(...))",
+        )
+    return serde_for(key_type)
+
+
+def _has_set(value_type: Any, *around: Any) -> bool:
+    if (typing.get_origin(value_type) or value_type) in (set, frozenset, Set):
+        return True
+    parts = [*typing.get_args(value_type), *field_types(value_type).values()]
+    return value_type not in around and any(_has_set(one, value_type, *around) for one in parts)
 
 
 def without_none(value_type: Any) -> Any:

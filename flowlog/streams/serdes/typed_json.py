@@ -101,12 +101,13 @@ def field_names(value_type: Any, *around: Any) -> set[str]:
         return set()
     around = (value_type, *around)
     names = {name for one in typing.get_args(value_type) for name in field_names(one, *around)}
-    for name, field_type in _fields(value_type).items():
+    for name, field_type in field_types(value_type).items():
         names |= {name, *(f"{name}.{inner}" for inner in field_names(field_type, *around))}
     return names
 
 
-def _fields(value_type: Any) -> dict[str, Any]:
+def field_types(value_type: Any) -> dict[str, Any]:
+    """The types of a class's JSON fields, by name."""
     import msgspec
 
     if not isinstance(value_type, type):

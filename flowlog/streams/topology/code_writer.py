@@ -55,11 +55,11 @@ class CodeWriter:
         self._clocks: dict[str, Topic[Any, Any]] = {}
         self._contexts: dict[str, Serde[Any]] = {}
 
-    def _end_of_record(self, message: str) -> None:
+    def _end_of_record(self, fail: str) -> None:
         self._indent = 3
         self._close()
         self._open("except Exception as error:")
-        self._line(f"fail(error, {message})")
+        self._line(fail)
         self._indent = 1
 
     @contextmanager

@@ -60,7 +60,7 @@ _GLOBALS: Final = {
     "refuse_timestamp": refuse_timestamp,
     "with_time": with_time,
 }
-_FAIL: Final = "fail(error, message)"
+_FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
 
 class Fuser(CodeWriter):
@@ -73,6 +73,8 @@ class Fuser(CodeWriter):
         self._repartitions = repartitions
         self._buffered: set[str | None] = set()
         """The variables whose values an aggregate has buffered, to read them after the batch."""
+        self._fail = "fail(error, message)"
+        """The statement that reports a step's exception."""
         self._late_at = "stream_time"
         """The variable with the stream time that decides whether a record is late."""
         self._joined_at = "stream_time"
@@ -134,7 +136,7 @@ class Fuser(CodeWriter):
                 self._line("late_at, headers = time_in(headers, stream_time)")
                 self._close()
             self._children(source, cursor)
-        self._end_of_record("message")
+        self._end_of_record(self._fail)
         if self._has_marks and not is_repartition:
             self._line("stream_time = seen(latest)")
         self._end_of_run()
@@ -142,7 +144,7 @@ class Fuser(CodeWriter):
 
     def fuse_updates(self, table: StoreNode) -> Segment:
         """`run(updates, stream_time)` over what a table emits."""
-        self._step = table
+        self._step, self._fail = table, _FAIL_WITH_ROW
         may_delete = not (
             isinstance(table, SubscriptionsNode)
             or (isinstance(table, FoldNode) and table.emits_on_close)
@@ -171,13 +173,13 @@ class Fuser(CodeWriter):
             self._line(f"{name} = Tombstone if value is Tombstone else decode_update(raw)")
             cursor = replace(cursor, value=name)
         self._children(table, cursor)
-        self._end_of_record("message")
+        self._end_of_record(self._fail)
         self._end_of_run()
         return self._finish()
 
     def fuse_results(self, node: FunctionNode) -> Segment:
         """`run(rows, stream_time)` over the results of a step that gathers."""
-        self._step = node
+        self._step, self._fail = node, _FAIL_WITH_ROW
         self._late_at = "late_at"
         self._joined_at = "min(late_at, stream_time)" if self._has_marks else "late_at"
         self._open("def run(rows, stream_time):")
@@ -186,7 +188,7 @@ class Fuser(CodeWriter):
         key_serde = node.input_key_serde if isinstance(node, MapNode) else node.state_key_serde
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
         self._after_function(node, cursor)
-        self._end_of_record("message")
+        self._end_of_record(self._fail)
         self._end_of_run()
         return self._finish()
 
@@ -204,7 +206,7 @@ class Fuser(CodeWriter):
             later = children[at:]
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
-            with self._on_exception(_FAIL if later else None):
+            with self._on_exception(self._fail if later else None):
                 self._child(child, replace(cursor, is_shared=is_shared))
 
     def _child(self, child: Node, cursor: Cursor) -> None:
@@ -254,7 +256,7 @@ class Fuser(CodeWriter):
             self._line("time = max(stream_time, 0)")
         self._line("headers = message.headers()")
         for child in takers:
-            with self._on_exception(_FAIL):
+            with self._on_exception(self._fail):
                 self._child(child, replace(cursor, value="None", raw=None))
 
     def _filter(self, node: FilterNode, cursor: Cursor) -> None:
@@ -307,7 +309,7 @@ class Fuser(CodeWriter):
         if node.function.form is Form.GENERATOR:
             with self._on_exception(take_back):
                 self._open(f"for {result} in {function}({arguments}):")
-                with self._on_exception(_FAIL):
+                with self._on_exception(self._fail):
                     self._after_function(node, replace(cursor, value=result))
         else:
             with self._on_exception(take_back):

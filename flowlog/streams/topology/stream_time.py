@@ -8,8 +8,8 @@ for, unless it still holds results back, such as those of open windows.
 
     value of a mark, whose key is null:   partition of the writing task, uint32 | time ms, int64 | state, uint8
 
-The state is `BEHIND`, `IDLE`, `HOLDING` or `AT_END`. See `progress` for the use of `AT_END` and of
-the mark's timestamp.
+The state is `BEHIND`, `IDLE`, `HOLDING`, `AT_END` or `NEAR_END`. See `progress` and `ReorderDelay`
+for the use of the last two, and of the mark's timestamp.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ AT_END: Final = 2
 """The task has sent all there is, but is not idle yet: to stream time that is the same as `BEHIND`."""
 HOLDING: Final = 3
 """The task is idle, but holds results back: stream time must not pass them."""
+NEAR_END: Final = 4
+"""Like `AT_END`, but the task may not have processed the last second or so of its input."""
 
 WRITERS_MAX: Final = 2_000
 """As many writers as fit into the metadata of an offset commit, a byte each."""
@@ -41,6 +43,8 @@ pack_mark = _MARK.pack
 read_mark = _MARK.unpack
 
 
+RECENT_S: Final = 1.0
+"""A task keeps up if it has processed all that was in its topics this long ago."""
 SETTLE_S: Final = 0.5
 """The usual upper bound on the time from a task receiving a record to reporting it in a mark."""
 

@@ -117,7 +117,7 @@ def subscriber(
         now: bytes | None,
         before: bytes | None,
         version: Version,
-        fail: Callable[[Exception, Any], None],
+        fail: Callable[[Exception, Any, Any], None],
     ) -> Iterable[tuple[bytes, Subscription]]:
         if now is not None:
             value = decode(now)
@@ -126,7 +126,7 @@ def subscriber(
             foreign_key_of=foreign_key_of,
             decode=decode,
             version=version,
-            on_failure=lambda error, _row: fail(error, None),
+            on_failure=lambda error, row: fail(error, None, row),
         ):
             yield (NO_FOREIGN_KEY + key if foreign_key is None else foreign_key), subscription
 

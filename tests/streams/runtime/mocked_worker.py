@@ -67,6 +67,7 @@ class MockedWorker:
         )
         topics = app.topology().source_topics()
         mocks.prepare_topics.return_value = dict.fromkeys(topics, 2)
+        mocks.check_start.return_value.sorted_topics = frozenset()
         mocks.prepare_group.return_value.is_incremental = is_incremental
         mocks.committed_positions.return_value = {}
         mocks.end_offsets.side_effect = lambda _, parts: dict.fromkeys(parts, 40)

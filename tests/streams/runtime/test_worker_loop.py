@@ -21,8 +21,10 @@ from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.tasks.mark_writer import QUIET_S
 from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.state.memory import MemoryStore
+from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, read_mark
 from tests.streams.runtime.mocked_worker import MockedWorker
 
 FIRST, SECOND, OTHER = ("in", 0), ("in", 1), ("other", 0)
@@ -561,3 +563,36 @@ def test_in_a_rebuild_a_topic_waits_for_the_held_records_of_another(start: Start
         for new_count in (count, 0, 0):
             run.step({FIRST: new_count, OTHER: 0}, after_s=0.2)
         assert bool(run.sent) != is_held
+
+
+@pytest.mark.parametrize(
+    ("step_s", "state"),
+    [(0, AT_END), (0.5, NEAR_END), (3, BEHIND)],
+    ids=["quick", "slow", "stalls"],
+)
+def test_an_idle_writer_reports_new_input_before_it_starts_on_it(
+    monkeypatch: pytest.MonkeyPatch, step_s: float, state: int
+) -> None:
+    """And its next mark says that more may have arrived while the step ran."""
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int))
+    def slow(number: int) -> int:
+        run.now_s += step_s
+        return number
+
+    slow.by(str, name="keyed").to_table(name="latest")
+    run = MockedWorker(monkeypatch, app).start()
+    run.assign(("in", 0))
+    run.step({("in", 0): 0})
+    run.step(after_s=2)
+
+    def last_state() -> int:
+        [(_, mark, _)] = run.mocks.sender.send_to.call_args.args[2]
+        return int(read_mark(mark)[2])
+
+    assert last_state() == IDLE
+    run.step({("in", 0): 1}, after_s=QUIET_S)
+    assert (run.sent, last_state() == IDLE) == ([], False)
+    run.step(after_s=0.2)
+    assert (len(run.sent), last_state()) == (1, state)

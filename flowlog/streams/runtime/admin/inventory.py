@@ -34,6 +34,7 @@ class Inventory:
     internal_topics: the app's own.
     unused_topics: those that look like the app's and that no step of it uses; needs the code.
     foreign_offsets: the group's offsets that another program has set.
+    taken_topics: internal topics of the code that belong to another app, with that app's name.
     """
 
     app: str
@@ -42,6 +43,7 @@ class Inventory:
     internal_topics: tuple[str, ...]
     unused_topics: tuple[str, ...]
     foreign_offsets: Mapping[Partition, int] = field(default_factory=dict)
+    taken_topics: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def tables(self) -> set[str]:
@@ -70,12 +72,10 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
     counts = {name: len(topic.partitions) for name, topic in cluster.metadata().topics.items()}
     named = _named(app, positions.values())
     similar = {name for name in counts if kind_of(app, name)} - named
-    if topology is None:
-        own, unused = named | (similar - _of_others(cluster, app, similar)), set[str]()
-    else:
-        own = {topic.name for topic in topology.internal_topics}
-        unused = (named | similar) - own
-        unused -= _of_others(cluster, app, unused)
+    found = named | similar
+    used = found if topology is None else {topic.name for topic in topology.internal_topics}
+    owners = _other_owners(cluster, app, similar | (named - used))
+    own, unused = used - owners.keys(), found - used - owners.keys()
     return Inventory(
         app,
         positions,
@@ -83,6 +83,7 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
         tuple(sorted(own & counts.keys())),
         tuple(sorted(unused & counts.keys())),
         commits.foreign,
+        {} if topology is None else {name: owners[name] for name in used & owners.keys()},
     )
 
 
@@ -109,13 +110,14 @@ def _named(app: str, positions: Collection[TaskPosition]) -> set[str]:
     return changelogs | {topic for one in positions for topic in one.sent}
 
 
-def _of_others(cluster: Cluster, app: str, topics: Collection[str]) -> set[str]:
-    """The given topics that belong to apps whose names extend this one's: shop-eu for shop."""
+def _other_owners(cluster: Cluster, app: str, topics: Collection[str]) -> dict[str, str]:
+    """The given topics that another app uses, with its name: shop and shop-eu may collide."""
     if not topics:
-        return set()
-    found: set[str] = set()
+        return {}
+    found: dict[str, str] = {}
     for group in list_groups(cluster):
         name = group.group_id
-        if name.startswith(f"{app}-") and any(topic.startswith(f"{name}-") for topic in topics):
-            found |= _named(name, committed_positions(cluster, name).values())
+        if name != app and any(topic.startswith(f"{name}-") for topic in topics):
+            named = _named(name, committed_positions(cluster, name).values())
+            found |= dict.fromkeys(named.intersection(topics), name)
     return found

@@ -140,6 +140,12 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
 
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
     """The errors that would keep a worker from starting, each with a remedy."""
+    for topic, owner in sorted(inventory.taken_topics.items())[:1]:
+        yield TopologyError(
+            f"{topology.app} needs the topic {topic}, which belongs to the app {owner}",
+            code="NAME_TAKEN",
+            hint="internal topics are named after app and step: rename the step with name=",
+        )
     own = {node.name for _, node in topology.stores() if _has_state(node)}
     renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
     if renamed is not None:

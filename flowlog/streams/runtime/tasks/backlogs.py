@@ -17,6 +17,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, last_stable_offsets
+from flowlog.streams.topology.stream_time import RECENT_S
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .task import Task
@@ -24,8 +25,6 @@ from .task import Task
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 HasMore = Callable[[str, int], bool]
-
-RECENT_S: Final = 1.0
 
 
 class Recency:

@@ -120,7 +120,7 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
     node, now_ms = stage.node, delayed_ms(task.stream_time_ms, stage.delay_ms)
     match node:
         case MapNode():
-            return AsyncStage(node, runner, task.send, task.fail_in(node), then)
+            return AsyncStage(node, runner, task.send, _on_failure(task, node), then)
         case StatefulNode():
             return _stateful(task, node, then, now_ms)
         case StreamJoinNode():
@@ -444,8 +444,8 @@ def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
     return count + (new is not None) - (old is not None)
 
 
-def _on_failure(task: Task, node: StoreNode) -> OnFailure:
-    return lambda error, row: task.failures.handle(error, node, row[3], key=row[0])
+def _on_failure(task: Task, node: StoreNode | MapNode) -> OnFailure:
+    return lambda error, row: task.failures.handle(error, node, row[3], row)
 
 
 def _late(

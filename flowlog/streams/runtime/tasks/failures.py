@@ -2,7 +2,8 @@
 
 Dead letters carry the source record's key and value, its headers, and the headers of KIP-1034:
 `__streams.errors.exception`, `.message`, `.stacktrace`, `.topic`, `.partition`, `.offset`; and
-`.step`, which is ours.
+`.step`, which is ours. A table's update, a closed window or a timer has no source record: its dead
+letter has the key and the value that failed, and no topic, partition or offset.
 """
 
 from __future__ import annotations
@@ -13,13 +14,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, Dlq, OnError
 from flowlog.streams.operators.rows import Row
+from flowlog.streams.records import Tombstone
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node, SourceNode
 
-from .outputs import Outputs
+from .outputs import Outputs, OutRow
 
 log: Final = logging.getLogger(__name__)
 PREFIX: Final = "__streams.errors."
@@ -37,11 +41,11 @@ class Failures:
         self._outputs = outputs
 
     def handle(
-        self, error: Exception, step: Node | None, message: Any, *, key: bytes | None = None
+        self, error: Exception, step: Node | None, message: Any, row: Sequence[Any] | None = None
     ) -> None:
         """Skip the record or send it to the dead-letter topic.
 
-        `key` identifies a table's row or a timer, which have no message.
+        `row` begins with key, value and timestamp; it stands in where there is no message.
 
         Raises:
             ProcessingError: the step's policy is to stop.
@@ -50,15 +54,16 @@ class Failures:
         if isinstance(error, ProcessingError | StateError):
             raise error
         policy = self._policy(step)
-        text = self._describe(error, step, message, key)
+        text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
-        if policy == SKIP or (message is None and isinstance(policy, Dlq)):
+        if policy == SKIP or (message is None and row is None and isinstance(policy, Dlq)):
             self.skipped_count += 1
             log.warning("skipped: %s", text)
         elif isinstance(policy, Dlq):
             self.dead_letter_count += 1
             log.warning("dead letter: %s", text)
-            self._send_to_dlq(policy.topic or dlq_topic(self._app), error, step, message)
+            letter = _dead_letter(error, step, message, row or ())
+            self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=_line_of_user(error)) from error
 
@@ -82,21 +87,37 @@ class Failures:
         reason = " ".join(f"{type(error).__name__}: {error}".split())
         return f"{self._app}/{place}{where}: {reason}"
 
-    def _send_to_dlq(self, topic: str, error: Exception, step: Node | None, message: Any) -> None:
-        stack = "".join(traceback.format_exception(error))
-        fields = {
-            "exception": type(error).__qualname__,
-            "message": str(error),
-            "stacktrace": stack,
-            "topic": message.topic(),
-            "partition": str(message.partition()),
-            "offset": str(message.offset()),
-            "step": "" if step is None else step.name,
-        }
+
+def _dead_letter(error: Exception, step: Node | None, message: Any, row: Sequence[Any]) -> OutRow:
+    fields = {
+        "exception": type(error).__qualname__,
+        "message": str(error),
+        "stacktrace": "".join(traceback.format_exception(error)),
+        "step": "" if step is None else step.name,
+    }
+    if message is None:
+        key, value, timestamp_ms, headers = row[0], _encoded(row[1]), row[2], []
+    else:
+        key, value, timestamp_ms = message.key(), message.value(), message.timestamp()[1]
         headers = list(message.headers() or [])
-        headers += [(PREFIX + name, value.encode()) for name, value in fields.items()]
-        row = (message.key(), message.value(), max(0, message.timestamp()[1]), headers, None)
-        self._outputs.append_to(topic)(row)
+        fields["topic"] = message.topic()
+        fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
+    headers += [(PREFIX + name, text.encode()) for name, text in fields.items()]
+    return key, value, max(0, timestamp_ms), headers, None
+
+
+def _encoded(value: Any) -> bytes | None:
+    """A value of any type as the default serdes write it; its `repr` if they cannot."""
+    if value is None or value is Tombstone:
+        return None
+    if isinstance(value, bytes):
+        return value
+    try:
+        if hasattr(value, "model_dump_json"):
+            value = value.model_dump_json()
+        return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        return ascii(value).encode()
 
 
 _LATE: Final = (

@@ -16,6 +16,8 @@ from flowlog.streams.topology.stream_time import (
     BEHIND,
     HOLDING,
     IDLE,
+    NEAR_END,
+    RECENT_S,
     SentTime,
     StreamTime,
     pack_mark,
@@ -29,6 +31,8 @@ from .outputs import Outputs
 NEVER_LATE: Final = 2**62
 LOOP_S: Final = 3.0
 """A task cannot see the records in its loop. After keeping up for this long it assumes none are old."""
+FRESH_S: Final = 0.05
+"""After this long without a poll, a task no longer knows that it is at the end of its input."""
 QUIET_S: Final = 10.0
 """A task that keeps up, and has filtered out all records for this long, is not waited for."""
 
@@ -60,6 +64,11 @@ class MarkWriter:
         self.is_idle = False
         self.is_recent = False
         """Whether the task keeps up with its input without reaching the end; see `Recency`."""
+        self.is_waking = False
+        """Whether the task has input again, and its readers still take it for idle. They must hear
+        of that before it starts on a batch, which may be slow."""
+        self.since_poll_s = 0.0
+        """How long before the commit the worker last looked for input."""
         self._now_s: float | None = None
         self._caught_up_since_s = inf
         self.sent: dict[str, SentTime] = {}
@@ -72,10 +81,13 @@ class MarkWriter:
         self._numbers: dict[str, int] = {}
         self._loops: dict[str, _LoopOutput] = {}
         self._marked: dict[str, tuple[int, int, int]] = {}
+        self._is_awaited = False
         for written in self._writes:
             topic = written.topic.name
             writers = topology.writer_tasks(topic, partition_counts)
             self._numbers[topic] = writers.index(task_id)
+            if len(writers) > 1 and (written.is_awaited or topology.needs_order(topic)):
+                self._is_awaited = True
             sent_ms = position.sent.get(topic, -1)
             grace_ms = written.grace_ms if len(writers) > 1 else None
             self.sent[topic] = SentTime(sent_ms, NEVER_LATE if grace_ms is None else grace_ms)
@@ -95,6 +107,7 @@ class MarkWriter:
 
     def note_input(self, topic: str) -> None:
         """The task has received messages."""
+        self.is_waking |= self.is_idle and self._is_awaited
         self.is_idle = False
         for loop in self._loops.values():
             loop.is_idle = loop.is_idle and topic in loop.ignored
@@ -141,7 +154,9 @@ class MarkWriter:
     def has_unreported_end(self) -> bool:
         """Whether the task has caught up and its readers do not know yet."""
         marks = map(self._marked.get, self.progress_topics)
-        return self._is_at_end and any(mark is None or mark[1] == BEHIND for mark in marks)
+        return self._is_at_end and any(
+            mark is None or mark[1] in (BEHIND, NEAR_END) for mark in marks
+        )
 
     def write(self, stream_time_ms: int, is_holding: Callable[[Node], bool]) -> None:
         """Add the marks that have changed to the outputs.
@@ -159,11 +174,11 @@ class MarkWriter:
                 state = IDLE if loop.is_idle else BEHIND
             elif topic in self.progress_topics:
                 batch_count = self._batch_count  # newly started readers wait for a fresh mark
-                if state == BEHIND and self._is_at_end:
-                    state = AT_END
-                elif state == BEHIND:
+                if state == BEHIND:
+                    state = self._busy_state(topic)
+                if state in (BEHIND, NEAR_END):
                     processed_ms = self._processed_to_ms(stream_time_ms) - delay_ms
-            if is_direct and self._is_quiet(topic) and self.is_recent:
+            if is_direct and self._is_quiet(topic) and self.is_recent and not self.is_waking:
                 state = IDLE
             if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
                 state = HOLDING
@@ -172,6 +187,17 @@ class MarkWriter:
                 mark = pack_mark(self._numbers[topic], time_ms, state)
                 for partition in range(self._partition_counts[topic]):
                     self._outputs.add_to(topic, partition, [(None, mark, max(0, processed_ms))])
+        self.is_waking = False
+
+    def _busy_state(self, topic: str) -> int:
+        """How far the task is from the end of its input."""
+        if not self._is_at_end:
+            return BEHIND
+        if topic not in self._ordered_topics:
+            return AT_END
+        if self.since_poll_s > RECENT_S:
+            return BEHIND
+        return AT_END if self._inputs.is_idle and self.since_poll_s < FRESH_S else NEAR_END
 
     def _is_quiet(self, topic: str) -> bool:
         return self._now_s is not None and self._outputs.quiet_s(topic, self._now_s) >= QUIET_S

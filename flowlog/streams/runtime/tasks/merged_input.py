@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.streams.topology.progress import EVERYTHING, UNKNOWN_WRITER, Progress, take_signature
-from flowlog.streams.topology.stream_time import AT_END, read_mark
+from flowlog.streams.topology.stream_time import AT_END, NEAR_END, RECENT_S, read_mark
 
 from .async_steps import Concurrency
 from .inputs import MANY_MESSAGES, InputTopic
@@ -30,6 +30,7 @@ PATIENCE_S: Final = 30.0
 """How long to wait for a silent writer."""
 
 DELAY_COMMITS: Final = 2
+NEAR_END_S: Final = 2 * RECENT_S
 DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
 """The most messages that a `ReorderDelay` holds: few enough that fetching resumes."""
 
@@ -45,26 +46,44 @@ class ReorderDelay:
 
     They wait for `DELAY_COMMITS` commit intervals, and for a newer mark from every writer that is
     not idle. If such a writer is silent, its worker has died and its input waits for the takeover.
+
+    A writer that is `NEAR_END` may still send earlier records. Later ones wait until it has passed
+    their time, but only for `NEAR_END_S`: the times in its partition may be behind for good.
     """
 
     def __init__(self) -> None:
-        self.until_ms = -1
-        """Messages up to this time have waited long enough."""
+        self._waited_ms = -1
+        """Messages up to this time have waited for the commit intervals and the marks."""
+        self._passed_ms: dict[int, int] = {}
+        """For each writer that is `NEAR_END`, the time up to which it need not be waited for."""
+        self._recent: deque[tuple[float, int]] = deque()
+        """The clock and the latest buffered time, at the ticks of the last `NEAR_END_S`."""
+        self._old_ms = -1
+        """The latest time that was buffered before those ticks."""
         self._mark_offsets: dict[int, int] = {}
         """The last mark of each writer that keeps up and is not idle."""
         self._waiting: deque[tuple[float, int, int]] = deque()
         """At each tick: the clock, the offset of the last record and the latest buffered time."""
 
-    def note_mark(self, writer: int, state: int, offset: int) -> None:
+    @property
+    def until_ms(self) -> int:
+        """Messages up to this time have waited long enough."""
+        return min([self._waited_ms, *self._passed_ms.values()])
+
+    def note_mark(self, writer: int, state: int, *, offset: int, processed_ms: int) -> None:
         """A mark has arrived."""
-        if state == AT_END:
+        self._forget(writer)
+        if state in (AT_END, NEAR_END):
             self._mark_offsets[writer] = offset
-        else:
-            self._mark_offsets.pop(writer, None)
+        if state == NEAR_END:
+            self._passed_ms[writer] = max(processed_ms, self._old_ms)
 
     def tick(self, now_s: float, *, last_offset: int, latest_ms: int) -> list[int]:
         """Called once per commit interval; returns the writers that are no longer waited for."""
         self._waiting.append((now_s, last_offset, latest_ms))
+        self._recent.append((now_s, latest_ms))
+        while self._recent[0][0] <= now_s - NEAR_END_S:
+            _, self._old_ms = self._recent.popleft()
         timed_out: list[int] = []
         while len(self._waiting) > DELAY_COMMITS:
             since_s, offset, time_ms = self._waiting[0]
@@ -72,15 +91,20 @@ class ReorderDelay:
             if silent and now_s - since_s < PATIENCE_S:
                 break
             for writer in silent:
-                del self._mark_offsets[writer]
+                self._forget(writer)
             timed_out += silent
             self._waiting.popleft()
-            self.until_ms = time_ms
+            self._waited_ms = time_ms
         return timed_out
 
     def forget_writers(self) -> None:
         """Expect no further marks: the writers have been asked to stop."""
         self._mark_offsets.clear()
+        self._passed_ms.clear()
+
+    def _forget(self, writer: int) -> None:
+        self._mark_offsets.pop(writer, None)
+        self._passed_ms.pop(writer, None)
 
 
 class MergedInput(InputTopic):
@@ -173,7 +197,8 @@ class MergedInput(InputTopic):
         self.progress.note(message)
         writer, time_ms, state = read_mark(message.value())
         if self.delay is not None:
-            self.delay.note_mark(writer, state, message.offset())
+            processed_ms = message.timestamp()[1]
+            self.delay.note_mark(writer, state, offset=message.offset(), processed_ms=processed_ms)
         last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
         return int(max(time_ms, last[0] if last else -1))
 

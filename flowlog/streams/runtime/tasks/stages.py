@@ -10,7 +10,7 @@ import msgspec
 from flowlog.streams.context import Ctx, Send
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
-from flowlog.streams.operators.rows import RIGHT, Row
+from flowlog.streams.operators.rows import RIGHT, OnFailure, Row
 from flowlog.streams.operators.timers import Timers
 from flowlog.streams.serdes.round_trip import CHECKED_BYTES_MAX
 from flowlog.streams.serdes.serde import STR
@@ -299,7 +299,7 @@ class AsyncStage:
         node: MapNode,
         runner: AsyncRunner,
         send: Send,
-        fail: Callable[[Exception, Any], None],
+        fail: OnFailure,
         then: Continue,
     ) -> None:
         self.inputs: Sequence[list[Any]] = ([],)
@@ -324,7 +324,7 @@ class AsyncStage:
         else:
             results = run_at_once(function, calls)
         done = []
-        for (key, _, timestamp_ms, message, row_time_ms, headers), call, result in zip(
+        for (key, values, timestamp_ms, message, row_time_ms, headers), call, result in zip(
             rows, calls, results, strict=True
         ):
             if isinstance(result, BaseException):
@@ -333,7 +333,7 @@ class AsyncStage:
                 if self._node.function.takes_context:
                     context: Ctx = call[1][-1]
                     context.take_back()
-                self._fail(result, message)
+                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
             else:
                 done.append((key, result, timestamp_ms, message, row_time_ms, headers))
         self._then(done)

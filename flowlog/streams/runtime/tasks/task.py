@@ -200,6 +200,7 @@ class Task:
             self._copartition_check.sample(topic, messages, own_topics=self._own_topics)
         self._placement_check.sample(topic, self.partition, messages)
         self.marks.note_input(topic)
+        self._is_dirty |= self.marks.is_waking
         self._finished = 0
         self.inputs.add(topic, messages)
 
@@ -487,10 +488,6 @@ class Task:
                 step,
             )
 
-    def fail_in(self, node: Node) -> Callable[[Exception, Any], None]:
-        """The failure handler for a stage."""
-        return lambda error, message: self.failures.handle(error, node, message)
-
     def lookup_in(self, table: StoreNode) -> Callable[..., Any]:
         """A function that returns a key's value in one of this task's tables, or None.
 
@@ -522,8 +519,8 @@ class Task:
             return lambda rows: None
         bound = segment
         arguments = dict(bound.constants)
-        arguments["fail"] = lambda error, message: self.failures.handle(
-            error, bound.step_of(error.__traceback__), message
+        arguments["fail"] = lambda error, message, row=None: self.failures.handle(
+            error, bound.step_of(error.__traceback__), message, row
         )
         arguments["dropped"] = self._count_dropped
         arguments["keyless"] = self._count_keyless

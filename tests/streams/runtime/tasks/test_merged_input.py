@@ -16,12 +16,13 @@ from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
 from flowlog.streams.runtime.tasks.merged_input import (
     DELAY_COMMITS,
+    NEAR_END_S,
     PATIENCE_S,
     MergedInput,
     ReorderDelay,
 )
 from flowlog.streams.topology.progress import Progress, signature
-from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, pack_mark
+from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
 
 TOPIC = "orders-by-customer"
 
@@ -256,4 +257,27 @@ def test_a_live_record_does_not_wait_for_ever_for_a_dead_writer() -> None:
     for _ in range(DELAY_COMMITS):
         topic.tick(0.0)
     assert topic.tick(PATIENCE_S) == [1]
+    assert records(take_all(inputs)) == ["0:1"]
+
+
+def test_a_live_record_waits_for_a_writer_that_still_has_earlier_input() -> None:
+    log, topic, inputs = delayed(AT_END)
+    log.mark(1, 2, NEAR_END)
+    inputs.add(TOPIC, log.read(3))
+    for _ in range(10):
+        topic.tick(0.0)
+    assert records(take_all(inputs)) == []
+    log.record(1, 5)
+    log.mark(1, 9, NEAR_END)
+    inputs.add(TOPIC, log.read(4))
+    assert records(take_all(inputs)) == ["1:4", "0:1"]
+
+
+def test_a_writer_whose_times_stay_behind_delays_the_others_only_briefly() -> None:
+    log, topic, inputs = delayed(AT_END)
+    for now_s in (0.0, 0.1, 0.2, NEAR_END_S):
+        assert records(take_all(inputs)) == []
+        topic.tick(now_s)
+        log.mark(1, 2, NEAR_END)
+        inputs.add(TOPIC, log.read()[-1:])
     assert records(take_all(inputs)) == ["0:1"]
