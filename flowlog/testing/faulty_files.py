@@ -95,6 +95,9 @@ class FaultyFiles:
     def exists(self, path: str) -> bool:
         return self._files.exists(path)
 
+    def changed_ns(self, path: str) -> int:
+        return self._files.changed_ns(path)
+
     def make_dir(self, path: str) -> None:
         self.maybe_fail("make", path)
         self._files.make_dir(path)

@@ -8,6 +8,7 @@ a directory's changes in order).
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import random
 from collections.abc import Callable, Sequence
@@ -28,6 +29,7 @@ class MemoryInode:
         self.durable = durable
         self.unsynced: list[Write] = []
         self.modified_ms = 0
+        self.changed_ns = 0
 
     def apply(self, write: Write) -> None:
         position, data = write
@@ -50,7 +52,7 @@ class MemoryInode:
                 left.apply((position, data))
             elif fate < 0.7:
                 left.apply((position, data[: rng.randrange(len(data) + 1)]))
-        left.durable = bytes(left.content)
+        left.durable, left.changed_ns = bytes(left.content), self.changed_ns
         return left
 
 
@@ -130,7 +132,7 @@ class MemoryFile:
     def _write(self, write: Write) -> None:
         self._inode.apply(write)
         self._inode.unsynced.append(write)
-        self._inode.modified_ms = self._files.now_ms
+        self._files.touch(self._inode)
 
     def size_bytes(self) -> int:
         self._check("size")
@@ -170,6 +172,7 @@ class MemoryFiles:
         self.now_ms = 0
         """Modification time of files written from now on."""
         self._boots = 1
+        self._changes = itertools.count(1)
         self.open_count = 0
         self.sync_count = 0
         self.free = self.total = 1 << 40
@@ -179,7 +182,7 @@ class MemoryFiles:
         """The file system after a power loss and reboot. All randomness comes from `rng`."""
         clone = MemoryFiles()
         clone._root = self._root.after_crash(rng)
-        clone.now_ms = self.now_ms
+        clone.now_ms, clone._changes = self.now_ms, self._changes
         clone._boots = self._boots + 1
         return clone
 
@@ -187,7 +190,12 @@ class MemoryFiles:
         """The same files for the next process, without locks or injected failures."""
         same = MemoryFiles()
         same._root, same._boots, same.now_ms = self._root, self._boots, self.now_ms
+        same._changes = self._changes
         return same
+
+    def touch(self, inode: MemoryInode) -> None:
+        """Update a file's times. Its change time is a counter."""
+        inode.modified_ms, inode.changed_ns = self.now_ms, next(self._changes)
 
     def fail_when(self, decide: Callable[[str, str], OSError | None]) -> None:
         """Call `decide(operation, path)` before each operation; it may return an error to raise.
@@ -217,7 +225,7 @@ class MemoryFiles:
             if not create:
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
             node = MemoryInode()
-            node.modified_ms = self.now_ms
+            self.touch(node)
             directory.change((name, node))
         if isinstance(node, MemoryDirectory):
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
@@ -245,6 +253,12 @@ class MemoryFiles:
         except FileNotFoundError:
             return False
         return not name or name in directory.names
+
+    def changed_ns(self, path: str) -> int:
+        node = self.node_at(path)
+        if not isinstance(node, MemoryInode):
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        return node.changed_ns
 
     def make_dir(self, path: str) -> None:
         self.maybe_fail("make", path)

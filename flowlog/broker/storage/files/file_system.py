@@ -96,6 +96,10 @@ class FileSystem(Protocol):
 
     def exists(self, path: str) -> bool: ...
 
+    def changed_ns(self, path: str) -> int:
+        """When a file or its attributes last changed (ctime). A copy has a later time."""
+        ...
+
     def make_dir(self, path: str) -> None:
         """Make one directory, for this user alone; FileExistsError if the name is taken."""
         ...

@@ -215,6 +215,9 @@ class OsFiles:
     def exists(self, path: str) -> bool:
         return os.path.lexists(path)
 
+    def changed_ns(self, path: str) -> int:
+        return os.lstat(path).st_ctime_ns
+
     def make_dir(self, path: str) -> None:
         os.mkdir(path, _DIRECTORY_MODE)
 

@@ -10,6 +10,7 @@ from flowlog.broker.storage.files.names import (
     CLUSTER_ID,
     CUT,
     EPOCH_CHECKPOINT,
+    FOLDER_STAMP,
     LEFTOVER_SUFFIXES,
     LOG,
     LOST,
@@ -97,7 +98,7 @@ class PartitionCheck:
                     yield Finding(path, None, "belongs to no segment")
             elif name.endswith(CUT):
                 continue  # Kept for manual inspection.
-            elif name.endswith(METADATA_SNAPSHOT):
+            elif name.endswith(METADATA_SNAPSHOT) or name.startswith(FOLDER_STAMP):
                 continue  # Belongs to the metadata log.
             elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID, QUORUM_STATE) and (
                 parsed is None or parsed[1] not in PARTITION_SUFFIXES
