@@ -31,6 +31,8 @@ NO_EPOCH: Final = 0
 NEVER: Final = float("-inf")
 LOST: Final = UUID(int=2)
 """Kafka's id for a log directory that is gone."""
+LISTEN_MS: Final = 5_000
+"""How long an only voter with a copied folder listens for others: the cluster may have grown."""
 
 
 class Key(NamedTuple):
@@ -66,6 +68,17 @@ class State(NamedTuple):
     fetched all committed records from the newest epoch's leader. A new cluster has no such leader,
     and all its logs are empty.
     """
+    is_copy: bool = False
+    """The folder is a copy, which may lack later votes and records. Not stored with the rest.
+
+    The node is treated like a new one. But all voters may have been copied together, so it also
+    votes for a log that is at least as long as those of all voters.
+    """
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether the node has all the votes and records that it ever stored."""
+        return not (self.is_new or self.is_copy)
 
 
 class Position(NamedTuple):
@@ -217,17 +230,24 @@ class RaftMachine:
         self._refusals: set[int] = set()
         self._has_fetched = False
         self._responded: set[int] = set()
-        """New node only: voters that reported their epoch, none of them newer than this node's."""
+        """Voters that reported their epoch, none of them newer than this node's."""
+        self._log_ends: dict[int, Position] = {}
+        """Copy only: from the other nodes' pre-votes, which they send while there is no leader."""
+        self._knows_of_others = False
+        """Whether another node has treated this one as a voter since it started."""
         self._requested_ms = NEVER
         self._since_ms = now_ms
         self._begin(now_ms)
 
     def _begin(self, now_ms: float) -> None:
+        if self.state.is_copy and self.is_alone:
+            self._deadline_ms = now_ms + LISTEN_MS
+            return
         if self.state.leader_id == self.me.node_id:
             self._enter(Role.RESIGNED, now_ms)  # The fate of its last records is unknown.
         elif self.state.leader_id != NO_NODE:
             self._enter(Role.FOLLOWER, now_ms)
-        elif self.state.voted == self.me and self._may_be_candidate:
+        elif self.state.voted == self.me and self._may_be_candidate and not self.state.is_copy:
             self._enter(Role.CANDIDATE, now_ms)
             self._request_votes(is_pre_vote=False)
         else:
@@ -304,7 +324,7 @@ class RaftMachine:
         elif self.role is Role.RESIGNED:
             self._change(State(self.epoch + 1))
             self._enter(Role.UNATTACHED, now_ms)
-        elif self.is_alone:
+        elif self.is_alone and not (self.state.is_copy and self._knows_of_others):
             self._become_candidate(now_ms)
         else:
             self._start_pre_vote(now_ms)
@@ -321,12 +341,11 @@ class RaftMachine:
 
     def _change(self, state: State) -> None:
         assert state.epoch >= self.epoch, "epochs grow"
-        self.state = state._replace(is_new=self.state.is_new)
+        self.state = state._replace(is_new=self.state.is_new, is_copy=self.state.is_copy)
 
-    def _clear_is_new(self) -> None:
-        """Clear `is_new`: this node has lost nothing that matters, and counts from now on."""
-        if self.state.is_new:
-            self.state = self.state._replace(is_new=False)
+    def _become_trusted(self) -> None:
+        """This node has lost nothing that matters, and counts from now on."""
+        self.state = self.state._replace(is_new=False, is_copy=False)
 
     def _follow(self, epoch: int, leader_id: int, now_ms: float) -> None:
         """Handle the discovery of a newer epoch, or of the current epoch's leader."""
@@ -349,7 +368,7 @@ class RaftMachine:
 
     def _become_candidate(self, now_ms: float) -> None:
         """Be a candidate in a new epoch."""
-        self._clear_is_new()
+        self._become_trusted()
         self._change(State(self.epoch + 1, voted=self.me))
         self._enter(Role.CANDIDATE, now_ms)
         self._votes = {self.me.node_id}
@@ -363,8 +382,10 @@ class RaftMachine:
         """Pre-votes needed to become a candidate. An empty log needs all: the cluster is new.
 
         Otherwise a node that lost its records could help an empty node beat those that have them.
+        A copy needs all too, unless it knows that no voter has a longer log.
         """
-        if self._log.end() == EMPTY:
+        end = self._log.end()
+        if end == EMPTY or (self.state.is_copy and not self._is_longest(end)):
             return len(self.voters)
         return len(self.voters) + 1 if self.state.is_new else self._majority
 
@@ -387,6 +408,7 @@ class RaftMachine:
         """Handle a vote request, even as a non-voter: the candidate's voter set may be newer."""
         if vote.voter is not None and vote.voter not in (self._me, Key(self._me.node_id)):
             return self._answer(ErrorCode.invalid_voter_key)
+        self._knows_of_others = True
         if vote.epoch < self.epoch:
             return self._answer(ErrorCode.fenced_leader_epoch)
         if vote.epoch > self.epoch:
@@ -397,15 +419,29 @@ class RaftMachine:
         )
         if self.state.is_new and vote.log_end != EMPTY:
             is_granted = False
+        if self.state.is_copy:
+            if vote.is_pre_vote:
+                self._log_ends[vote.candidate.node_id] = vote.log_end
+            is_known = vote.candidate.node_id in self.voters  # Else our voter set is out of date.
+            is_granted = is_granted and is_known and self._is_longest(vote.log_end)
         if vote.is_pre_vote and vote.log_end < end and self._is_leaderless():
             self._deadline_ms = (
                 now_ms  # The sender has lost the leader too, and would vote for this node.
             )
         if is_granted and not vote.is_pre_vote:
-            self._clear_is_new()
+            if not self.state.is_copy:  # A copy may still lack records that the candidate has.
+                self._become_trusted()
             self._change(State(self.epoch, voted=vote.candidate))
             self._enter(Role.UNATTACHED, now_ms)
         return self._answer(ErrorCode.none, is_granted=is_granted)
+
+    def _is_longest(self, log_end: Position) -> bool:
+        """Whether all other voters have reported their logs, and none is longer than this.
+
+        A voter that sent a pre-vote neither leads nor counts votes from before this node started.
+        """
+        ends = [self._log_ends.get(key.node_id) for key in self._other_voters()]
+        return all(end is not None and end <= log_end for end in ends)
 
     def _would_vote(self) -> bool:
         return self.role is not Role.LEADER and not (
@@ -496,6 +532,7 @@ class RaftMachine:
         self._enter(Role.RESIGNED, now_ms)
 
     def on_begin_epoch(self, begin: BeginEpoch, now_ms: float) -> Answer:
+        self._knows_of_others = True
         if begin.epoch < self.epoch:
             return self._answer(ErrorCode.fenced_leader_epoch)
         self._follow(begin.epoch, begin.leader_id, now_ms)
@@ -577,7 +614,7 @@ class RaftMachine:
             return False
         self._has_fetched = True
         self._deadline_ms = now_ms + self._timeouts.fetch_ms + self._stagger_ms()
-        if self.state.is_new and now_ms >= self._requested_ms + self._timeouts.election_ms:
+        if not self.state.is_trusted and now_ms >= self._requested_ms + self._timeouts.election_ms:
             self._requested_ms = now_ms
             self._request_votes(is_pre_vote=True)  # To learn the voters' epochs.
         return True
@@ -600,12 +637,12 @@ class RaftMachine:
             self._first_high_watermark = high_watermark
         end = self._log.end()
         if (
-            self.state.is_new
+            not self.state.is_trusted
             and end.epoch == self.epoch
             and end.offset >= high_watermark
             and self._responded >= {key.node_id for key in self._other_voters()}
         ):
-            self._clear_is_new()
+            self._become_trusted()
         high_watermark = min(high_watermark, end.offset)
         if high_watermark > self.high_watermark:
             self.high_watermark = high_watermark

@@ -154,12 +154,13 @@ class Quorum:
         clock: Clock,
         remember_voters: Callable[[str], None] = lambda _: None,
         bootstrap: Sequence[Address] = (),
+        is_copy: bool = False,
     ) -> None:
         """`voters` is the static list, used until the log has a voters record.
 
         After `snapshot_bytes` of new records, a snapshot replaces older ones. `remember_voters` is
         called with the voters from the log, formatted as a static list. `bootstrap`: more nodes to
-        ask for the leader, in case the voters have moved.
+        ask for the leader, in case the voters have moved. `is_copy`: see `State`.
         """
         self.node_id = node_id = me.node_id
         self.address: Address | None = None
@@ -187,6 +188,8 @@ class Quorum:
         latest_epoch = self._end.epoch_before(log.log_end_offset)
         if len(keys) == 1 and self._stored.epoch < latest_epoch:
             self._stored = State(latest_epoch)  # A standalone broker keeps no state file.
+        if is_copy and not self._stored.is_new:
+            self._stored = self._stored._replace(is_copy=True)
         self._group_commit = group_commit
         self._clock = clock
         self._peers = Peers(f"raft-client-{node_id}")
@@ -313,8 +316,9 @@ class Quorum:
             if self._now_ms() > warn_ms:
                 logger.warning(
                     "still waiting for the voters %s. Start them; if they have new addresses, pass"
-                    " those to every node with --voters",
+                    " those to every node with --voters%s",
                     _voters_text(self.addresses),
+                    ". All are needed: see storage.copy above" if self._stored.is_copy else "",
                     extra=RARELY,
                 )
 
@@ -613,8 +617,8 @@ class Quorum:
 
     @property
     def _directory_id(self) -> UUID | None:
-        """The directory id to fetch with: `LOST`, which does not count, while the node is new."""
-        return LOST if self.machine.state.is_new else self.me.directory_id
+        """The directory id to fetch with: `LOST`, which does not count, until it is trusted."""
+        return self.me.directory_id if self.machine.state.is_trusted else LOST
 
     def _read_voters(self) -> VoterHistory:
         """Read the voters from the newest snapshot and the log after it. Raises StorageError."""

@@ -11,6 +11,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.raft.machine import (
     EMPTY,
+    LISTEN_MS,
     LOST,
     Answer,
     BeginEpoch,
@@ -370,6 +371,46 @@ def test_a_new_node_is_a_candidate_only_if_all_logs_are_empty(
     assert machine.role is Role.PROSPECTIVE
     respond(machine, 3, grants=True)
     assert machine.state == after
+
+
+# Copied folders
+
+
+def test_a_copy_votes_only_for_the_longest_of_all_logs() -> None:
+    machine = node(State(3, is_copy=True))
+    longer = Position(3, 5)
+
+    def grants(node_id: int, log_end: Position, *, is_pre_vote: bool = True) -> bool:
+        return machine.on_vote(Vote(Key(node_id), 4, log_end, is_pre_vote), 0).is_granted
+
+    assert not grants(2, END), "node 3 has not reported its log"
+    assert grants(3, longer)
+    assert not grants(2, END)
+    assert grants(3, longer, is_pre_vote=False)
+    assert machine.state == State(4, voted=Key(3), is_copy=True), "it still lacks records"
+
+
+def test_a_copy_that_knows_no_other_log_needs_all_pre_votes() -> None:
+    machine = node(State(3, voted=Key(1), is_copy=True))
+    assert not sent(machine), "it may have won that election already"
+    machine.on_timer(2_000)
+    respond(machine, 2, grants=True)
+    assert machine.role is Role.PROSPECTIVE
+    respond(machine, 3, grants=True)
+    assert machine.state == State(4, voted=Key(1))
+
+
+@pytest.mark.parametrize("message", [None, Vote(Key(2), 4, Position(4, 9), True), BeginEpoch(2, 4)])
+def test_a_copy_of_an_only_voter_leads_if_no_other_voter_calls(message: Message | None) -> None:
+    machine = node(State(3, 1, is_copy=True), voters=1)
+    machine.on_timer(LISTEN_MS - 1)
+    if isinstance(message, Vote):
+        assert not machine.on_vote(message, LISTEN_MS - 1).is_granted
+    elif isinstance(message, BeginEpoch):
+        machine.on_begin_epoch(message, LISTEN_MS - 1)
+    for now_ms in range(LISTEN_MS, 60_000, 1_000):
+        machine.on_timer(now_ms)
+    assert machine.is_leader == (message is None)
 
 
 # Voter changes

@@ -35,12 +35,23 @@ def run_seed_with_changes(seed: int, machine: type[RaftMachine] = RaftMachine) -
     return tell(world, changes_voters=True)
 
 
-def tell(world: World, *, changes_voters: bool = False) -> World:
+def run_seed_with_backups(seed: int, machine: type[RaftMachine] = RaftMachine) -> World:
+    return tell(World(seed, node_count=3 if seed % 3 else 5, machine=machine), restores=True)
+
+
+def tell(world: World, *, changes_voters: bool = False, restores: bool = False) -> World:
+    backups = []
     if changes_voters:
         world.run(10_000)
         world.change_voters()
     for _ in range(40):
         world.disturb()
+        if restores:
+            backups.append(world.back_up(world.random.choice(list(world.nodes))))
+            if world.random.random() < 0.3:
+                world.restore(backups.pop(world.random.randrange(len(backups))))
+            elif world.random.random() < 0.05:
+                world.move_all()
         if changes_voters:
             for _ in range(world.random.randrange(4)):
                 world.change_voters()
@@ -74,6 +85,11 @@ def test_a_quorum_has_one_history_whatever_happens(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(SEEDS // 2))
 def test_voters_come_and_go_whatever_happens(seed: int) -> None:
     assert run_seed_with_changes(seed).changes
+
+
+@pytest.mark.parametrize("seed", range(SEEDS // 3))
+def test_old_copies_of_folders_change_no_history(seed: int) -> None:
+    run_seed_with_backups(seed)
 
 
 def test_three_nodes_elect_a_leader_and_commit() -> None:
@@ -148,6 +164,18 @@ class TrustsEmptyFolders(RaftMachine):
 def test_the_world_notices_a_broken_machine(broken: type[RaftMachine]) -> None:
     with pytest.raises(AssertionError):
         run_seeds(400, run_seed, broken)
+
+
+class TrustsCopies(RaftMachine):
+    """It takes part at once when its folder is a copy."""
+
+    def __init__(self, me: Key, voters: Any, log: Any, state: State, **others: Any) -> None:
+        super().__init__(me, voters, log, state._replace(is_copy=False), **others)
+
+
+def test_the_world_notices_a_machine_that_trusts_copies() -> None:
+    with pytest.raises(AssertionError):
+        run_seeds(400, run_seed_with_backups, TrustsCopies)
 
 
 class CountsFormerVoters(RaftMachine):

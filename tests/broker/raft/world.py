@@ -14,7 +14,7 @@ import itertools
 import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import itemgetter
 from typing import Any
 from uuid import UUID
@@ -110,7 +110,7 @@ class Node:
 
     @property
     def fetches_as(self) -> Key:
-        return Key(self.key.node_id, LOST) if self.state.is_new else self.key
+        return Key(self.key.node_id, LOST) if not self.state.is_trusted else self.key
 
 
 class World:
@@ -197,6 +197,29 @@ class World:
                 not_before_ms=self.now_ms + REPLACED_AFTER_MS,
             )
 
+    def back_up(self, node_id: int) -> Node:
+        """The node as it would start from a copy of its folder that is made now."""
+        node, log = self.nodes[node_id], MemoryLog()
+        log.entries = node.log.entries[: node.log.synced]
+        log.sync()
+        return Node(node.key, node.fixed, log, node.state._replace(is_copy=not node.state.is_new))
+
+    def restore(self, backup: Node) -> None:
+        """A node gets an old copy of its folder, unless another is still getting over a loss."""
+        if self.truth and not self._has_lost_any():
+            self._replace(backup)
+
+    def move_all(self) -> None:
+        """All folders are copied to other machines, unless several nodes are new."""
+        if sum(node.state.is_new for node in self.nodes.values()) > 1:
+            return
+        for node_id in self.nodes:
+            self._replace(self.back_up(node_id))
+
+    def _replace(self, node: Node) -> None:
+        self.crash(node.key.node_id)
+        self.nodes[node.key.node_id] = replace(node, not_before_ms=self.now_ms + REPLACED_AFTER_MS)
+
     def _told_voters(self) -> tuple[Key, ...]:
         """What a new node hears from the others."""
         records = [value for _, value in self.truth if isinstance(value, KRaftVoters)]
@@ -212,7 +235,7 @@ class World:
         return any(len(one.keys) < 3 or self._gone(one.keys) for one in lists)
 
     def _is_any_new(self) -> bool:
-        return any(node.state.is_new for node in self.nodes.values())
+        return not all(node.state.is_trusted for node in self.nodes.values())
 
     def _gone(self, voters: Iterable[Key]) -> list[Key]:
         """Those whose folders are lost."""
