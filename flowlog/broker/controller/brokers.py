@@ -30,6 +30,8 @@ SESSION_MS: Final = 9_000
 RESERVED_DIRECTORIES: Final = 100
 """Directory ids below this are reserved; see `image.UNASSIGNED_DIRECTORY`."""
 SHUTTING_DOWN: Final = 1
+COPIED_EPOCH: Final = 0
+"""The previous epoch of a copied folder without a clean shutdown. No broker ever had it."""
 
 
 class Registration(NamedTuple):
@@ -43,7 +45,10 @@ class Registration(NamedTuple):
     rack: str | None
     directories: tuple[UUID, ...]
     previous_epoch: int = -1
-    """The previous incarnation's broker epoch after a clean shutdown; -1 after a crash."""
+    """The previous incarnation's broker epoch after a clean shutdown; -1 after a crash.
+
+    Any other epoch means that the broker may have started from an old copy of its folder.
+    """
 
 
 class Heartbeat(NamedTuple):
@@ -136,7 +141,11 @@ def decide_registration(
     records: list[MetadataRecord] = []
     if not is_same:
         is_unclean = before is None or registration.previous_epoch != before.epoch
-        is_emptied = before is None or not set(before.directories) & set(registration.directories)
+        is_emptied = (
+            before is None
+            or not set(before.directories) & set(registration.directories)
+            or registration.previous_epoch not in (-1, before.epoch)
+        )
         records += leave_all(
             image, registration.node_id, is_unclean=is_unclean, is_emptied=is_emptied
         )

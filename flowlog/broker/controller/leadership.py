@@ -237,7 +237,7 @@ def leave_all(
     """The broker stops or is gone: others lead its partitions, and it is in no ISR.
 
     `is_unclean`: it has come back and may have lost what it had not written to its disks.
-    `is_emptied`: it has come back with other disks.
+    `is_emptied`: it has come back with other disks, or with an old copy of its own.
     """
 
     def may_lead(node: int) -> bool:
@@ -255,7 +255,7 @@ def leave_all(
         known = partition
         if is_emptied and not isr and not set(partition.elr) - {node_id}:
             # Only this replica had all records. The others' partial logs are better than its empty
-            # one: see `headless`.
+            # or old one: see `headless`.
             known = replace(partition, last_known_elr=partition.replicas)
         rules = rules_of(image, topic.name)
         record = change_isr(

@@ -13,6 +13,7 @@ from msgspec import structs
 
 from flowlog.broker.cluster.leader_search import LeaderSearch
 from flowlog.broker.controller.brokers import (
+    COPIED_EPOCH,
     Heartbeat,
     Registration,
     decide_heartbeat,
@@ -127,6 +128,19 @@ def test_the_last_in_sync_may_lead_again_and_nobody_else() -> None:
     come_up(image, wish(3, previous_epoch=epoch))
     partition = image.topics["t"].partitions[0]
     assert (partition.leader, partition.isr, partition.elr) == (3, (3,), ())
+
+
+@pytest.mark.parametrize("copy_was", ["stopped", "running"])
+def test_an_old_copy_of_the_last_in_sync_is_compared_with_the_others(copy_was: str) -> None:
+    image = cluster()
+    epoch = image.brokers[3].epoch if copy_was == "stopped" else COPIED_EPOCH
+    for node_id in (1, 2):
+        apply(image, fence(image, node_id))
+    come_up(image, wish(3))
+    assert image.topics["t"].partitions[0].leader == 3
+    come_up(image, wish(3, previous_epoch=epoch))
+    partition = image.topics["t"].partitions[0]
+    assert (partition.leader, set(partition.last_known_elr)) == (NO_LEADER, {1, 2, 3})
 
 
 def everybody_crashes(image: MetadataImage) -> None:
