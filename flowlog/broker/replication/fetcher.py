@@ -256,6 +256,10 @@ class ReplicaFetcher:
             logger.info("%s is truncated from %d to %d", log.name, log.log_end_offset, end_offset)
             followed.truncate_to(end_offset)
             return
+        if followed.is_copy and row.records and followed.would_skip_offsets(row.records):
+            logger.warning("storage.copy: %s was compacted since, and is fetched again", log.name)
+            followed.restart_at(row.log_start_offset)
+            return
         if row.records:
             if throttle := self._throttle_of(followed):
                 throttle.record(len(row.records))

@@ -98,6 +98,11 @@ class Followed:
     """After an error it is not fetched until then."""
     turn: int = 0
     """Partitions are fetched in this order, so that a backlog of some does not starve the others."""
+    is_copy: bool = False
+    """It comes from a copied folder, and has not been in sync since.
+
+    Compaction keeps tombstones and markers for replicas that are behind, but not for a backup.
+    """
 
     @property
     def last_stable_offset(self) -> int:
@@ -122,7 +127,18 @@ class Followed:
     def restart_at(self, offset: int) -> None:
         """Discard all records, and continue at this offset."""
         self.high_watermark = self.log.truncate_fully_and_start_at(offset)
+        self.is_copy = False
         self.close_reader()
+
+    def would_skip_offsets(self, records: Buffer) -> bool:
+        """Whether compaction has removed records between this log's end and that of `records`."""
+        offset = self.log.log_end_offset
+        with suppress(CorruptBatchError):  # The append reports it.
+            for batch in iter_batches(records):
+                if batch.next_offset - offset > batch.record_count:
+                    return True
+                offset = batch.next_offset
+        return False
 
     def align_with(self, records: Buffer) -> None:
         """Move an empty log back to the first batch: DeleteRecords may have ended inside it."""
@@ -462,6 +478,8 @@ class Partitions:
             followed = Followed(topic.name, topic.topic_id, image.index, log, high_watermark)
             self.followed[topic.topic_id, image.index] = followed
         self._stop_leading(led)
+        if self.may_lead and self._node_id in image.isr:
+            followed.is_copy = False
         if followed.leader_epoch != image.leader_epoch:
             followed.close_reader()
             # This replica cannot be elected, nor join the ISR before it has fetched in this epoch.

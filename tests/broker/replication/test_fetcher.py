@@ -229,6 +229,19 @@ async def test_a_copy_outside_of_its_leader_s_log_begins_where_that_does(
     assert (followed.log.log_end_offset, followed.high_watermark) == expected
 
 
+@pytest.mark.parametrize(
+    ("is_copy", "base_offset", "next_offset"), [(True, 3, 4), (True, 5, 0), (False, 5, 6)]
+)
+async def test_a_restored_replica_starts_again_if_it_has_missed_a_compaction(
+    partitions: Partitions, is_copy: bool, base_offset: int, next_offset: int
+) -> None:
+    partitions.followed[CLICKS, 0].is_copy = is_copy
+    batches = records(0, 3), records(base_offset, 1)
+    leader = ScriptedLeader([{0: {"records": batch}} for batch in batches])
+    await copy_until_done(partitions, leader)
+    assert leader.asked[2][0][1] == next_offset
+
+
 async def test_what_its_leader_has_deleted_goes_here_too(partitions: Partitions) -> None:
     leader = ScriptedLeader(
         [{0: {"records": records(0, 6), "high_watermark": 6, "log_start_offset": 4}}]
