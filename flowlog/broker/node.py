@@ -69,6 +69,7 @@ from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.names import directory_name
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import decode_topic_id
+from flowlog.broker.storage.folder_stamp import FolderStamp
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
@@ -138,6 +139,13 @@ class Node:
         self.partitions.open_all()
         self._skip_used_producer_ids(log, image)
         self._raise_leader_epochs(log, image)
+        self.stamp = FolderStamp(directory.files, self._metadata_folder)
+        if not directory.files.exists(self.stamp.path):
+            self.stamp.renew()  # A backup may be restored after this broker has become a cluster.
+
+    @property
+    def _metadata_folder(self) -> str:
+        return f"{self.directory.paths[0]}/{directory_name(TOPIC_ID, 0)}"
 
     def _set_up(self, controller: Controller) -> None:
         self.controller = controller
@@ -186,6 +194,7 @@ class Node:
         if snapshots.newest is not None and snapshots.newest.end_offset > log.log_end_offset:
             # Crashed before truncating.
             log.truncate_fully_and_start_at(snapshots.newest.end_offset)
+        self.stamp = FolderStamp(directory.files, log.directory)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
         servers = self.config.strings("controller.quorum.bootstrap.servers")
         self.quorum = Quorum(
@@ -200,8 +209,20 @@ class Node:
             clock=clock,
             remember_voters=directory.remember_voters,
             bootstrap=[Address(one.host, one.port) for one in map(Endpoint.parse, servers)],
+            is_copy=self.stamp.is_copy,
         )
         self._check_voters(self.quorum, is_joining=bool(servers))
+        if self.stamp.is_copy:
+            logger.warning(
+                "storage.copy: %s was copied or restored, or its permissions were changed. It may be"
+                " out of date, so this node votes only once all other voters have answered. If one is"
+                " lost for good, and this folder has all that this broker ever stored: stop this"
+                " broker, remove %s, and start it again",
+                directory.paths[0],
+                self.stamp.path,
+            )
+        else:
+            self.stamp.renew()
         directory.remember_voters(self.config.text(VOTERS) or "")
         image = MetadataImage()
         image.kraft_version = 0  # Until a record raises it, the configured voters apply.
@@ -243,8 +264,28 @@ class Node:
             self._check_unreplicated_partitions(self.controller.image)
         reconcile_logs(self.controller.image, self.directory)
         self.partitions.open_all()
+        if self.stamp.is_copy:
+            self._distrust_replicas(self.controller.image)
         self._is_joining = False
         self._maybe_warn_of_min_isr()
+
+    def _distrust_replicas(self, image: MetadataImage) -> None:
+        """The folder is a copy: mark its replicas, unless it is from the broker's last shutdown."""
+        before = image.brokers.get(self.node_id)
+        if before is not None and before.epoch == self.directory.previous_broker_epoch:
+            return
+        unreplicated = []
+        for replica in self.partitions.followed.values():
+            replica.is_copy = replica.log.log_end_offset > 0
+            if len(image.topics_by_id[replica.topic_id].partitions[replica.index].replicas) == 1:
+                unreplicated.append(replica.log.name)
+        if unreplicated:
+            logger.error(
+                "storage.copy: %d partition(s), such as %s, have no other replica. Records that were"
+                " written to them after this copy was made are lost, and their offsets are reused",
+                len(unreplicated),
+                unreplicated[0],
+            )
 
     def _maybe_warn_of_min_isr(self) -> None:
         """The cluster keeps the value of its first start, because all brokers must agree on it."""

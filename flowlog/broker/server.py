@@ -175,6 +175,7 @@ class BrokerServer:
             node.partitions,
             config=config,
             directories=node.directory.directory_ids,
+            stamp=node.stamp,
             group_commit=node.group_commit,
             clock=self._clock,
         )

@@ -26,10 +26,15 @@ from flowlog.broker.handlers.common import parked
 from flowlog.broker.node import Node
 from flowlog.broker.replication.partition import FetchWaiter
 from flowlog.broker.storage import group_commit, reserve
+from flowlog.broker.storage.files.file_system import read_file, replace_file
 from flowlog.testing.files import MemoryFiles
 from flowlog.testing.simulation import Process, World
 
 PORT: Final = 9092
+DATA: Final = "/data"
+
+Backup = Mapping[str, bytes | None]
+"""Files by path; None for a directory."""
 
 
 class SimulatedBroker:
@@ -76,6 +81,27 @@ class SimulatedBroker:
         self.kill()
         self.files = MemoryFiles()
 
+    def back_up(self, directory: str = DATA) -> Backup:
+        """A copy of the data folder; the broker may be running."""
+        files = self.files.after_kill()  # Without injected failures.
+        backup: dict[str, bytes | None] = {directory: None}
+        for entry in files.list_dir(directory):
+            path = f"{directory}/{entry.name}"
+            backup |= self.back_up(path) if entry.is_directory else {path: read_file(files, path)}
+        return backup
+
+    def restore(self, backup: Backup) -> None:
+        """Kill the broker, and replace its data folder."""
+        self.kill()
+        self.files = self.files.after_kill()
+        if self.files.exists(DATA):
+            self.files.remove_dir(DATA)
+        for path, content in backup.items():
+            if content is None:
+                self.files.make_dirs(path)
+            else:
+                replace_file(self.files, path, content)
+
     async def _serve(self) -> None:
         self._server = server.BrokerServer(self._config, clock=self.process, files=self.files)
         try:
@@ -93,7 +119,7 @@ def simulated_cluster(
 ) -> Iterator[list[SimulatedBroker]]:
     """Brokers that are not started yet; the first three vote. Closes the world at the end."""
     voters = ",".join(f"{node}@broker{node}:{PORT}" for node in (1, 2, 3))
-    fixed = {"controller.quorum.voters": voters, "log.dirs": "/data", "log.cleaner.enable": "false"}
+    fixed = {"controller.quorum.voters": voters, "log.dirs": DATA, "log.cleaner.enable": "false"}
     with ExitStack() as stack:
         for target, name, value in _replacements(world):
             stack.enter_context(patch.object(target, name, value))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -162,3 +163,36 @@ def test_a_tombstone_is_kept_until_every_replica_has_it(tmp_path: Path) -> None:
             assert b"gone" in keys_after_a_cleaning()
         third.start()
         wait_until(lambda: b"gone" not in keys_after_a_cleaning(), what="removed")
+
+
+@pytest.mark.slow
+def test_a_broker_that_starts_from_a_backup_does_not_keep_deleted_keys(tmp_path: Path) -> None:
+    with ClusterProcess(tmp_path, {"log.cleaner.backoff.ms": "100"}) as cluster:
+        first, second, third = cluster.brokers.values()
+        admin = AdminClient({"bootstrap.servers": first.bootstrap})
+        config = {**CONFIGS, "delete.retention.ms": "0", "min.insync.replicas": "1"}
+        topic = NewTopic("table", 1, replica_assignment=[[1, 3]], config=config)
+        admin.create_topics([topic])["table"].result(30)
+
+        def is_in_sync() -> bool:
+            return len(admin.list_topics("table", 30).topics["table"].partitions[0].isrs) == 2
+
+        def has_key() -> bool:
+            produce(second, "table", [("filler", "x" * 200)] * 200)
+            return b"gone" in {message.key() for message in read_all(second, "table")}
+
+        produce(first, "table", [("gone", "value")])
+        third.stop()
+        backup = shutil.copytree(third.data_dir, tmp_path / "backup")
+        third.start()
+        wait_until(is_in_sync, what="in sync")
+        produce(first, "table", [("gone", None)])
+        wait_until(lambda: not has_key(), what="removed")
+        third.stop()
+        shutil.rmtree(third.data_dir)
+        shutil.copytree(backup, third.data_dir)
+        third.start()
+        wait_until(lambda: "folder is up to date" in str(third.lines), what="caught up")
+        wait_until(is_in_sync, what="in sync")
+        first.stop()
+        assert not has_key()

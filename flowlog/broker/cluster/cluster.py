@@ -15,10 +15,11 @@ from typing import Any, Final
 from uuid import UUID
 
 import anyio
+import anyio.to_thread
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.broker.controller.brokers import BrokerSessions, fence
+from flowlog.broker.controller.brokers import COPIED_EPOCH, BrokerSessions, fence
 from flowlog.broker.controller.image import (
     METADATA_VERSION,
     MetadataImage,
@@ -33,6 +34,7 @@ from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.throttle import Throttle
+from flowlog.broker.storage.folder_stamp import RENEW_S, FolderStamp
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.clock import Clock
 from flowlog.errors import FlowlogError, KafkaError, StorageError
@@ -72,6 +74,7 @@ class Cluster:
         *,
         config: BrokerConfig,
         directories: tuple[UUID, ...],
+        stamp: FolderStamp,
         group_commit: GroupCommit,
         clock: Clock,
     ) -> None:
@@ -81,6 +84,7 @@ class Cluster:
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
         self._partitions = partitions
+        self._stamp = stamp
         self._balance_s: float = config.integer("leader.imbalance.check.interval.seconds")
         if not config.boolean("auto.leader.rebalance.enable"):
             self._balance_s = float("inf")
@@ -88,6 +92,7 @@ class Cluster:
         self._forwarding = ActiveController(quorum, "forwarding")
         self._heartbeats = ActiveController(quorum, "heartbeat")
         self._proposals = ActiveController(quorum, "alter-partition")
+        previous_epoch = partitions.directories.previous_broker_epoch
         self.membership = Membership(
             quorum.node_id,
             quorum.cluster_id,
@@ -95,7 +100,7 @@ class Cluster:
             rack=config.string("broker.rack") or None,
             directories=directories,
             applied_offset=lambda: quorum.applied,
-            previous_epoch=partitions.directories.previous_broker_epoch,
+            previous_epoch=COPIED_EPOCH if stamp.is_copy and previous_epoch < 0 else previous_epoch,
         )
         partitions.incarnation_id = self.membership.incarnation_id
         self.fetcher = ReplicaFetcher(
@@ -153,6 +158,7 @@ class Cluster:
                 tasks.start_soon(self.voter_changes.run)
                 tasks.start_soon(self._monitor_brokers)
                 tasks.start_soon(self._stop_on_storage_failure)
+                tasks.start_soon(self._renew_stamp)
         finally:
             for connection in (self._forwarding, self._heartbeats, self._proposals):
                 connection.close()
@@ -221,6 +227,20 @@ class Cluster:
         await self.controller.change(decide)
 
     # As one of the brokers
+
+    async def _renew_stamp(self) -> None:
+        """Renew the folder's stamp. A copy stays one, also after a restart, until it has caught up."""
+        if self._stamp.is_copy:
+            await self.membership.wait_unfenced()
+            while self.quorum.machine.state.is_copy or any(
+                replica.is_copy for replica in self._partitions.followed.values()
+            ):
+                await self.quorum.wait_changed(POLL_INTERVAL_S)
+            await anyio.to_thread.run_sync(self._stamp.renew)
+            logger.info("storage.copy: the copied folder is up to date")
+        while True:
+            await anyio.sleep(RENEW_S)
+            await anyio.to_thread.run_sync(self._stamp.renew)
 
     async def _stop_on_storage_failure(self) -> None:
         """Raise FlowlogError once a replicated log has failed, so that other brokers take over.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from flowlog.testing.simulated_cluster import PORT, SimulatedBroker, simulated_cluster
+from flowlog.testing.simulated_cluster import PORT, Backup, SimulatedBroker, simulated_cluster
 from flowlog.testing.simulation import Process, World
 from flowlog.wire import messages
 
@@ -54,6 +54,7 @@ class Scenario:
         self._syncs = syncs
         self._unreliable = world.random.choice(brokers)
         """The only broker that loses records which it has acknowledged."""
+        self._backups: list[Backup] = []
         self._failed_disks: list[Process] = []
         """The processes that may exit with an error."""
         self._invariants = Invariants()
@@ -70,6 +71,8 @@ class Scenario:
             broker = self._random.choice(self._brokers)
             logger.info("%s, broker %d", fault.__name__, broker.node_id)
             fault(self, broker)
+            if self._unreliable.is_ready:
+                self._backups.append(self._unreliable.back_up())
             self._world.run(6 * self._random.random() ** 3)
             if self._random.random() < 0.6:
                 self._start_all()
@@ -144,6 +147,10 @@ class Scenario:
     def fault_new_disk(self, _: SimulatedBroker) -> None:
         if len(self._brokers) == 3:  # Once voters have changed, a new disk is no voter.
             self._unreliable.lose_disk()
+
+    def fault_old_backup(self, _: SimulatedBroker) -> None:
+        if len(self._brokers) == 3 and self._backups:  # A copy may not know of later voters.
+            self._unreliable.restore(self._random.choice(self._backups))
 
     def fault_disk_errors(self, broker: SimulatedBroker) -> None:
         failing = self._random.choice(("write", "sync"))
