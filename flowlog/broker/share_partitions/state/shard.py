@@ -198,6 +198,10 @@ class ShareStateShard:
         check_leader_epoch(state, update.leader_epoch)
         check_state_epoch(state, update.state_epoch)
         self._check_partition(key)
+        if _is_overtaken(update, state):
+            update = update._replace(
+                start_offset=state.start_offset, delivery_complete_count=state.complete_count
+            )
         stored = StoredUpdate(
             state.snapshot_epoch,
             update.leader_epoch,
@@ -276,6 +280,18 @@ class ShareStateShard:
             raise KafkaError(ErrorCode.invalid_request, "The partition id cannot be negative.")
         if not self._partition_exists(key.topic_id, key.partition):
             raise KafkaError(ErrorCode.unknown_topic_or_partition)
+
+
+def _is_overtaken(update: ShareStateUpdate, state: StoredState) -> bool:
+    """Whether a later write of the same leader has moved the start offset further.
+
+    The update's batches do no harm: `combine` keeps the higher delivery count and state.
+    """
+    return (
+        update.state_epoch == state.state_epoch
+        and update.leader_epoch == state.leader_epoch
+        and 0 <= update.start_offset < state.start_offset
+    )
 
 
 def _updated(state: StoredState, update: StoredUpdate) -> StoredState:

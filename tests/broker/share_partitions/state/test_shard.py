@@ -169,7 +169,9 @@ class StatesUnderEverything(RuleBasedStateMachine):
             assert answer is ErrorCode.fenced_state_epoch
             return
         assert answer is None
-        start_offset = before.start_offset if start_offset == -1 else start_offset
+        is_same_writer = (state_epoch, leader_epoch) == (before.state_epoch, before.leader_epoch)
+        if start_offset == -1 or is_same_writer:
+            start_offset = max(start_offset, before.start_offset)
         self.model[key] = ShareState(
             max(state_epoch, before.state_epoch),
             start_offset,
@@ -249,6 +251,17 @@ def test_batches_that_cannot_be_are_refused(batch: StateBatch) -> None:
     with pytest.raises(KafkaError) as refused:
         log.shard.write(KEY, ShareStateUpdate(0, 0, 0, (batch,)), log.now)
     assert refused.value.error_code is ErrorCode.invalid_request
+
+
+def test_a_write_that_arrives_after_later_ones_brings_no_record_back() -> None:
+    log = Log()
+    log.write(log.shard.initialize(KEY, state_epoch=0, start_offset=0, now=log.now))
+    accepted = (StateBatch(20, 29, ACKNOWLEDGED, 1),)
+    early = ShareStateUpdate(0, 0, 5, (StateBatch(5, 29, AVAILABLE, 1),), 0)
+    for update in early, ShareStateUpdate(0, 0, 20, accepted, 10), early:
+        log.write(log.shard.write(KEY, update, log.now))
+    state = log.reloaded().states[KEY]
+    assert (state.start_offset, state.batches, state.complete_count) == (20, accepted, 10)
 
 
 def test_a_quiet_partition_does_not_keep_a_busy_ones_records() -> None:
