@@ -341,10 +341,15 @@ class PartitionLog:
         Raises:
             KafkaError: CORRUPT_MESSAGE for a damaged batch or one that does not continue the log;
                 those before it were written.
-            StorageError: disk I/O failed.
+            StorageError: disk I/O failed, or the disk is nearly full.
         """
         self.check_open()
         self._health.check()
+        if self._free_space is not None and not self.topic.startswith("__"):  # Not internal.
+            try:
+                self._free_space.take_as_follower(len(batches), now_ms)
+            except OSError as error:
+                raise self.errors.translate("append to", error) from error
         base_offset = self.log_end_offset
         end_offset = base_offset
         checked: list[_Checked] = []

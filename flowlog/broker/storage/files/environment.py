@@ -56,6 +56,17 @@ class FreeSpace:
         if self._room_bytes < 0 or now_ms >= self._until_ms:
             self._check(size_bytes, now_ms)
 
+    def take_as_follower(self, size_bytes: int, now_ms: int) -> None:
+        """As `take`, down to half of the floor: an equally full leader must refuse first.
+
+        Otherwise its last records and transaction markers could never be committed.
+        """
+        try:
+            self.take(size_bytes, now_ms)
+        except StorageError:
+            if self._files.free_bytes(self._path) - size_bytes < self._floor_bytes // 2:
+                raise
+
     def ran_out(self) -> None:
         """A write ran out of space despite the count; check again before the next one."""
         self._become(is_full=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import random
+import uuid
 from collections.abc import Callable
 
 import pytest
@@ -17,6 +18,7 @@ from flowlog.broker.storage.files.environment import (
     FreeSpace,
     StorageEnvironment,
 )
+from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import AppendOrigin
 from flowlog.errors import StorageError
 from flowlog.testing.files import MemoryFiles
@@ -128,6 +130,26 @@ def test_below_the_floor_the_brokers_own_records_still_fit(make_batch: MakeBatch
     )
     assert log.log_end_offset == 1
     assert log.reader.read(0, max_bytes=1000), "reads go on"
+
+
+@pytest.mark.parametrize(
+    ("topic", "free_bytes", "fits"),
+    [("t", 999, True), ("t", 499, False), ("__consumer_offsets", 499, True)],
+)
+def test_a_follower_leaves_half_of_the_floor_to_the_brokers_own_topics(
+    make_batch: MakeBatch, topic: str, free_bytes: int, fits: bool
+) -> None:
+    files = MemoryFiles()
+    logs = LogManager.open(["/data"], files=files, free_bytes_floor=1000)
+    log = logs.create(topic, uuid.UUID(int=700), 0)
+    files.free = free_bytes
+    if fits:
+        log.append_as_follower(make_batch(), now_ms=NOW_MS)
+    else:
+        with pytest.raises(StorageError) as refused:
+            log.append_as_follower(make_batch(), now_ms=NOW_MS)
+        assert refused.value.errno == errno.ENOSPC
+    assert (log.log_end_offset, log.failure) == (fits, None)
 
 
 def test_a_disk_too_full_for_the_epochs_postpones_a_flush(
