@@ -124,6 +124,23 @@ def test_deletes_are_copied_through_a_merge() -> None:
         assert [(record.key, record.value) for record in t.read("both")] == [("a", None)]
 
 
+def test_a_tombstone_does_not_pass_a_repartition_that_no_state_follows() -> None:
+    app = fl.App("shop")
+    numbers = app.topic("numbers", value=int)
+
+    @app.stream(numbers)
+    def delete_zero(number: int) -> int | type[fl.Tombstone]:
+        return number or fl.Tombstone
+
+    delete_zero.repartition(name="again").to("out")
+    delete_zero.to("all")
+    with app.test() as t:
+        t.send(numbers, 1, key="a")
+        t.send(numbers, 0, key="a")
+        assert [record.value for record in t.read("out")] == [1]
+        assert [record.value for record in t.read("all")] == [1, None]
+
+
 def test_deletes_that_a_repartition_topic_would_drop_are_refused() -> None:
     app = fl.App("shop")
 

@@ -373,8 +373,9 @@ class Fuser(CodeWriter):
 
     def _rekey(self, node: KeyNode, cursor: Cursor) -> None:
         outside = self._indent
-        if node.key_of is None:
-            self._children(node, cursor)
+        if node.key_of is None:  # Deletes stop here, whether or not a topic is needed.
+            self._children(node, self._value_only(cursor) if cursor.may_delete else cursor)
+            self._indent = outside
             return
         cursor = self._value_only(cursor)
         key = self._name_for("key")
