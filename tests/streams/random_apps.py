@@ -7,7 +7,7 @@ with negative values that pass all steps, reach all partitions and close all win
 
 import random
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -19,6 +19,8 @@ START_MS, END_MS = 1_000, 10_000
 
 Event = tuple[int, str, int]
 """Time, key and value."""
+
+Delete = tuple[int, str, None]
 
 Input = tuple[int, str, str, int | None]
 """Time, topic, key and value."""
@@ -70,6 +72,16 @@ def by_key(events: list[Event]) -> dict[str, list[tuple[int, int]]]:
     return found
 
 
+def rows_at(changes: Sequence[tuple[int, str, int | None]]) -> Callable[[int], dict[str, int]]:
+    """The rows that sorted changes leave, by time."""
+
+    def at(now: int) -> dict[str, int]:
+        rows = {key: value for time, key, value in changes if time <= now}
+        return {key: value for key, value in rows.items() if value}
+
+    return at
+
+
 def spans(kind: str, size: int, times: list[int]) -> set[tuple[int, int]]:
     """The first and last millisecond of the windows for one key's sorted times."""
     if kind == "sliding":
@@ -83,7 +95,8 @@ def spans(kind: str, size: int, times: list[int]) -> set[tuple[int, int]]:
 
 
 class RandomApp:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, step_count: int | None = None) -> None:
+        """`step_count`: draw from so many steps only, to get the app from before more were added."""
         self.random = random.Random(seed)
         self.partitions = self.random.choice((1, 2, 2, 3))
         self.app = fl.App(f"random{seed}", partitions=self.partitions)
@@ -94,6 +107,8 @@ class RandomApp:
         self.tables: list[Table] = []
         self.times = self.random.sample(range(START_MS, START_MS + 300), 300)
         self.stream_topics: list[str] = []
+        self.deletes: dict[str, list[Delete]] = {}  # by stream; most steps do not pass them on
+        self.global_rows: list[Input] = []
         self.waits = 0
         self.disorder_ms = self.random.choice((0, 0, 0, 35))
         steps = [
@@ -102,7 +117,9 @@ class RandomApp:
             *(self.window, self.window, self.window, self.pairs, self.pairs, self.lookup),
             *(self.lookup, self.history, self.table_join, self.foreign_key, self.regroup),
         ]
-        steps += [self.changes, self.updates]
+        steps += [self.changes, self.updates, self.global_lookup, self.deleting, self.to_table]
+        steps += [self.step_with_deletes, self.fold_with_deletes, self.copy]
+        steps = steps[:step_count]
         # Few kinds of steps in one app make rare combinations of them likely.
         steps = self.random.sample(steps, self.random.choice((4, 6, len(steps))))
         for step in self.random.choices(steps, k=self.random.randint(3, 8)):
@@ -119,7 +136,7 @@ class RandomApp:
             )
         )
         # At its first start an app reads all of a table first; that is over after these.
-        self.first: list[Input] = [
+        self.first: list[Input] = self.global_rows + [
             (START_MS // 2, topic, key, ~index)
             for topic in sorted({topic for _, topic, _, _ in self.inputs})
             for index, key in enumerate(HEARTBEATS)
@@ -148,13 +165,14 @@ class RandomApp:
             got: Counter[Any]
             wanted: Counter[Any]
             if isinstance(node, Stream):
-                got, wanted = Counter(records), Counter(node.events)
+                got, wanted = Counter(records), Counter(self.with_deletes(node))
             else:
                 rows = {key: value for _, key, value in records}
                 got = Counter(row for row in rows.items() if row[1])
                 wanted = Counter(node.at(END_MS).items())
             if got != wanted:
-                yield f"{node.name} lacks {sorted(wanted - got)[:3]}, has {sorted(got - wanted)[:3]}"
+                lacks, has = (sorted(some, key=str)[:3] for some in (wanted - got, got - wanted))
+                yield f"{node.name} lacks {lacks}, has {has}"
         if late := [record for record in read("late") if record[1] in KEYS]:
             yield f"late: {late[:3]}"
 
@@ -163,6 +181,9 @@ class RandomApp:
         shown = ", ".join(str(getattr(argument, "name", argument)) for argument in arguments)
         self.lines.append(f"{name} = {step}({shown})")
         return name
+
+    def with_deletes(self, stream: Stream) -> list[Event | Delete]:
+        return [*stream.events, *self.deletes.get(stream.name, [])]
 
     def grace(self) -> int:
         return self.disorder_ms or self.random.choice((0, 0, 35))
@@ -197,14 +218,8 @@ class RandomApp:
             (time, key, value if value % 5 else None) for time, key, value in self.records(12)
         ]
         self.inputs += [(time, name, key, value) for time, key, value in changes]
-
-        def at(now: int) -> dict[str, int]:
-            rows = {key: value for time, key, value in changes if time <= now}
-            return {key: value for key, value in rows.items() if value}
-
-        self.tables.append(
-            Table(name, self.app.table(name, key=str, value=int), at, frozenset([name]))
-        )
+        handle = self.app.table(name, key=str, value=int)
+        self.tables.append(Table(name, handle, rows_at(changes), frozenset([name])))
         return self.tables[-1]
 
     # Steps without state
@@ -243,6 +258,7 @@ class RandomApp:
             return None
         name = self.name("merge", one, other)
         handle, events = one.handle.merge(other.handle, name=name), one.events + other.events
+        self.deletes[name] = self.deletes.get(one.name, []) + self.deletes.get(other.name, [])
         return Stream(name, handle, events, one.topics | other.topics, one.prompt and other.prompt)
 
     def by(self) -> Stream:
@@ -314,6 +330,83 @@ class RandomApp:
         made.handle.on_timer("silent")(silent)
         self.waits += 1
         return replace(made, prompt=False)
+
+    # Deletes
+
+    def deleting(self) -> None:
+        """Add a stream with deletes: a new topic, or a step that makes some and passes others on."""
+
+        def delete_some(value: int | None) -> int | type[fl.Tombstone]:
+            return fl.Tombstone if value is None or (value > 0 and value % 3 == 0) else value
+
+        if self.random.random() < 0.4:
+            made = self.stream(new=1)
+            deletes = [(time, key, None) for time, key, _ in self.records(6)]
+            self.inputs += [(time, made.name, key, None) for time, key, _ in deletes]
+        else:
+            source = self.stream()
+            kept = [event for event in source.events if event[2] % 3]
+            deletes = [(t, k, None) for t, k, v in self.with_deletes(source) if not v or v % 3 == 0]
+            self.streams.append(made := self.step("deleting", source, delete_some, kept))
+        self.deletes[made.name] = deletes
+
+    def stream_with_deletes(self) -> Stream:
+        """Or any stream, to see that other steps hand on no deletes."""
+        if self.random.random() < 0.3:
+            return self.stream()
+        self.deleting()
+        return self.streams[-1]
+
+    def step_with_deletes(self) -> Stream:
+        def plain(value: int | None) -> int:
+            return mix(value, 3)
+
+        async def awaited(value: int | None) -> int:
+            return plain(value)
+
+        def stateful(value: int | None, last: fl.State[int]) -> int:
+            last.value = value
+            return plain(value)
+
+        source = self.stream_with_deletes()
+        function = self.random.choice((plain, awaited, stateful))
+        events = [(t, k, plain(v)) for t, k, v in self.with_deletes(source)]
+        return self.step(f"{function.__name__}_with_deletes", source, function, events)
+
+    def fold_with_deletes(self) -> Table:
+        def add_or_fine(total: int, value: int | None) -> int:
+            return total + (value or 1_000)
+
+        def at(now: int) -> dict[str, int]:
+            sums: Counter[str] = Counter()
+            for time, key, value in self.with_deletes(source):
+                if time <= now:
+                    sums[key] = add_or_fine(sums[key], value)
+            return sums
+
+        source = self.stream_with_deletes()
+        name = self.name("fold_with_deletes", source)
+        handle = self.app.table(source.handle, name=name)(add_or_fine)
+        return Table(name, handle, at, source.topics, source.prompt)
+
+    def to_table(self) -> Table | None:
+        source = self.stream_with_deletes()
+        changes = sorted(set(self.with_deletes(source)), key=lambda change: change[0])
+        if not source.prompt or len({change[:2] for change in changes}) < len(changes):
+            return None  # The guide does not say which value is the latest.
+        name = self.name("to_table", source)
+        return Table(name, source.handle.to_table(name=name), rows_at(changes), source.topics)
+
+    def copy(self) -> Table:
+        """A table's changes, deletes included, make the same table again."""
+
+        def forward(value: int | None) -> int | type[fl.Tombstone]:
+            return fl.Tombstone if value is None else value
+
+        source = self.table()
+        name = self.name("copy", source)
+        changed = self.app.stream(source.handle, name=f"{name}-changes")(forward)
+        return Table(name, changed.to_table(name=name), source.at, source.topics, False)
 
     # Folds and windows
 
@@ -464,6 +557,27 @@ class RandomApp:
         name = self.name("lookup", source, table, f"exact={exact}")
         handle = self.app.join(source.handle, table.handle, how="left", name=name)(meet)
         events = [(t, k, meet(v, table.at(t).get(k))) for t, k, v in source.events]
+        return replace(source, name=name, handle=handle, events=events)
+
+    def global_lookup(self) -> Stream:
+        """By a key from the value, in a table that is complete before the first record."""
+        source, topic = self.stream(), self.name("global_table")
+        table = self.app.global_table(topic, key=str, value=int)
+        changes = [(0, key, value if value % 3 else None) for _, key, value in self.records(8)]
+        changes += [(0, key, 1) for key in HEARTBEATS]
+        self.global_rows += [(time, topic, key, value) for time, key, value in changes]
+
+        def get(value: int) -> int:
+            return mix(value, table.get(key_of(value)))
+
+        how: Any = self.random.choice(("inner", "left", "get"))
+        name, rows = self.name("global_lookup", source, topic, how), rows_at(changes)(0)
+        if how == "get":
+            handle = self.app.stream(source.handle, name=name)(get)
+        else:
+            handle = self.app.join(source.handle, table, on=key_of, how=how, name=name)(mix)
+        found = [(t, k, v, rows.get(key_of(v))) for t, k, v in source.events]
+        events = [(t, k, mix(v, row)) for t, k, v, row in found if row or how != "inner"]
         return replace(source, name=name, handle=handle, events=events)
 
     def history(self) -> Stream:

@@ -1,6 +1,7 @@
 """Random compositions of steps give the results of a batch computation, however they are run."""
 
 import random
+import re
 from collections.abc import Callable
 from contextlib import closing
 
@@ -11,7 +12,10 @@ from flowlog.streams.runtime.sandbox import Sandbox
 from tests.streams.random_apps import Input, RandomApp
 from tests.wire.samples import examples
 
-SEEDS = sorted({*range(examples(20)), 301, 606, 2158})  # The last ones found rare bugs.
+FOUND_BUGS = [(301, 26), (606, 26), (2158, 26)]
+"""Seeds that found rare bugs, and how many steps there were to draw from."""
+SEEDS = [*((seed, None) for seed in range(examples(20))), *FOUND_BUGS]
+REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED", "DELETES_LOST")
 
 Drive = Callable[[Sandbox, RandomApp], None]
 
@@ -68,6 +72,7 @@ def differences(app: RandomApp, drive: Drive) -> list[str]:
                 for m in log
             ]
 
+        app.app.set_query_service(sandbox.tables)
         sandbox.start()
         write(sandbox, app.first)
         sandbox.run()
@@ -79,13 +84,19 @@ def differences(app: RandomApp, drive: Drive) -> list[str]:
 
 
 @pytest.mark.parametrize("drive", [live, backlog])
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_random_app_gives_the_batch_results(seed: int, drive: Drive) -> None:
-    app = RandomApp(seed)
+@pytest.mark.parametrize(("seed", "step_count"), SEEDS)
+def test_a_random_app_gives_the_batch_results(
+    seed: int, step_count: int | None, drive: Drive, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = RandomApp(seed, step_count)
     try:
+        app.app.topology()
+        for name in re.findall(r"(\w+) gets a key's records out of timestamp order", caplog.text):
+            if drive is backlog and f"{name} = to_table" in str(app):
+                pytest.skip("the app is warned that it cannot know which value is the latest")
         assert not differences(app, drive), f"in this app:\n{app}"
     except TopologyError as error:
-        if error.code not in ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED"):
+        if error.code not in REFUSALS:
             raise
 
 
