@@ -49,22 +49,26 @@ def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
     assert kill_under_load(broker, tmp_path, seed=seed, **kills) == []
 
 
-@pytest.mark.parametrize("point", ["flushed", "committed"])
 def test_a_worker_that_dies_within_a_commit_changes_nothing(
-    broker: BrokerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, point: str
+    broker: BrokerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("CHAOS_DIES", point)
+    """It dies at each point in turn; what any of the deaths loses or repeats shows in the end."""
     dying = WorkerProcess(
         "tests.e2e.streams_chaos.dying:app", broker.bootstrap, tmp_path, "one", WORKER
     )
     heir = WorkerProcess(APP, broker.bootstrap, tmp_path, "one", WORKER)  # with its state
     try:
+        monkeypatch.setenv("CHAOS_DIES", "committed")
         dying.start()
         wait_until_at_work([dying])
         load = OrderLoad(broker.bootstrap, seed=1)
         send_customers(load, [dying])
         with load.running():
             dying.wait_for_death()
+            for point in ("flushed", "offsets"):
+                monkeypatch.setenv("CHAOS_DIES", point)
+                dying.start()
+                dying.wait_for_death()
             heir.start()
         assert compare(broker.bootstrap, tmp_path, [heir], load, print) == []
     finally:
