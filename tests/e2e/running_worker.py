@@ -118,14 +118,15 @@ def producing(bootstrap: str) -> Iterator[Producer]:
     assert producer.flush(60) == 0
 
 
-def read_committed(bootstrap: str, topic: str) -> list[Any]:
-    """All committed records of a topic."""
+def read_committed(bootstrap: str, topic: str, *, isolation: str = "read_committed") -> list[Any]:
+    """All committed records of a topic; with `read_uncommitted`, the others too."""
     left = set(Cluster(ClientSettings(bootstrap=bootstrap)).partitions_of(topic))
     consumer = Consumer(
         {
             "bootstrap.servers": bootstrap,
             "group.id": uuid4().hex,
             "enable.partition.eof": True,
+            "isolation.level": isolation,
             "fetch.wait.max.ms": 10,  # Only an empty fetch reports the end, also of a busy topic.
         }
     )

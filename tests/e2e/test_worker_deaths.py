@@ -1,0 +1,138 @@
+"""A worker is killed in the middle of a commit, and one without its state takes over."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.configs import ResourceKind, alter_settings
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, create_topic
+from flowlog.streams.runtime.kafka.sender import end_transaction_of
+from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.running_worker import producing, read_committed
+from tests.e2e.streams_chaos.rounds import BROKER
+from tests.e2e.waiting import wait_until
+from tests.e2e.worker_process import WorkerProcess
+
+APP = """
+import os, signal
+from pathlib import Path
+import flowlog as fl
+from flowlog.streams.runtime.kafka.sender import KafkaSender, TransactionalSender
+
+app = fl.App("{name}", partitions=1, processing="{processing}")
+numbers = app.topic("{name}-in", value=int)
+numbers.to("{name}-out")
+trap, seen = Path(__file__).with_name("trap"), []
+
+@app.table(numbers)
+def sums(total: int, number: int) -> int:
+    seen.append(number)
+    return total + number
+
+def trapped(commit_offsets):
+    def commit_or_die(sender, *arguments):
+        if not (seen and trap.exists()):
+            seen.clear()
+            return commit_offsets(sender, *arguments)
+        if trap.read_text() == "committed":
+            commit_offsets(sender, *arguments)
+        trap.with_name("producer").write_text(sender.transactional_id)
+        trap.unlink()
+        os.kill(os.getpid(), signal.SIGKILL)
+    return commit_or_die
+
+KafkaSender._commit_offsets = trapped(KafkaSender._commit_offsets)
+TransactionalSender._send_offsets = trapped(TransactionalSender._send_offsets)
+"""
+WORKER = {"session.timeout.ms": "3000", "heartbeat.interval.ms": "500", "linger.ms": "5000"}
+"""With such a linger, only a flush sends the results."""
+
+
+@pytest.fixture(scope="module")
+def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    properties = {**BROKER, "log.cleaner.backoff.ms": "100"}
+    with BrokerProcess(tmp_path_factory.mktemp("broker"), properties) as broker:
+        yield broker.bootstrap
+
+
+class Sums:
+    """An app that copies numbers and adds them up, and its worker."""
+
+    def __init__(self, bootstrap: str, folder: Path, processing: str) -> None:
+        self.name, self._bootstrap, self._folder = f"app-{uuid4().hex[:8]}", bootstrap, folder
+        self.changelog = f"{self.name}-sums-changelog"
+        (folder / "app.py").write_text(APP.format(name=self.name, processing=processing))
+        self.worker = WorkerProcess(f"{folder}/app.py", bootstrap, folder, "worker", WORKER)
+        create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(f"{self.name}-in", 1))
+
+    def send(self, number: int) -> None:
+        with producing(self._bootstrap) as producer:
+            producer.produce(f"{self.name}-in", str(number), key="k")
+
+    def add(self, number: int) -> int:
+        """Send a number that is greater than the total so far; the total once it is committed."""
+        self.send(number)
+        wait_until(lambda: self._total() >= number, what=f"{number} added")
+        return self._total()
+
+    def _total(self) -> int:
+        return int((self.worker.ask("/v1/tables/sums/k") or {}).get("value", 0))
+
+    def die(self, point: str, *, at_number: int) -> None:
+        """Kill the worker once results are `flushed`, or offsets `committed`; its state is lost."""
+        (self._folder / "trap").write_text(point)
+        self.send(at_number)
+        self.worker.wait_for_death()
+        self.worker.lose_disk()
+
+
+def test_compaction_keeps_the_committed_value_of_a_worker_that_died_after_its_flush(
+    bootstrap: str, tmp_path: Path
+) -> None:
+    app, settings = Sums(bootstrap, tmp_path, "exactly_once"), ClientSettings(bootstrap=bootstrap)
+    eager = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+
+    def logged() -> list[bytes]:
+        rows = read_committed(bootstrap, app.changelog, isolation="read_uncommitted")
+        return [row.value() for row in rows if row.key() == b"k"]
+
+    def is_compacted() -> bool:
+        with producing(bootstrap) as producer:  # The newest segment is never compacted.
+            producer.produce(app.changelog, "0", key="other")
+        return len(logged()) == 1
+
+    with closing(app.worker):
+        app.worker.start()
+        assert (app.add(1), app.add(10)) == (1, 11)
+        app.die("flushed", at_number=100)
+        assert logged() == [b"1", b"11", b"111"]
+        alter_settings(Cluster(settings), ResourceKind.TOPIC, app.changelog, to_set=eager)
+        end_transaction_of(settings, (tmp_path / "producer").read_text())  # as its timeout would
+        wait_until(is_compacted, what="compacted")
+        app.worker.start()
+        assert app.add(1_000) == 1_111
+
+
+def test_at_least_once_loses_nothing_when_its_worker_is_killed(
+    bootstrap: str, tmp_path: Path
+) -> None:
+    """Each number is a power of ten: a digit of the total says how often it was added."""
+    app = Sums(bootstrap, tmp_path, "at_least_once")
+    with closing(app.worker):
+        app.worker.start()
+        assert app.add(1) == 1
+        app.die("committed", at_number=10)
+        app.worker.start()
+        assert app.add(100) == 111
+        app.die("flushed", at_number=1_000)
+        app.worker.start()
+        assert app.add(10_000) in (11_111, 12_111)
+    copied = [int(message.value()) for message in read_committed(bootstrap, f"{app.name}-out")]
+    assert copied == [1, 10, 100, 1_000, 1_000, 10_000]
