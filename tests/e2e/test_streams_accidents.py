@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -28,6 +30,8 @@ from flowlog.streams.runtime.kafka import sender
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.kafka.positions import committed_positions
 from flowlog.streams.runtime.restoring import restorer
+from flowlog.streams.runtime.restoring.changelog import Restoring
+from flowlog.streams.runtime.tasks.task import Task
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 
@@ -152,6 +156,39 @@ def test_a_restore_reads_what_was_committed_behind_an_open_transaction(
             assert running.table("sums") == {"k": 3}
     finally:
         restorer.log.removeFilter(abort_once_it_waits)
+
+
+def test_a_task_commits_while_another_is_restored(
+    bootstrap: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with RunningWorker(sums(name, is_behind_by=False), bootstrap, tmp_path / "first") as running:
+        send_numbers(bootstrap, name, [1, 2])
+        running.wait_until(lambda: running.table("sums") == {"k": 3}, "summed")
+    is_held, may_go_on, apply = threading.Event(), threading.Event(), Restoring.apply
+    other = next(key for key in "abcd" if partition_of(key.encode(), 2) != partition_of(b"k", 2))
+
+    def hold(restoring: Restoring, messages: list[Any]) -> None:
+        if any(message.key() == b"k" for message in messages):
+            is_held.set()
+            may_go_on.wait()
+        apply(restoring, messages)
+
+    def committed(key: str) -> list[bytes]:
+        changelog = read_committed(bootstrap, f"{name}-sums-changelog")
+        return [message.value() for message in changelog if message.key() == key.encode()]
+
+    monkeypatch.setattr(Restoring, "apply", hold)
+    running = RunningWorker(sums(name, is_behind_by=False), bootstrap, tmp_path / "new")
+    monkeypatch.setattr(running, "is_ready", is_held.is_set)
+    with running:
+        try:
+            with producing(bootstrap) as producer:
+                producer.produce(f"{name}-numbers", "4", key="k")
+                producer.produce(f"{name}-numbers", "5", key=other)
+            running.wait_until(lambda: committed(other) == [b"5"], "committed during the restore")
+        finally:
+            may_go_on.set()
+        running.wait_until(lambda: running.table("sums") == {"k": 7, other: 5}, "restored")
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])
@@ -331,8 +368,19 @@ def test_windows_behind_by_are_whole_on_a_backlog(
         except FlowlogError:  # not made yet
             return 0
 
-    with RunningWorker(make_app(), bootstrap, tmp_path / "one") as running:
+    def process_half(task: Task, limit: int, **options: Any) -> int:
+        """Leave the second half of each partition unprocessed, so that the restart falls there."""
+        if f"{name}-events" in task.next_offsets:
+            limit = min(limit, event_count // 8 - task.next_offsets[f"{name}-events"])
+        return process(task, limit, **options) if limit > 0 else 0
+
+    process = Task.process
+    with (
+        patch.object(Task, "process", process_half),
+        RunningWorker(make_app(), bootstrap, tmp_path / "one") as running,
+    ):
         running.wait_until(lambda: closed_count() > 0, "at work")
+    assert closed_count() < len(expected), "the restart is not in the middle"
     with RunningWorker(make_app(), bootstrap, tmp_path / "one") as running:
         if worker_count == 2:
             with RunningWorker(make_app(), bootstrap, tmp_path / "two") as second:
