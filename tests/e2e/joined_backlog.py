@@ -6,6 +6,7 @@ import json
 import os
 import time
 from collections import Counter
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,8 +14,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.errors import FlowlogError
-from tests.e2e.running_worker import producing, read_committed
+from tests.e2e.running_worker import counting_committed, producing, read_committed
 
 PARTITIONS = 4
 CUSTOMERS = 20
@@ -72,8 +72,15 @@ class Backlog:
         self._base_ms = (now_ms - order_count * ORDER_MS) // CHANGE_MS * CHANGE_MS - 60_000
         self._expected: Counter[tuple[int, int]] = Counter()
         cluster = Cluster(ClientSettings(bootstrap=bootstrap))
-        for topic in ("orders", "customers"):
+        for topic in ("orders", "customers", "out"):
             create_topic(cluster, NewTopic(f"{name}-{topic}", PARTITIONS))
+        self._open = ExitStack()
+        self._joined_count = self._open.enter_context(
+            counting_committed(bootstrap, f"{name}-out", PARTITIONS)
+        )
+
+    def close(self) -> None:
+        self._open.close()
 
     def write_first(self) -> None:
         """One order and its customer: what a table has at the first start is read before all else."""
@@ -98,7 +105,7 @@ class Backlog:
 
     def has_joined(self, count: int) -> bool:
         """Whether so much has come out."""
-        return len(self._results()) >= count
+        return self._joined_count() >= count
 
     def differences(self) -> list[Any]:
         """Orders that are missing, there twice, or were joined with another row."""
@@ -126,10 +133,7 @@ class Backlog:
         producer.produce(f"{self._name}-{topic}", row, key=str(key), timestamp=at, **place)
 
     def _results(self) -> list[tuple[int, int]]:
-        try:
-            messages = read_committed(self._bootstrap, f"{self._name}-out")
-        except FlowlogError:  # not made yet
-            return []
+        messages = read_committed(self._bootstrap, f"{self._name}-out")
         return [(at, since) for at, since in (json.loads(m.value()) for m in messages)]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -118,6 +118,29 @@ def producing(bootstrap: str) -> Iterator[Producer]:
     assert producer.flush(60) == 0
 
 
+@contextmanager
+def counting_committed(bootstrap: str, topic: str, partitions: int) -> Iterator[Callable[[], int]]:
+    """A function to poll: how many records were committed so far. It reads each of them once."""
+    consumer = Consumer(
+        {
+            "bootstrap.servers": bootstrap,
+            "group.id": uuid4().hex,
+            "fetch.wait.max.ms": 100,
+        }
+    )
+    count = 0
+
+    def so_far() -> int:
+        nonlocal count
+        while messages := consumer.consume(10_000, 0):
+            count += sum(message.error() is None for message in messages)
+        return count
+
+    with closing(consumer):
+        consumer.assign([TopicPartition(topic, n, OFFSET_BEGINNING) for n in range(partitions)])
+        yield so_far
+
+
 def read_committed(bootstrap: str, topic: str, *, isolation: str = "read_committed") -> list[Any]:
     """All committed records of a topic; with `read_uncommitted`, the others too."""
     left = set(Cluster(ClientSettings(bootstrap=bootstrap)).partitions_of(topic))
@@ -134,7 +157,7 @@ def read_committed(bootstrap: str, topic: str, *, isolation: str = "read_committ
     found = []
     try:
         while left:
-            for message in consumer.consume(10_000, 1.0):
+            for message in consumer.consume(10_000, 0.1):
                 if message.error() is None:
                     found.append(message)
                 else:

@@ -17,13 +17,25 @@ from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
 
-@pytest.mark.parametrize("worker_count", [1, 2])
-@pytest.mark.parametrize("is_table_behind_by", [False, True], ids=["stream by=", "table by="])
+@pytest.mark.parametrize(
+    ("is_table_behind_by", "worker_count"),
+    [
+        pytest.param(False, 1, id="stream by=-1"),
+        pytest.param(False, 2, id="stream by=-2", marks=pytest.mark.slow),
+        pytest.param(True, 1, id="table by=-1", marks=pytest.mark.slow),
+        pytest.param(True, 2, id="table by=-2"),
+    ],
+)
 def test_an_order_of_a_backlog_meets_the_customer_as_of_its_time(
-    flowlog_broker: Any, tmp_path: Path, is_table_behind_by: bool, worker_count: int
+    flowlog_broker: Any,
+    tmp_path: Path,
+    request: pytest.FixtureRequest,
+    is_table_behind_by: bool,
+    worker_count: int,
 ) -> None:
     bootstrap, name = str(flowlog_broker.bootstrap), f"app-{uuid4().hex[:8]}"
     backlog = Backlog(bootstrap, name, order_count=15_000, is_table_behind_by=is_table_behind_by)
+    request.addfinalizer(backlog.close)
 
     def run(number: int = 0) -> RunningWorker:
         app = make_app(name, is_table_behind_by=is_table_behind_by)
@@ -70,4 +82,5 @@ def test_workers_that_are_killed_on_a_backlog_join_each_order_once(
     finally:
         for worker in workers:
             worker.close()
+        backlog.close()
     assert backlog.differences() == [[], []]

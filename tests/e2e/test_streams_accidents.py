@@ -21,7 +21,6 @@ from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
-from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import take_inventory
 from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
@@ -33,7 +32,7 @@ from flowlog.streams.runtime.restoring import restorer
 from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.running_worker import RunningWorker, producing, read_committed
+from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 
 DAY_MS = 86_400_000
 
@@ -362,12 +361,6 @@ def test_windows_behind_by_are_whole_on_a_backlog(
         ).to(f"{name}-closed")
         return app
 
-    def closed_count() -> int:
-        try:
-            return len(read_committed(bootstrap, f"{name}-closed"))
-        except FlowlogError:  # not made yet
-            return 0
-
     def process_half(task: Task, limit: int, **options: Any) -> int:
         """Leave the second half of each partition unprocessed, so that the restart falls there."""
         if f"{name}-events" in task.next_offsets:
@@ -375,17 +368,19 @@ def test_windows_behind_by_are_whole_on_a_backlog(
         return process(task, limit, **options) if limit > 0 else 0
 
     process = Task.process
-    with (
-        patch.object(Task, "process", process_half),
-        RunningWorker(make_app(), bootstrap, tmp_path / "one") as running,
-    ):
-        running.wait_until(lambda: closed_count() > 0, "at work")
-    assert closed_count() < len(expected), "the restart is not in the middle"
-    with RunningWorker(make_app(), bootstrap, tmp_path / "one") as running:
-        if worker_count == 2:
-            with RunningWorker(make_app(), bootstrap, tmp_path / "two") as second:
-                second.wait_until(lambda: closed_count() >= len(expected), "closed")
-        running.wait_until(lambda: closed_count() >= len(expected), "closed")
+    create_topic(cluster, NewTopic(f"{name}-closed", 4))
+    with counting_committed(bootstrap, f"{name}-closed", 4) as closed_count:
+        with (
+            patch.object(Task, "process", process_half),
+            RunningWorker(make_app(), bootstrap, tmp_path / "one") as running,
+        ):
+            running.wait_until(lambda: closed_count() > 0, "at work")
+        assert len(read_committed(bootstrap, f"{name}-closed")) < len(expected), "not in the middle"
+        with RunningWorker(make_app(), bootstrap, tmp_path / "one") as running:
+            if worker_count == 2:
+                with RunningWorker(make_app(), bootstrap, tmp_path / "two") as second:
+                    second.wait_until(lambda: closed_count() >= len(expected), "closed")
+            running.wait_until(lambda: closed_count() >= len(expected), "closed")
     found = Counter(
         {
             (m.key()[:-8].decode(), int.from_bytes(m.key()[-8:], "big")): int(m.value()[5:-1])
