@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
@@ -80,24 +81,39 @@ if _EXTERNAL := os.environ.get("FLOWLOG_TEST_BOOTSTRAP"):
 
 
 @pytest.fixture(scope="session")
-def client_factory(flowlog_broker: AnyBroker) -> Iterator[Callable[[str, str], Client]]:
-    """Make a client by its library's name and a bootstrap list; all are closed at the end."""
-    made: list[Client] = []
-
-    def make(library: str, bootstrap: str = flowlog_broker.bootstrap) -> Client:
-        try:
-            client = CLIENTS[library](bootstrap)
-        except UnavailableError as reason:
-            pytest.skip(str(reason))
-        made.append(client)
-        return client
-
-    yield make
-    for client in made:
-        client.close()
+def shared_java(flowlog_broker: AnyBroker) -> Iterator[Client]:
+    """One JVM for all files: its start costs more than most files' tests."""
+    with closing(_new_client("java", flowlog_broker.bootstrap)) as client:
+        yield client
 
 
-@pytest.fixture(scope="session", params=[pytest.param(name, id=name) for name in CLIENTS])
+@pytest.fixture(scope="module")
+def client_factory(
+    request: pytest.FixtureRequest, flowlog_broker: AnyBroker
+) -> Iterator[Callable[[str, str], Client]]:
+    """Make a client by its library's name and a bootstrap list.
+
+    They are closed at the end of the file: an idle KafkaJS wakes up every millisecond.
+    """
+    with ExitStack() as made:
+
+        def make(library: str, bootstrap: str = flowlog_broker.bootstrap) -> Client:
+            if (library, bootstrap) == ("java", flowlog_broker.bootstrap):
+                java: Client = request.getfixturevalue("shared_java")
+                return java
+            return made.enter_context(closing(_new_client(library, bootstrap)))
+
+        yield make
+
+
+def _new_client(library: str, bootstrap: str) -> Client:
+    try:
+        return CLIENTS[library](bootstrap)
+    except UnavailableError as reason:
+        pytest.skip(str(reason))
+
+
+@pytest.fixture(scope="module", params=[pytest.param(name, id=name) for name in CLIENTS])
 def client(request: pytest.FixtureRequest, client_factory: Callable[[str], Client]) -> Client:
     """Each library in turn: a test that asks for this is run once per library."""
     return client_factory(request.param)
