@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import gc
 import signal
+import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
@@ -42,6 +44,9 @@ def pytest_configure() -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # Modules and collected tests stay to the end: do not scan them again.
+    # A worker in a thread of the tests would undo that, and each later one would scan them all.
+    if worker := sys.modules.get("flowlog.streams.runtime.worker"):
+        worker.gc = Mock(wraps=gc, freeze=Mock(), unfreeze=Mock())  # type: ignore[attr-defined]
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
