@@ -55,14 +55,21 @@ def made(name: str, sources: Iterable[Path], make: Callable[[Path], None]) -> Pa
     return folder
 
 
-def run(command: Sequence[str], folder: Path, *, timeout_s: float) -> None:
-    """Run an installer or a compiler.
+def run(command: Sequence[str], folder: Path, *, timeout_s: float, **variables: str) -> None:
+    """Run an installer or a compiler, with more environment variables.
 
     Raises:
         UnavailableError: it failed, with its last line, or took too long.
     """
     try:
-        subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=timeout_s)
+        subprocess.run(
+            command,
+            cwd=folder,
+            env=os.environ | variables,
+            check=True,
+            capture_output=True,
+            timeout=timeout_s,
+        )
     except subprocess.CalledProcessError as error:
         said = (error.stderr + error.stdout).decode(errors="replace").strip().splitlines()
         raise UnavailableError(f"{command[0]} failed: {said[:3]}") from error

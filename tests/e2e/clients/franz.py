@@ -31,9 +31,9 @@ def _build(folder: Path) -> None:
     for source in SOURCES.iterdir():
         shutil.copy(source, folder)
     # Not optimised: compiling takes longer than all that the tests do with it.
-    flags = ["-buildvcs=false", "-gcflags=github.com/twmb/...=-N -l"]
+    flags = ["-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]
     command = ["go", "build", *flags, "-o", "driver", "."]
-    run(command, folder, timeout_s=_BUILD_TIMEOUT_S)
+    run(command, folder, timeout_s=_BUILD_TIMEOUT_S, CGO_ENABLED="0")
 
 
 class FranzGoClient(DriverClient):
