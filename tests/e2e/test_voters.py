@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import io
+import logging
 import shutil
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, redirect_stderr, redirect_stdout
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
 from flowlog.broker.storage.directory_files import START_ANEW
+from flowlog.cli.main import main
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
@@ -53,7 +54,7 @@ class SteadyProducer:
 
     def _run(self) -> None:
         number = 0
-        while not self._has_ended.wait(0.005):
+        while not self._has_ended.wait(0.02):
             number += 1
             self._producer.produce("t", str(number), on_delivery=self._note)
             self._producer.poll(0)
@@ -88,19 +89,13 @@ def numbers_in(bootstrap: str) -> list[int]:
 
 def flowlog(broker: BrokerProcess, *arguments: str) -> str:
     """What a command prints that succeeds."""
-    command = [
-        sys.executable,
-        "-m",
-        "flowlog",
-        *arguments,
-        "-b",
-        broker.bootstrap,
-        "--timeout",
-        "60",
-    ]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
-    assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
-    return done.stdout + done.stderr
+    root, printed = logging.getLogger(), io.StringIO()
+    handlers, level = root.handlers[:], root.level
+    with redirect_stdout(printed), redirect_stderr(printed):
+        code = main([*arguments, "-b", broker.bootstrap, "--timeout", "60"])
+    root.handlers[:], root.level = handlers, level
+    assert code == 0, f"{arguments}: {printed.getvalue()}"
+    return printed.getvalue()
 
 
 def voters(broker: BrokerProcess) -> set[int]:
@@ -110,8 +105,9 @@ def voters(broker: BrokerProcess) -> set[int]:
 
 def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> None:
     [port] = free_ports(1)
+    common = {JOIN: f"127.0.0.1:{port}", "offsets.topic.num.partitions": "4"}
     brokers = {
-        node: BrokerProcess(tmp_path / str(node), {"node.id": str(node), JOIN: f"127.0.0.1:{port}"})
+        node: BrokerProcess(tmp_path / str(node), {"node.id": str(node), **common})
         for node in (1, 2, 3, 4)
     }
     first, second, third, fourth = brokers.values()
