@@ -60,7 +60,13 @@ def seeded(seed: int | None) -> random.Random:
     return random.Random(drawn)
 
 
-@pytest.mark.parametrize("seed", [2, None], ids=["a known seed", "a new seed"])
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(2, id="a known seed"),
+        pytest.param(None, id="a new seed", marks=pytest.mark.slow),
+    ],
+)
 def test_crashes_at_any_step_of_a_commit_change_no_answer(
     driver: TopologyTestDriver, january: list[Row], seed: int | None
 ) -> None:
