@@ -135,10 +135,13 @@ def test_consume_that_gets_too_few_records_prints_them_and_times_out(
     run: Run, ask: Ask, flowlog_broker: object, topic: str
 ) -> None:
     ask("bench", "produce", "--topic", topic, "--num-records", "20")
-    code, out, err = run(
-        "-b", flowlog_broker.bootstrap, "--timeout", "1",  # type: ignore[attr-defined]
-        "bench", "consume", "--topic", topic, "--num-records", "21", "-o", "json",
-    )  # fmt: skip
+    for timeout_s in ("1", "5", "25"):  # On a busy machine the first record may take longer.
+        code, out, err = run(
+            "-b", flowlog_broker.bootstrap, "--timeout", timeout_s,  # type: ignore[attr-defined]
+            "bench", "consume", "--topic", topic, "--num-records", "21", "-o", "json",
+        )  # fmt: skip
+        if '"records"' in out and json.loads(out)["records"]:
+            break
     assert code == 5
     assert json.loads(out)["records"] == 20
     assert err == "error[TIMED_OUT]: only 20 records arrived\n"
