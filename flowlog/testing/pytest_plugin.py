@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 from uuid import uuid4
 
 import pytest
@@ -17,18 +17,19 @@ import pytest
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 
+BROKER_PROPERTIES: Final = {
+    "log.retention.ms": "-1",  # tests may write records with old timestamps
+    "group.initial.rebalance.delay.ms": "0",
+    "offsets.topic.num.partitions": "8",
+    "group.consumer.min.heartbeat.interval.ms": "100",
+    "group.consumer.heartbeat.interval.ms": "300",
+}
+
 
 @pytest.fixture(scope="session")
 def flowlog_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
     """One broker for the session; `.bootstrap` is its address."""
-    properties = {
-        "log.retention.ms": "-1",  # tests may write records with old timestamps
-        "group.initial.rebalance.delay.ms": "0",
-        "offsets.topic.num.partitions": "8",
-        "group.consumer.min.heartbeat.interval.ms": "100",
-        "group.consumer.heartbeat.interval.ms": "300",
-    }
-    with BrokerProcess(tmp_path_factory.mktemp("broker"), properties) as broker:
+    with BrokerProcess(tmp_path_factory.mktemp("broker"), BROKER_PROPERTIES) as broker:
         yield broker
 
 

@@ -10,28 +10,12 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 
 import pytest
 
 from flowlog.cli.main import main
-
-_EXTERNAL = os.environ.get("FLOWLOG_TEST_BOOTSTRAP")
-
-
-@dataclass(frozen=True, slots=True)
-class ExternalBroker:
-    """A broker that somebody else started."""
-
-    bootstrap: str
-
-
-if _EXTERNAL:
-
-    @pytest.fixture(scope="session")
-    def flowlog_broker() -> ExternalBroker:
-        """The broker named in the environment, in place of the plugin's own process."""
-        return ExternalBroker(_EXTERNAL or "")
+from tests.own_broker import ExternalBroker
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 
 @pytest.fixture(autouse=True)

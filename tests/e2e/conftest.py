@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -26,6 +25,7 @@ from tests.e2e.clients.kafkajs import KafkaJsClient
 from tests.e2e.clients.model import Client, ClientError
 from tests.e2e.clients.node import node_environment
 from tests.e2e.waiting import wait_until
+from tests.own_broker import ExternalBroker
 
 END_TXN = 26
 CONSUMER_GROUP_HEARTBEAT = 68
@@ -48,13 +48,6 @@ class AnyBroker(Protocol):
 
     @property
     def bootstrap(self) -> str: ...
-
-
-@dataclass(frozen=True, slots=True)
-class ExternalBroker:
-    """A broker that somebody else started."""
-
-    bootstrap: str
 
 
 if _EXTERNAL := os.environ.get("FLOWLOG_TEST_BOOTSTRAP"):

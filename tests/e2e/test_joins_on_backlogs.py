@@ -15,6 +15,7 @@ from tests.e2e.joined_backlog import Backlog, make_app
 from tests.e2e.running_worker import RunningWorker
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 
 @pytest.mark.parametrize(

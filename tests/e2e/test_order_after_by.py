@@ -16,6 +16,7 @@ import flowlog as fl
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 PARTITIONS = 4
 KEYS = 5

@@ -21,6 +21,7 @@ from flowlog.streams.runtime.versions.log import VersionLog
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = pytest.mark.e2e
 

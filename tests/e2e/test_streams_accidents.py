@@ -33,6 +33,7 @@ from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 DAY_MS = 86_400_000
 

@@ -26,6 +26,7 @@ from flowlog.streams.runtime.worker import Worker
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.waiting import wait_until
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 pytestmark = pytest.mark.e2e
 

@@ -17,6 +17,7 @@ from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.own_broker import flowlog_broker as flowlog_broker
 
 APP = """
 import os, signal
