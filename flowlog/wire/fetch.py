@@ -39,6 +39,7 @@ from .primitives import (
     skip_tags,
     uuid_bytes,
     uuid_of,
+    uvarint,
 )
 
 VERSIONS: Final = range(4, 19)
@@ -112,11 +113,36 @@ def read_fetch_request(
     `elements_max` limits the number of topics and partitions in the request.
     """
     assert version in VERSIONS, f"Fetch version {version}"
+    is_short = len(body) == _FOLLOWER_REQUEST.size and elements_max >= 2
+    if is_short and version >= _FIRST_REPLICA_TAG_VERSION and (request := _read_follower(body)):
+        return request
     read = _read_flexible if version >= _FIRST_FLEXIBLE_VERSION else _read_legacy
     try:
         return read(version, body, elements_max)
     except MALFORMED as error:
         raise ProtocolError(f"malformed fetch request v{version}: {error}") from None
+
+
+FOLLOWER_TAGS: Final = b"\1\1\1\1\x0d"
+"""After a follower's topics: none forgotten, no rack; one tag, number 1, of 13 bytes."""
+_FOLLOWER_REQUEST: Final = Struct(">21s B16s B32s 7s iqB")
+_FOLLOWER_CONSTANTS: Final = 2, 2, b"\0\0" + FOLLOWER_TAGS, 0
+_fields_v15: Final = Struct(">iiibii").unpack
+_partition_v12: Final = Struct(">iiqiqi").unpack
+
+
+def _read_follower(body: Buffer) -> FetchRequest | None:
+    """Read a follower's request for one partition, as follows each write; None for any other."""
+    fields, topics, topic_id, rows, row, tags, replica_id, replica_epoch, last = (
+        _FOLLOWER_REQUEST.unpack(body)
+    )
+    if (topics, rows, tags, last) != _FOLLOWER_CONSTANTS:
+        return None
+    request = FetchRequest(replica_id, *_fields_v15(fields))
+    request.replica_epoch = replica_epoch
+    partition = FetchPartition(*_partition_v12(row))
+    request.topics.append(FetchTopic(None, uuid_of(topic_id), [partition]))
+    return request
 
 
 def _first_fields(version: int) -> tuple[Struct, Callable[..., FetchRequest]]:
@@ -288,6 +314,11 @@ _epoch_end_offset: Final = Struct(">iqx").pack
 _leader: Final = Struct(">iix").pack
 _snapshot: Final = Struct(">qix").pack
 
+ONE_ROW_START: Final = Struct(">ihi B16s B ihqqq B i")
+"""A response of one row without aborted transactions, up to its records; from version 13."""
+ONE_ROW_END: Final = b"\0\0\0"
+"""The row, the topic and the response have no tags."""
+
 Records = Buffer | Sequence[Sized] | None
 
 
@@ -338,6 +369,26 @@ def write_fetch_response(
     `error_code` and `session_id` exist from version 7; `node_endpoints` have the addresses of all
     `current_leader`s.
     """
+    if version >= _FIRST_TOPIC_ID_VERSION and len(topics) == 1 and len(topics[0].partitions) == 1:
+        row = topics[0].partitions[0]
+        has_tags = node_endpoints or row.diverging_epoch or row.current_leader or row.snapshot_id
+        if type(row.records) is bytes and row.aborted_transactions is None and not has_tags:
+            start = ONE_ROW_START.pack(
+                throttle_time_ms,
+                error_code,
+                session_id,
+                2,  # one topic
+                uuid_bytes(topics[0].topic_id),
+                2,  # one partition
+                row.index,
+                row.error_code,
+                row.high_watermark,
+                row.last_stable_offset,
+                row.log_start_offset,
+                0,  # no aborted transactions
+                row.preferred_read_replica,
+            )
+            return [start + uvarint(len(row.records) + 1), row.records, ONE_ROW_END]
     body = _Body()
     if version >= _FIRST_SESSION_VERSION:
         body.out += _start_v7(throttle_time_ms, error_code, session_id)
@@ -454,7 +505,10 @@ def _put_row_tags(out: bytearray, row: FetchPartitionResult) -> None:
 
 
 __all__ = [
+    "FOLLOWER_TAGS",
     "HIGH_WATERMARK_UNSUPPORTED",
+    "ONE_ROW_END",
+    "ONE_ROW_START",
     "FetchPartition",
     "FetchPartitionResult",
     "FetchRequest",

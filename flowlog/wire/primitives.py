@@ -241,6 +241,8 @@ def uvarint(value: int) -> bytes:
     """An unsigned varint: seven bits a byte, the lowest first, the top bit set on all but the last."""
     if value < 0x80:
         return value.to_bytes(1, "big")
+    if value < 0x4000:
+        return bytes((value & 0x7F | 0x80, value >> 7))
     encoded = bytearray()
     while value >= 0x80:
         encoded.append(value & 0x7F | 0x80)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from typing import Any
+from uuid import UUID
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from flowlog.wire import codec
+from flowlog.wire import codec, messages
 from flowlog.wire.fetch import (
     FetchPartition,
     FetchPartitionResult,
@@ -21,6 +22,7 @@ from flowlog.wire.fetch import (
     read_fetch_request,
     write_fetch_response,
 )
+from flowlog.wire.follower_fetch import read_follower_response, write_follower_request
 from flowlog.wire.primitives import ProtocolError
 from flowlog.wire.schema import message_schema
 from tests.wire.samples import damaged, drawn, examples, filled
@@ -113,6 +115,10 @@ def _check_both_agree(version: int, body: bytes) -> None:
 @any_example
 @given(response=drawn("fetch", "response"), cut=st.integers(0, 8))
 def test_responses_are_written_as_compiled(response: Any, cut: int) -> None:
+    _check_written_as_compiled(response, cut)
+
+
+def _check_written_as_compiled(response: Any, cut: int) -> None:
     for version in VERSIONS:
         buffers = write_fetch_response(
             version,
@@ -169,3 +175,98 @@ def test_record_bytes_go_out_as_the_buffers_they_are(version: int) -> None:
     )
     buffers = write_fetch_response(version, [topic])
     assert [b for b in buffers if b is one or b is two or b is three] == [one, two, three]
+
+
+def _follower_request(row_counts: tuple[int, ...]) -> bytes:
+    topics = {
+        UUID(int=number).bytes: [(index, 2, 3 << 33, 4, 5 << 33, 6) for index in range(count)]
+        for number, count in enumerate(row_counts, 1)
+    }
+    fields = {"max_wait_ms": 9, "max_bytes": 10, "session_id": 11, "session_epoch": 12}
+    return bytes(write_follower_request(topics, replica_id=7, replica_epoch=8 << 33, **fields))
+
+
+@pytest.mark.parametrize("row_counts", [(), (1,), (2, 200), (1,) * 200])
+def test_a_follower_writes_its_request_as_compiled(row_counts: tuple[int, ...]) -> None:
+    body = _follower_request(row_counts)
+    assert codec.write_request(FETCH_KEY, 18, codec.read_request(FETCH_KEY, 18, body)) == body
+    topics = [
+        FetchTopic(
+            None, UUID(int=n), [FetchPartition(i, 2, 3 << 33, 4, 5 << 33, 6) for i in range(count)]
+        )
+        for n, count in enumerate(row_counts, 1)
+    ]
+    expected = FetchRequest(7, 9, 1, 10, 0, 11, 12, topics, replica_epoch=8 << 33)
+    assert _expected(18, body) == read_fetch_request(18, body) == expected
+
+
+def _with_each_byte_changed(body: bytes) -> list[bytes]:
+    return [
+        body[:at] + bytes([byte]) + body[at + 1 :]
+        for at in range(len(body))
+        for byte in (0, 1, 2, 3, 0x80, 0xFF)
+    ]
+
+
+@every_version
+def test_a_damaged_request_of_a_follower_is_read_or_refused_as_compiled(version: int) -> None:
+    for body in _with_each_byte_changed(_follower_request((1,))):
+        _check_both_agree(version, body)
+
+
+def _one_row_response(**fields: Any) -> Any:
+    m = messages.fetch.response
+    usual = {"high_watermark": 2, "last_stable_offset": 3, "log_start_offset": 4}
+    usual |= {"partition_index": 1, "preferred_read_replica": 5}
+    row = m.PartitionData(**{"aborted_transactions": None, "records": b"abc", **usual, **fields})
+    topic = m.FetchableTopicResponse(topic="t", topic_id=UUID(int=6), partitions=(row,))
+    return m.FetchResponse(throttle_time_ms=7, session_id=8, responses=(topic,))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"records": bytes(size)} for size in (0, 126, 127, 16382, 16383)),
+        {"records": None},
+        {"error_code": 6},
+        {"aborted_transactions": ()},
+        {"diverging_epoch": messages.fetch.response.EpochEndOffset(epoch=1, end_offset=0)},
+        {"current_leader": messages.fetch.response.LeaderIdAndEpoch(leader_id=1, leader_epoch=2)},
+        {"snapshot_id": messages.fetch.response.SnapshotId(end_offset=1, epoch=2)},
+    ],
+)
+def test_a_response_of_one_row_is_written_and_read_as_compiled(fields: dict[str, Any]) -> None:
+    response = _one_row_response(**fields)
+    _check_written_as_compiled(response, 0)
+    _check_follower_agrees(codec.write_response(FETCH_KEY, 18, response))
+
+
+@any_example
+@given(response=drawn("fetch", "response"))
+def test_a_follower_reads_responses_as_compiled(response: Any) -> None:
+    _check_follower_agrees(codec.write_response(FETCH_KEY, 18, response))
+
+
+def test_a_follower_reads_or_refuses_damaged_responses_as_compiled() -> None:
+    body = codec.write_response(FETCH_KEY, 18, _one_row_response())
+    cut_short = [body[:size] for size in range(len(body))]
+    for changed in (*_with_each_byte_changed(body), *cut_short, body + b"\0"):
+        _check_follower_agrees(changed)
+
+
+def _check_follower_agrees(body: bytes) -> None:
+    try:
+        expected = codec.read_response(FETCH_KEY, 18, body)
+    except ProtocolError:
+        with pytest.raises(ProtocolError):
+            read_follower_response(memoryview(body))
+        return
+    response = read_follower_response(memoryview(body))
+    assert (response.error_code, response.session_id) == (expected.error_code, expected.session_id)
+    rows = [(t.topic_id, _row(row, 0)) for t in expected.responses for row in t.partitions]
+    for _, row in rows:
+        row.last_stable_offset = row.preferred_read_replica = -1
+        row.aborted_transactions = row.current_leader = row.snapshot_id = None
+        if row.diverging_epoch is not None and row.diverging_epoch[1] < 0:
+            row.diverging_epoch = None
+    assert response.rows == rows
