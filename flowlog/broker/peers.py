@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,12 +11,13 @@ from typing import Any, Final, NamedTuple, cast
 
 from flowlog.wire import codec
 from flowlog.wire.framing import API_VERSIONS_KEY, SIZE_BYTES
-from flowlog.wire.primitives import ProtocolError
+from flowlog.wire.primitives import Buffer, ProtocolError
 from flowlog.wire.schema import is_flexible
 
 RESPONSE_BYTES_MAX: Final = 128 * 2**20
 SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
+CORRELATION_ID_MAX: Final = 2**31 - 1
 NO_LINGER: Final = Struct("ii").pack(1, 0)
 
 _request_start: Final = Struct(">ihhih")
@@ -45,6 +45,10 @@ class PeerGoneError(PeerError):
     """The connection was refused: the machine is up, but the process has ended."""
 
 
+FollowUp = Callable[[memoryview], Buffer | None]
+"""Takes a response, and returns the next request; None ends the exchange."""
+
+
 class _Link(asyncio.BufferedProtocol):
     """A socket with at most one response under way. A large one is read into a buffer of its own."""
 
@@ -53,27 +57,35 @@ class _Link(asyncio.BufferedProtocol):
         self._buffer = self._small = memoryview(bytearray(SMALL_BYTES))
         self._filled = 0
         self._response: asyncio.Future[memoryview] | None = None
+        self._follow_up: FollowUp | None = None
+        self._follow_up_s = 0.0
+        """When the latest follow-up request was sent."""
 
-    async def exchange(self, request: bytes, timeout_s: float) -> memoryview:
-        """The response without its size. Raises OSError or EOFError."""
+    async def exchange(
+        self, request: bytes, timeout_s: float, follow_up: FollowUp | None = None
+    ) -> memoryview:
+        """The last response without its size. Raises OSError or EOFError."""
         if self.transport.is_closing():
             raise EOFError("it closed the connection")
-        self._response = self._loop.create_future()
-        self._set_timer(timeout_s)
+        self._response, self._follow_up = self._loop.create_future(), follow_up
+        self._set_timer(timeout_s, timeout_s)
         try:
             self.transport.write(request)
             return await self._response
         finally:
-            self._response = None
+            self._response = self._follow_up = None
             self._timer.cancel()
 
-    def _set_timer(self, timeout_s: float) -> None:
-        self._timer = self._loop.call_later(timeout_s, self._on_timeout, timeout_s, self._filled)
+    def _set_timer(self, delay_s: float, timeout_s: float) -> None:
+        before = self._filled, self._follow_up_s
+        self._timer = self._loop.call_later(delay_s, self._on_timeout, timeout_s, *before)
 
-    def _on_timeout(self, timeout_s: float, filled_before: int) -> None:
-        """Keep waiting while a large response arrives: on a slow link a retry would fail too."""
-        if self._filled - filled_before > SMALL_BYTES:
-            self._set_timer(timeout_s)
+    def _on_timeout(self, timeout_s: float, filled_before: int, follow_up_s: float) -> None:
+        if self._follow_up_s != follow_up_s:  # Follow-up requests share the timer.
+            self._set_timer(self._follow_up_s + timeout_s - self._loop.time(), timeout_s)
+            return
+        if self._filled - filled_before > SMALL_BYTES:  # On a slow link a retry would fail too.
+            self._set_timer(timeout_s, timeout_s)
             return
         # Discard unsent bytes too. Behind a cut link the request would arrive after its successors.
         if (sock := self.transport.get_extra_info("socket")) is not None:
@@ -106,8 +118,23 @@ class _Link(asyncio.BufferedProtocol):
             self._buffer[:filled] = buffer[:filled]
         elif filled == end:
             frame = buffer[SIZE_BYTES:end]
-            self._response.set_result(memoryview(bytes(frame)) if buffer is self._small else frame)
             self._buffer, self._filled = self._small, 0
+            self._deliver(memoryview(bytes(frame)) if buffer is self._small else frame)
+
+    def _deliver(self, frame: memoryview) -> None:
+        assert self._response is not None
+        try:
+            request = None if self._follow_up is None else self._follow_up(frame)
+        except Exception as error:
+            self._fail(error)  # It is raised in the task that waits.
+            return
+        if self._response.done():
+            return  # It was cancelled meanwhile.
+        if request is None:
+            self._response.set_result(frame)
+        else:
+            self._follow_up_s = self._loop.time()
+            self.transport.write(request)
 
     def _fail(self, error: Exception | type[Exception]) -> None:
         if self._response is not None and not self._response.done():
@@ -121,7 +148,7 @@ class Peer:
     def __init__(self, address: Address, client_id: str) -> None:
         self.address = address
         self._client_id = client_id.encode()
-        self._numbers = itertools.count(1)
+        self._correlation_id = 0
         self._turn = asyncio.Lock()
         self._link: _Link | None = None
 
@@ -136,14 +163,25 @@ class Peer:
             raise PeerError(f"{self.address}: {error}") from error
 
     async def exchange(
-        self, api_key: int, version: int, body: bytes, *, timeout_s: float
+        self,
+        api_key: int,
+        version: int,
+        body: Buffer,
+        *,
+        timeout_s: float,
+        follow_up: FollowUp | None = None,
     ) -> memoryview:
-        """As `call`, for bodies that are bytes already."""
+        """As `call`, for bodies that are bytes already.
+
+        `follow_up` gets each response as it arrives. While it returns another request of the same
+        kind, that is sent at once, without waking the caller's task.
+        """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s  # Includes the wait for the lock.
         async with self._turn:
             try:
-                return await self._exchange(api_key, version, body, deadline_s - loop.time())
+                left_s = deadline_s - loop.time()
+                return await self._exchange(api_key, version, body, left_s, follow_up)
             except ConnectionRefusedError as error:
                 self.close()
                 raise PeerGoneError(f"nothing is listening on {self.address}") from error
@@ -156,21 +194,32 @@ class Peer:
                 raise
 
     async def _exchange(
-        self, api_key: int, version: int, body: bytes, timeout_s: float
+        self, api_key: int, version: int, body: Buffer, timeout_s: float, follow_up: FollowUp | None
     ) -> memoryview:
         if self._link is None or self._link.transport.is_closing():
             loop = asyncio.get_running_loop()
             async with asyncio.timeout(min(CONNECT_S, timeout_s)):
                 _, self._link = await loop.create_connection(_Link, *self.address)
-        number, name = next(self._numbers), self._client_id
-        tags = b"\0" if is_flexible(api_key, version) else b""
-        size = _request_start.size - SIZE_BYTES + len(name) + len(tags) + len(body)
-        start = _request_start.pack(size, api_key, version, number, len(name))
-        answer = await self._link.exchange(b"".join((start, name, tags, body)), timeout_s)
-        if int.from_bytes(answer[:SIZE_BYTES], "big") != number:
-            raise PeerError("a response to another request")
-        has_tags = api_key != API_VERSIONS_KEY and is_flexible(api_key, version)
-        return answer[SIZE_BYTES + has_tags :]
+        name, tags = self._client_id, b"\0" if is_flexible(api_key, version) else b""
+        header_bytes = _request_start.size - SIZE_BYTES + len(name) + len(tags)
+        body_start = SIZE_BYTES + (0 if api_key == API_VERSIONS_KEY else len(tags))
+
+        def framed(body: Buffer) -> bytes:
+            number = self._correlation_id = self._correlation_id % CORRELATION_ID_MAX + 1
+            size = header_bytes + len(body)
+            start = _request_start.pack(size, api_key, version, number, len(name))
+            return b"".join((start, name, tags, body))
+
+        def body_of(frame: memoryview) -> memoryview:
+            if _size.unpack_from(frame)[0] != self._correlation_id:
+                raise PeerError("a response to another request")
+            return frame[body_start:]
+
+        def next_frame(frame: memoryview) -> bytes | None:
+            request = follow_up(body_of(frame)) if follow_up else None
+            return None if request is None else framed(request)
+
+        return body_of(await self._link.exchange(framed(body), timeout_s, next_frame))
 
     def close(self) -> None:
         """Hang up; the next call connects again."""

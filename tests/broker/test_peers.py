@@ -99,3 +99,35 @@ async def test_the_unsent_part_of_a_request_that_timed_out_never_arrives() -> No
             pytest.raises(ConnectionResetError),
         ):
             await asyncio.to_thread(received.read)
+
+
+async def test_follow_ups_are_sent_until_there_is_none() -> None:
+    def count_on(response: memoryview) -> bytes | None:
+        return bytes([response[0] + 1]) if response[0] < 9 else None
+
+    async with echo(lambda response: response) as peer:
+        last = await peer.exchange(API_VERSIONS, 0, b"\0", timeout_s=60, follow_up=count_on)
+        assert bytes(last) == b"\x09"
+        with pytest.raises(IndexError):
+            await peer.exchange(API_VERSIONS, 0, b"", timeout_s=60, follow_up=count_on)
+        assert bytes(await peer.exchange(API_VERSIONS, 0, b"good", timeout_s=60)) == b"good"
+
+
+async def test_each_follow_up_has_the_whole_timeout() -> None:
+    link, transport = _Link(), Mock(is_closing=lambda: False)
+    link.connection_made(transport)
+    loop = link._loop = Mock(create_future=asyncio.get_running_loop().create_future)
+    exchange = asyncio.create_task(link.exchange(b"first", 10, lambda _: b"next"))
+    await asyncio.sleep(0)
+    loop.time.return_value = 7
+    link.get_buffer(-1)[:8] = struct.pack(">ii", 4, 1)
+    link.buffer_updated(8)
+    transport.write.assert_called_with(b"next")
+    for now_s, expected_s in ((10, 10), (17, 7)):
+        assert not transport.abort.called
+        loop.time.return_value = now_s
+        delay_s, on_timeout, *arguments = loop.call_later.call_args.args
+        assert delay_s == expected_s
+        on_timeout(*arguments)
+    with pytest.raises(TimeoutError):
+        await exchange
