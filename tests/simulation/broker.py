@@ -46,7 +46,7 @@ from flowlog.broker.controller.records import (
     PartitionRecord,
     TopicRecord,
 )
-from flowlog.broker.handlers.common.replica_fetch import read_for_follower
+from flowlog.broker.handlers.common.replica_fetch import fetch_for_follower
 from flowlog.broker.raft.machine import Position, RaftMachine
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partition import Partition
@@ -59,7 +59,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.faulty_files import FaultyFiles
 from flowlog.testing.files import MemoryFiles
-from flowlog.wire.fetch import FetchPartition, FetchRequest
+from flowlog.wire.fetch import FetchPartition, FetchRequest, FetchTopic
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import ClusterWorld
@@ -466,35 +466,29 @@ class SimulatedBroker:
 
     def on_fetch(self, request: FetchRequest, rows: Sequence[FetchPartition]) -> list[Any]:
         """What this leader says to a follower."""
-        services = SimpleNamespace(metadata=self.image, clock=self.clock)
-        context: Any = SimpleNamespace(services=services)
-        answers = []
-        for wanted in rows:
-            row = SimpleNamespace(
-                index=wanted.index, error_code=0, records=b"", high_watermark=-1, log_start_offset=0
-            )
-            row.diverging_epoch = SimpleNamespace(epoch=-1, end_offset=-1)
-            try:
-                partition = self.partitions.find_by_id(TOPIC_ID, wanted.index)
-                told = read_for_follower(partition, wanted, request, context, 10**6)
-            except KafkaError as error:
-                row.error_code = error.error_code
-            except OSError:
-                row.error_code = ErrorCode.kafka_storage_error
-            else:
-                row.records, row.high_watermark = told.records, told.high_watermark
-                row.log_start_offset = told.log_start_offset
-                if told.diverging_epoch is not None:
-                    epoch, end_offset = told.diverging_epoch
-                    row.diverging_epoch = SimpleNamespace(epoch=epoch, end_offset=end_offset)
-            answers.append(row)
+        services = SimpleNamespace(
+            metadata=self.image, clock=self.clock, partitions=self.partitions
+        )
+        no_throttle = SimpleNamespace(applies_to=lambda *_: False)
+        client = SimpleNamespace(follower_session=None)
+        context: Any = SimpleNamespace(
+            services=services, client=client, cluster=SimpleNamespace(leader_throttle=no_throttle)
+        )
+        request.topics = [FetchTopic(None, TOPIC_ID, list(rows))]
+        topics = fetch_for_follower(request, context, lambda topics, _: topics)
+        client.follower_session.close()
+        assert isinstance(topics, list), "it does not wait"
+        answers = [row for topic in topics for row in topic.partitions]
         self.world.look_at(self)
         return answers
 
     def _take(self, followed: Followed, row: Any, leader: int) -> None:
         peer: Any = SimpleNamespace(call=lambda *_, **__: self._offset_of(followed, leader))
         try:
-            finish(self.fetcher.take(peer, followed, row))
+            if row.error_code == ErrorCode.offset_out_of_range:
+                finish(self.fetcher.handle_out_of_range(peer, followed))
+            else:
+                self.fetcher.take(followed, row)
         except (KafkaError, OSError):
             return
 

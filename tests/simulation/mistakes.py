@@ -144,9 +144,9 @@ def _opens_partitions_on_old_metadata() -> AbstractContextManager[Any]:
 def _never_truncates() -> AbstractContextManager[Any]:
     take = ReplicaFetcher.take
 
-    async def take_on(self: ReplicaFetcher, peer: Any, followed: Any, row: Any) -> None:
-        if row.diverging_epoch.end_offset < 0:
-            await take(self, peer, followed, row)
+    def take_on(self: ReplicaFetcher, followed: Any, row: Any) -> None:
+        if row.diverging_epoch is None:
+            take(self, followed, row)
 
     return patch.object(ReplicaFetcher, "take", take_on)
 

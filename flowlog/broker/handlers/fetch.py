@@ -76,9 +76,9 @@ class Served(NamedTuple):
 class Fetched(msgspec.Struct):
     """The result of reading the partitions once."""
 
-    error_code: int = 0
-    session_id: int = NO_SESSION
     topics: list[FetchTopicResult] = msgspec.field(default_factory=list)
+    session_id: int = NO_SESSION
+    error_code: int = 0
     partitions: list[Partition] = msgspec.field(default_factory=list)
     size_bytes: int = 0
     is_urgent: bool = False  # an error or a divergence: no use in waiting for records
@@ -93,7 +93,10 @@ def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitabl
     if request.replica_id >= 0 and context.services.cluster is not None:
         if is_for_metadata(request):
             return _metadata_for_node(request, context)
-        return fetch_for_follower(request, context, lambda topics: Fetched(topics=topics))
+        try:
+            return fetch_for_follower(request, context, Fetched)
+        except KafkaError as error:
+            return Fetched(error_code=error.error_code)
     try:
         session = context.services.fetch_sessions.session_of(request)
     except KafkaError as error:

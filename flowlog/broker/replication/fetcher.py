@@ -3,8 +3,12 @@
 Each leader gets one loop and one connection, for all its partitions. A diverging replica is
 truncated to the point given in the fetch response (KIP-595). An error in one partition delays no
 other. A long poll is interrupted when its broker becomes the leader of another partition, because
-writes to that partition wait for this follower. Source: ReplicaFetcherThread and
-AbstractFetcherThread in apache/kafka, core.
+writes to that partition wait for this follower.
+
+While all is well, a fetch session (KIP-227) continues without the loop: each response is applied
+as it arrives, and the next request names only the partitions that were in it. An error or new
+metadata ends the session, and the loop starts another.
+Source: ReplicaFetcherThread and AbstractFetcherThread in apache/kafka, core.
 """
 
 from __future__ import annotations
@@ -12,8 +16,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final, cast
 from uuid import UUID
 
 import anyio
@@ -27,12 +33,20 @@ from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
-from flowlog.wire import messages
+from flowlog.wire import follower_fetch, messages
+from flowlog.wire.fetch import FetchPartitionResult
+from flowlog.wire.follower_fetch import (
+    FollowerResponse,
+    Wanted,
+    read_follower_response,
+    write_follower_request,
+)
+from flowlog.wire.primitives import Buffer, ProtocolError
 
+from .fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
 from .partitions import Followed, Partitions
 from .throttle import Throttle
 
-FETCH, FETCH_VERSION = 1, 18
 LIST_OFFSETS, LIST_OFFSETS_VERSION = 2, 11
 MAX_WAIT_MS: Final = 500
 MAX_BYTES: Final = 10 * 1024 * 1024
@@ -45,10 +59,29 @@ SOON_MS: Final = 20
 """The first pause after an error, which doubles: a new leader may not know yet that it leads."""
 RECONNECT_S: Final = 0.2
 LATEST, EARLIEST = -1, -2
+OUT_OF_RANGE: Final = ErrorCode.offset_out_of_range
 
 _turn_of: Final = attrgetter("turn")
 
 logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Session:
+    """Successive fetches of the same partitions from one leader."""
+
+    session_id: int
+    """At first that of the previous session, which the leader then closes."""
+    epoch: int
+    wait_ms: int
+    leader_epochs: dict[tuple[UUID | None, int], int]
+    """The partitions, each with the leader epoch in which it is fetched."""
+    changed: list[Followed]
+    """The partitions that the next request names."""
+    is_over: bool = False
+    error: str = ""
+    """Why a whole response was of no use."""
+    out_of_range: list[Followed] = field(default_factory=list)
 
 
 class ReplicaFetcher:
@@ -77,6 +110,9 @@ class ReplicaFetcher:
         self._epochs: dict[tuple[UUID, int], int] = {}
         """The leader epochs that `follow` saw last."""
         self._long_polls: dict[int, anyio.CancelScope] = {}
+        self._sessions: dict[int, _Session] = {}
+        """The latest with each leader."""
+        self._last_turn = 0
         self._trimmed: dict[int, list[Followed]] = {}
         """By leader, the replicas whose new log start offset is not on disk yet."""
         self._tasks: TaskGroup | None = None
@@ -95,6 +131,8 @@ class ReplicaFetcher:
         """After a metadata change, fetch from every broker that leads a partition we follow."""
         if self._tasks is None:
             return
+        for session in self._sessions.values():
+            session.is_over = True
         known, self._epochs = self._epochs, {}
         for key, one in self._partitions.followed.items():
             self._epochs[key] = one.leader_epoch
@@ -130,9 +168,10 @@ class ReplicaFetcher:
                 if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
                     await self._sync_all(unflushed, self._group_commit.flush)
                     continue
-                wanted.sort(key=_turn_of)
+                is_steady = wait_ms == MAX_WAIT_MS and len(wanted) == len(led)
+                session = self._begin_session(leader, wanted, wait_ms, is_steady=is_steady)
                 try:
-                    is_answered = await self._fetch(self._peers.at(address), wanted, wait_ms)
+                    is_answered = await self._fetch(self._peers.at(address), leader, session)
                 except PeerError as error:
                     logger.info(
                         "replication from broker %d is stalled: %s", leader, error, extra=RARELY
@@ -156,42 +195,117 @@ class ReplicaFetcher:
             for one in unflushed:
                 flushes.start_soon(flush, one)
 
-    async def _fetch(self, peer: Peer, wanted: list[Followed], wait_ms: int) -> bool:
-        """Fetch once; False if interrupted. Only long polls can be, which ensures progress."""
-        epochs = {(one.topic_id, one.index): one.leader_epoch for one in wanted}
-        with anyio.CancelScope() as poll:
-            if wait_ms:
-                self._long_polls[wanted[0].leader] = poll
-            request = self._request(wanted, wait_ms)
-            response = await peer.call(FETCH, FETCH_VERSION, request, timeout_s=TIMEOUT_S)
-        if poll.cancelled_caught:
-            return False
-        if response.error_code:
-            raise PeerError(f"{peer.address}: {ErrorCode(response.error_code).name}")
-        served, size_bytes = [], 0
-        for topic in response.responses:
-            for row in topic.partitions:
-                key = topic.topic_id, row.partition_index
-                followed = self._partitions.followed.get(key)
-                if followed is None or followed.leader_epoch != epochs.get(key):
-                    continue  # That broker is no longer the leader.
-                if row.records:
-                    served.append(followed)
-                    size_bytes += len(row.records)
+    def _begin_session(
+        self, leader: int, wanted: list[Followed], wait_ms: int, *, is_steady: bool
+    ) -> _Session:
+        """Unless all partitions are fetched without a pause or a throttle, it lasts for one fetch."""
+        is_steady = is_steady and not any(map(self._throttle_of, wanted))
+        previous = self._sessions.get(leader)
+        session = self._sessions[leader] = _Session(
+            NO_SESSION if previous is None else previous.session_id,
+            INITIAL_EPOCH if is_steady else FINAL_EPOCH,
+            wait_ms,
+            {(one.topic_id, one.index): one.leader_epoch for one in wanted},
+            sorted(wanted, key=_turn_of),
+        )
+        return session
+
+    async def _fetch(self, peer: Peer, leader: int, session: _Session) -> bool:
+        """Fetch until the session is over; False if interrupted.
+
+        Only long polls can be, which ensures progress.
+        """
+        while not session.is_over:
+            with anyio.CancelScope() as poll:
+                if session.wait_ms:
+                    self._long_polls[leader] = poll
+                await peer.exchange(
+                    follower_fetch.API_KEY,
+                    follower_fetch.VERSION,
+                    self._request(session),
+                    timeout_s=TIMEOUT_S,
+                    follow_up=partial(self._on_response, session),
+                )
+            if poll.cancelled_caught:
+                return False
+            if session.error:
+                raise PeerError(f"{peer.address}: {session.error}")
+            for followed in session.out_of_range:
                 try:
-                    await self.take(peer, followed, row)
-                    followed.backoff_ms = 0
+                    if self._current(session, (followed.topic_id, followed.index)) is followed:
+                        await self.handle_out_of_range(peer, followed)
+                        followed.backoff_ms = 0
+                except PeerError:
+                    raise
                 except (KafkaError, OSError) as error:
-                    if isinstance(error, PeerError):
-                        raise
                     self._back_off(followed, error)
-        if size_bytes > MAX_BYTES // 2:  # There may have been no room for the last ones.
-            last_turn = wanted[-1].turn
-            for followed in served:
-                followed.turn = last_turn + 1
+            if not session.is_over:
+                await self._flush_changed(session)
         return True
 
+    async def _flush_changed(self, session: _Session) -> None:
+        """Flush what the next request acknowledges; end the session if anything changed meanwhile."""
+        unflushed = [one for one in session.changed if one.log.flusher.must_flush_before_ack]
+        await self._sync_all(unflushed, self._group_commit.flush)
+        for one in session.changed:
+            is_current = self._current(session, (one.topic_id, one.index)) is one
+            if not is_current or one.log.flusher.must_flush_before_ack:
+                session.is_over = True
+
+    def _current(self, session: _Session, key: tuple[UUID | None, int]) -> Followed | None:
+        """The replica, if it still has the leader epoch in which the session fetches it."""
+        followed = self._partitions.followed.get(key)  # type: ignore[arg-type]  # None finds nothing
+        if followed is None or followed.leader_epoch != session.leader_epochs.get(key):
+            return None
+        return followed
+
+    def _on_response(self, session: _Session, body: memoryview) -> Buffer | None:
+        """Apply a response; return the next request if that need not wait for anything."""
+        try:
+            response = read_follower_response(body)
+        except ProtocolError as error:
+            session.error = str(error)
+            return None
+        if response.error_code:
+            session.error = ErrorCode(response.error_code).name
+            return None
+        session.session_id = response.session_id
+        if session.session_id == NO_SESSION or session.epoch == FINAL_EPOCH:
+            session.is_over = True
+        session.epoch = session.epoch % EPOCH_MAX + 1
+        session.changed = changed = []
+        must_flush = False
+        for topic_id, row in response.rows:
+            followed = self._current(session, (topic_id, row.index))
+            if followed is None:  # That broker is no longer the leader.
+                session.is_over = True
+            elif row.error_code == OUT_OF_RANGE:
+                session.out_of_range.append(followed)
+                session.is_over = True
+            else:
+                try:
+                    self.take(followed, row)
+                    followed.backoff_ms = 0
+                except (KafkaError, OSError) as error:
+                    self._back_off(followed, error)
+                changed.append(followed)
+                must_flush = must_flush or followed.log.flusher.must_flush_before_ack
+                if row.diverging_epoch is not None or followed.leader in self._trimmed:
+                    session.is_over = True
+        if len(body) > MAX_BYTES // 2:  # There may have been no room for the last ones.
+            self._fetch_last(session, response)
+        return None if session.is_over or must_flush else self._request(session)
+
+    def _fetch_last(self, session: _Session, response: FollowerResponse) -> None:
+        """In the next session, the partitions that were served come after the others."""
+        self._last_turn += 1
+        for topic_id, row in response.rows:
+            if row.records and (followed := self._current(session, (topic_id, row.index))):
+                followed.turn = self._last_turn
+
     def _back_off(self, followed: Followed, error: Exception) -> None:
+        if (session := self._sessions.get(followed.leader)) is not None:
+            session.is_over = True
         followed.backoff_ms = min(2 * followed.backoff_ms or SOON_MS, RETRY_MS)
         if isinstance(error, OSError) and error.errno in NO_SPACE:
             followed.backoff_ms = FULL_DISK_MS
@@ -211,61 +325,54 @@ class ReplicaFetcher:
         throttle = self._throttle_of(followed)
         return min(PARTITION_BYTES, throttle.available_bytes()) if throttle else PARTITION_BYTES
 
-    def _request(self, wanted: list[Followed], wait_ms: int) -> Any:
-        m = messages.fetch.request
-        by_topic: dict[UUID, list[Any]] = {}
-        for one in wanted:
+    def _request(self, session: _Session) -> Buffer:
+        may_be_throttled = session.epoch == FINAL_EPOCH
+        topics: dict[bytes, list[Wanted]] = {}
+        for one in session.changed:
             log = one.log
-            by_topic.setdefault(one.topic_id, []).append(
-                m.FetchPartition(
-                    partition=one.index,
-                    current_leader_epoch=one.leader_epoch,
-                    fetch_offset=log.log_end_offset,
-                    last_fetched_epoch=log.epochs.latest_epoch if log.epochs.entries else -1,
-                    log_start_offset=log.log_start_offset,
-                    partition_max_bytes=self._max_bytes(one),
+            topics.setdefault(one.topic_id.bytes, []).append(
+                (
+                    one.index,
+                    one.leader_epoch,
+                    log.log_end_offset,
+                    log.epochs.latest_epoch,
+                    log.log_start_offset,
+                    self._max_bytes(one) if may_be_throttled else PARTITION_BYTES,
                 )
             )
-        return m.FetchRequest(
-            replica_state=m.ReplicaState(
-                replica_id=self._node_id, replica_epoch=self._broker_epoch()
-            ),
-            max_wait_ms=wait_ms,
-            min_bytes=1,
+        return write_follower_request(
+            topics,
+            replica_id=self._node_id,
+            replica_epoch=self._broker_epoch(),
+            max_wait_ms=session.wait_ms,
             max_bytes=MAX_BYTES,
-            session_epoch=-1,
-            topics=tuple(
-                m.FetchTopic(topic_id=topic_id, partitions=tuple(rows))
-                for topic_id, rows in by_topic.items()
-            ),
-            forgotten_topics_data=(),
-            rack_id="",
+            session_id=session.session_id,
+            session_epoch=session.epoch,
         )
 
-    async def take(self, peer: Peer, followed: Followed, row: Any) -> None:
-        """Apply a fetch response to one replica. Raises KafkaError, OSError or PeerError."""
-        log, error = followed.log, ErrorCode(row.error_code)
-        if error is ErrorCode.offset_out_of_range:
-            await self._handle_out_of_range(peer, followed)
-            return
-        if error is not ErrorCode.none:
-            raise KafkaError(error)
-        if row.diverging_epoch.end_offset >= 0:
-            _, end_offset = log.epochs.end_offset_for(row.diverging_epoch.epoch, log.log_end_offset)
-            end_offset = min(max(0, end_offset), row.diverging_epoch.end_offset)
+    def take(self, followed: Followed, row: FetchPartitionResult) -> None:
+        """Apply a fetch response to one replica. Raises KafkaError or OSError."""
+        log = followed.log
+        if row.error_code:
+            raise KafkaError(ErrorCode(row.error_code))
+        if row.diverging_epoch is not None:
+            epoch, leader_end = row.diverging_epoch
+            _, end_offset = log.epochs.end_offset_for(epoch, log.log_end_offset)
+            end_offset = min(max(0, end_offset), leader_end)
             logger.info("%s is truncated from %d to %d", log.name, log.log_end_offset, end_offset)
             followed.truncate_to(end_offset)
             return
-        if followed.is_copy and row.records and followed.would_skip_offsets(row.records):
+        records = cast(Buffer, row.records)
+        if followed.is_copy and records and followed.would_skip_offsets(records):
             logger.warning("storage.copy: %s was compacted since, and is fetched again", log.name)
             followed.restart_at(row.log_start_offset)
             return
-        if row.records:
+        if records:
             if throttle := self._throttle_of(followed):
-                throttle.record(len(row.records))
+                throttle.record(len(records))
             if log.log_start_offset == log.log_end_offset > 0:
-                followed.align_with(row.records)
-            log.append_as_follower(row.records, now_ms=self._clock.now_ms())
+                followed.align_with(records)
+            log.append_as_follower(records, now_ms=self._clock.now_ms())
         high_watermark = min(row.high_watermark, log.log_end_offset)
         if high_watermark > followed.high_watermark:
             followed.advance(high_watermark)
@@ -275,7 +382,7 @@ class ReplicaFetcher:
             if followed.reader is not None:
                 followed.reader.wake_all()
 
-    async def _handle_out_of_range(self, peer: Peer, followed: Followed) -> None:
+    async def handle_out_of_range(self, peer: Peer, followed: Followed) -> None:
         """Recover when the replica ends after the leader's log end or before its log start."""
         log = followed.log
         latest = await self._list_offset(peer, followed, LATEST)

@@ -26,6 +26,12 @@ from .replicas import Replicas
 from .verification import ONGOING, Verification, Verifications
 
 
+class AppendWatcher(Protocol):
+    """Waits for records in the log, committed or not."""
+
+    def wake(self) -> None: ...
+
+
 class Watcher(Protocol):
     """Waits for changes to partitions; `FetchWaiter` documents the members."""
 
@@ -130,7 +136,7 @@ class Partition:
         log.on_high_watermark(self.high_watermark)
         self._group_commit = group_commit
         self._waiters: set[Watcher] = set()
-        self._append_waiters: set[Watcher] = set()
+        self._append_waiters: dict[AppendWatcher, None] = {}
         """Followers' fetches, which may read what is not committed."""
         self._verifications = Verifications()
 
@@ -411,11 +417,13 @@ class Partition:
 
     def unwatch(self, waiter: Watcher) -> None:
         self._waiters.discard(waiter)
-        self._append_waiters.discard(waiter)
 
-    def watch_appends(self, waiter: Watcher) -> None:
-        """Tell `waiter` of records as soon as they are in the log; `unwatch` ends it."""
-        self._append_waiters.add(waiter)
+    def watch_appends(self, waiter: AppendWatcher) -> None:
+        """Tell `waiter` of records as soon as they are in the log."""
+        self._append_waiters[waiter] = None
+
+    def unwatch_appends(self, waiter: AppendWatcher) -> None:
+        self._append_waiters.pop(waiter, None)
 
     def _wake_followers(self) -> None:
         for waiter in tuple(self._append_waiters):

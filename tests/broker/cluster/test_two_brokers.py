@@ -123,9 +123,9 @@ def stalled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> set[str]:
     assert pair.second.cluster is not None
     names, take = set[str](), pair.second.cluster.fetcher.take
 
-    async def take_others(peer: Any, followed: Any, row: Any) -> None:
+    def take_others(followed: Any, row: Any) -> None:
         if followed.log.name not in names:
-            await take(peer, followed, row)
+            take(followed, row)
 
     monkeypatch.setattr(pair.second.cluster.fetcher, "take", take_others)
     return names

@@ -17,7 +17,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import NO_LEADER, MetadataImage
 from flowlog.broker.controller.records import PartitionChangeRecord, PartitionRecord, TopicRecord
-from flowlog.broker.peers import Address, PeerError
+from flowlog.broker.peers import Address, FollowUp, PeerError
 from flowlog.broker.replication import fetcher as fetcher_module
 from flowlog.broker.replication.fetcher import EARLIEST, LATEST, ReplicaFetcher
 from flowlog.broker.replication.partition import FetchWaiter
@@ -30,6 +30,8 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.clock import ManualClock
 from flowlog.testing.files import MemoryFiles
+from flowlog.wire import codec, messages
+from flowlog.wire.primitives import Buffer
 from tests.transcripts import replaying
 
 pytestmark = pytest.mark.anyio
@@ -45,7 +47,11 @@ Asked = tuple[int, int, int, int]
 class ScriptedLeader:
     """Gives `answers` in turn, then none: who asks waits."""
 
-    def __init__(self, answers: list[dict[int, Any] | ErrorCode]) -> None:
+    def __init__(self, answers: list[dict[int, Any] | ErrorCode], *, session_id: int = 0) -> None:
+        """Without a `session_id` it declines sessions."""
+        self.session_id = session_id
+        self.sessions: list[tuple[int, int]] = []
+        """The session id and epoch of each fetch."""
         self.address = LEADER
         self.answers = answers
         self.asked: list[list[Asked]] = []
@@ -61,6 +67,15 @@ class ScriptedLeader:
     def close(self) -> None:
         self.is_closed = True
 
+    async def exchange(
+        self, api_key: int, version: int, body: Buffer, *, timeout_s: float, follow_up: FollowUp
+    ) -> None:
+        next_body: Buffer | None = body
+        while next_body is not None:
+            request = codec.read_request(api_key, version, bytes(next_body))
+            response = await self.call(api_key, version, request, timeout_s=timeout_s)
+            next_body = follow_up(memoryview(codec.write_response(api_key, version, response)))
+
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any:
         if api_key == 2:
             [topic] = request.topics
@@ -68,10 +83,11 @@ class ScriptedLeader:
             row = SimpleNamespace(error_code=0, offset=self.offsets[partition.timestamp])
             return SimpleNamespace(topics=[SimpleNamespace(partitions=[row])])
         assert (request.replica_state.replica_id, request.replica_state.replica_epoch) == (2, 77)
-        [topic] = request.topics
+        self.sessions.append((request.session_id, request.session_epoch))
         self.asked.append(
             [
                 (p.partition, p.fetch_offset, p.last_fetched_epoch, p.current_leader_epoch)
+                for topic in request.topics
                 for p in topic.partitions
             ]
         )
@@ -79,11 +95,13 @@ class ScriptedLeader:
             self.is_done.set()
             await anyio.sleep_forever()
         answer = self.answers.pop(0)
+        m = messages.fetch.response
         if isinstance(answer, ErrorCode):
-            return SimpleNamespace(error_code=answer, responses=[])
+            return m.FetchResponse(error_code=answer, responses=[])
         rows = [told(index, **fields) for index, fields in answer.items()]
-        return SimpleNamespace(
-            error_code=0, responses=[SimpleNamespace(topic_id=CLICKS, partitions=rows)]
+        return m.FetchResponse(
+            session_id=0 if request.session_epoch == -1 else self.session_id,
+            responses=[m.FetchableTopicResponse(topic_id=CLICKS, partitions=rows)],
         )
 
 
@@ -95,7 +113,7 @@ def told(index: int, **fields: Any) -> Any:
         "log_start_offset": 0,
         "diverging_epoch": SimpleNamespace(epoch=-1, end_offset=-1),
     }
-    return SimpleNamespace(partition_index=index, **(usual | fields))
+    return messages.fetch.response.PartitionData(partition_index=index, **(usual | fields))
 
 
 def records(base_offset: int, count: int, epoch: int = 3) -> bytes:
@@ -445,11 +463,7 @@ async def test_offsets_from_a_former_leader_truncate_nothing(
     followed.log.append_as_follower(records(0, 3), now_ms=1)
     async with copying(partitions, leader) as fetcher:
         with suppress(KafkaError):
-            await fetcher.take(
-                Mock(call=elect_and_respond),
-                followed,
-                told(0, error_code=ErrorCode.offset_out_of_range),
-            )
+            await fetcher.handle_out_of_range(Mock(call=elect_and_respond), followed)
     assert followed.log.log_end_offset == 3
 
 
@@ -489,3 +503,87 @@ async def test_a_replica_copies_batches_from_before_segment_bytes_was_lowered(
         partitions, ScriptedLeader([{0: {"records": records(0, 50) + records(50, 50)}}])
     )
     assert log.log_end_offset == 100
+
+
+BOTH = [(0, 0, -1, 3), (1, 0, -1, 3)]
+
+
+@pytest.mark.parametrize("flush_messages", [1, 1000])
+async def test_a_session_names_only_the_partitions_of_the_last_response(
+    partitions: Partitions, flush_messages: int
+) -> None:
+    log = partitions.followed[CLICKS, 1].log
+    log.config = LogConfig(flush_messages=flush_messages)
+    leader = ScriptedLeader(
+        [{0: {}, 1: {}}, {1: {"records": records(0, 2)}}, {}, {1: {"records": records(2, 1)}}],
+        session_id=9,
+    )
+    answer, flushed = leader.call, []
+
+    async def call(*args: Any, **options: Any) -> Any:
+        flushed.append(log.recovery_point)
+        return await answer(*args, **options)
+
+    leader.call = call  # type: ignore[method-assign]  # test hook
+    await copy_until_done(partitions, leader)
+    assert leader.asked == [BOTH, BOTH, [(1, 2, 3, 3)], [], [(1, 3, 3, 3)]]
+    assert leader.sessions == [(0, 0), (9, 1), (9, 2), (9, 3), (9, 4)]
+    assert flushed == ([0, 0, 2, 2, 3] if flush_messages == 1 else [0] * 5)
+
+
+@pytest.mark.parametrize(
+    ("answer", "epoch"),
+    [
+        pytest.param(ErrorCode.invalid_fetch_session_epoch, 0, id="the session is lost"),
+        pytest.param({0: {"error_code": ErrorCode.offset_out_of_range}}, 0, id="out of range"),
+        pytest.param(
+            {0: {"diverging_epoch": SimpleNamespace(epoch=1, end_offset=0)}}, 0, id="diverging"
+        ),
+        pytest.param(
+            {0: {"records": records(0, 2), "high_watermark": 2, "log_start_offset": 1}},
+            0,
+            id="a new log start",
+        ),
+        pytest.param({7: {}}, 0, id="a partition that was not asked for"),
+        pytest.param({0: {"error_code": ErrorCode.fenced_leader_epoch}}, -1, id="an error"),
+    ],
+)
+async def test_anything_unusual_ends_a_session(
+    partitions: Partitions, answer: dict[int, Any] | ErrorCode, epoch: int
+) -> None:
+    leader = ScriptedLeader([{}, answer], session_id=9)
+    leader.offsets = {LATEST: 90, EARLIEST: 80}
+    await copy_until_done(partitions, leader)
+    assert leader.sessions == [(0, 0), (9, 1), (9, epoch)]
+    assert (1, 0, -1, 3) in leader.asked[-1]
+
+
+async def test_new_metadata_ends_a_session(partitions: Partitions) -> None:
+    leader = ScriptedLeader([{}], session_id=9)
+    answer = leader.call
+
+    async def call(*args: Any, **options: Any) -> Any:
+        partitions.followed[CLICKS, 0].leader = 3
+        fetcher.follow()
+        return await answer(*args, **options)
+
+    leader.call = call  # type: ignore[method-assign]  # test hook
+    async with copying(partitions, leader) as fetcher:
+        pass
+    assert (leader.asked, leader.sessions) == ([BOTH, BOTH[1:]], [(0, 0), (9, 0)])
+
+
+async def test_a_replica_whose_leader_changed_during_a_flush_is_not_reported(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    flush = GroupCommit.flush
+
+    async def flush_and_lead(self: GroupCommit, log: Any) -> None:
+        await flush(self, log)
+        change = PartitionChangeRecord(0, CLICKS, leader=2)
+        await partitions.on_metadata(partitions._image.apply(change))
+
+    monkeypatch.setattr(GroupCommit, "flush", flush_and_lead)
+    leader = ScriptedLeader([{0: {"records": records(0, 2)}}], session_id=9)
+    await copy_until_done(partitions, leader)
+    assert leader.asked == [BOTH, BOTH[1:]]

@@ -10,9 +10,11 @@ from typing import Any, Final
 
 import anyio
 
-from flowlog.broker.peers import Peer
+from flowlog.broker.peers import FollowUp, Peer
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.cli.main import main
+from flowlog.wire.framing import API_VERSIONS_KEY
+from flowlog.wire.primitives import Buffer
 
 LATE_S: Final = 0.5
 
@@ -27,14 +29,28 @@ class LatePeer(Peer):
         self._peer = peer
 
     async def call(self, api_key: int, version: int, request: Any, *, timeout_s: float) -> Any:
-        answer = await self._peer.call(api_key, version, request, timeout_s=timeout_s)
-        await anyio.sleep(LATE_S)
-        await self._peer.call(api_key, version, request, timeout_s=timeout_s)
-        return answer
+        return await self._peer.call(api_key, version, request, timeout_s=timeout_s)
+
+    async def exchange(
+        self,
+        api_key: int,
+        version: int,
+        body: Buffer,
+        *,
+        timeout_s: float,
+        follow_up: FollowUp | None = None,
+    ) -> memoryview:
+        while True:
+            answer = await self._peer.exchange(api_key, version, body, timeout_s=timeout_s)
+            await anyio.sleep(LATE_S)
+            await self._peer.exchange(API_VERSIONS_KEY, 0, b"", timeout_s=timeout_s)
+            if follow_up is None or (request := follow_up(answer)) is None:
+                return answer
+            body = request
 
 
-async def _fetch_late(self: ReplicaFetcher, peer: Peer, wanted: list[Any], wait_ms: int) -> bool:
-    return await _fetch(self, LatePeer(peer), wanted, wait_ms)
+async def _fetch_late(self: ReplicaFetcher, peer: Peer, leader: int, session: Any) -> bool:
+    return await _fetch(self, LatePeer(peer), leader, session)
 
 
 if __name__ == "__main__":

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from flowlog.broker.controller.producer_ids import ProducerIds
     from flowlog.broker.groups.coordinator import GroupCoordinator
     from flowlog.broker.replication.fetch_sessions import FetchSessions
+    from flowlog.broker.replication.follower_sessions import FollowerSession
     from flowlog.broker.replication.partition import FetchWaiter, Partition, Watcher
     from flowlog.broker.replication.partitions import Partitions
     from flowlog.broker.request_memory import RequestMemory
@@ -134,6 +135,8 @@ class Client:
     """The last fetch offset in each partition; its complement once that batch was checked."""
     waiter: Watcher | None = None
     """Set while the current request waits for records."""
+    follower_session: FollowerSession | None = None
+    """Set if the client is a follower."""
     is_gone: bool = False
 
     def leave(self) -> None:
@@ -142,6 +145,8 @@ class Client:
         if self.waiter is not None:
             self.waiter.wake()
             self.waiter = None
+        if self.follower_session is not None:
+            self.follower_session.close()
 
 
 @dataclass(slots=True, frozen=True)

@@ -16,6 +16,8 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.parked import Parked
+from flowlog.broker.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
+from flowlog.broker.replication.follower_sessions import FollowerSession, Row, SessionPartition
 from flowlog.broker.replication.partition import Partition
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
@@ -60,84 +62,105 @@ def leader_endpoint(cluster: Cluster) -> list[NodeEndpoint]:
 
 
 def fetch_for_follower(
-    request: FetchRequest, context: RequestContext, respond: Callable[[list[FetchTopicResult]], R]
+    request: FetchRequest,
+    context: RequestContext,
+    respond: Callable[[list[FetchTopicResult], int], R],
 ) -> R | Parked[R]:
-    """Serve a follower's fetch from the partitions that this broker leads."""
-    topics, size_bytes, partitions = _read_partitions(request, context)
+    """Serve a follower's fetch from the partitions that this broker leads.
+
+    `respond` takes the topics and the session id. Raises KafkaError if the session is unknown.
+    """
+    session = _session_of(request, context)
+    rows, size_bytes = _read_partitions(session, request, context, is_new=True)
     if size_bytes >= request.min_bytes or request.max_wait_ms <= 0:
-        return respond(topics)
+        return respond(session.changes(rows), session.session_id)
+
+    def answer() -> R:
+        session.waiter = None
+        rows, _ = _read_partitions(session, request, context, is_new=False)
+        return respond(session.changes(rows), session.session_id)
+
     wait_ms = min(request.max_wait_ms, context.services.fetch_max_wait_ms)
-    parked = Parked(
-        partitions, lambda: respond(_read_partitions(request, context)[0]), timeout_ms=wait_ms
-    )
-    for partition in partitions:
-        partition.watch_appends(parked)
+    session.waiter = parked = Parked([], answer, timeout_ms=wait_ms)
     return parked
 
 
+def _session_of(request: FetchRequest, context: RequestContext) -> FollowerSession:
+    session = context.client.follower_session
+    if request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
+        if session is not None:
+            session.close()
+        session = context.client.follower_session = FollowerSession(request)
+    elif session is None:
+        raise KafkaError(ErrorCode.fetch_session_id_not_found)
+    else:
+        session.update(request, context.services.metadata.names_max)
+    return session
+
+
 def _read_partitions(
-    request: FetchRequest, context: RequestContext
-) -> tuple[list[FetchTopicResult], int, list[Partition]]:
-    """Return the current results, their record bytes, and the partitions to watch for more."""
-    topics, partitions, size_bytes = [], [], 0
-    throttle = context.cluster.leader_throttle
-    for topic in request.topics:
-        rows = []
-        for wanted in topic.partitions:
-            room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
-            try:
-                partition = context.services.partitions.find_by_id(topic.topic_id, wanted.index)
-                has_more = wanted.fetch_offset < partition.log.log_end_offset
-                is_throttled = has_more and throttle.applies_to(
-                    partition.topic, wanted.index, request.replica_id
-                )
-                if is_throttled:
-                    room_bytes = min(room_bytes, throttle.available_bytes())
-                row = read_for_follower(partition, wanted, request, context, room_bytes)
-            except KafkaError as error:
-                row = FetchPartitionResult(wanted.index, error.error_code)
-                size_bytes += request.min_bytes  # Return errors without waiting.
-            except OSError:  # Storage has logged it.
-                row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
-            else:
-                if room_bytes > 0:
-                    partitions.append(partition)
-                read_bytes = len(row.records or b"")
-                size_bytes += read_bytes
-                if is_throttled:
-                    throttle.record(read_bytes)
-                if row.diverging_epoch is not None:
-                    size_bytes += request.min_bytes
-            rows.append(row)
-        topics.append(FetchTopicResult(topic.name, topic.topic_id, rows))
-    return topics, size_bytes, partitions
+    session: FollowerSession, request: FetchRequest, context: RequestContext, *, is_new: bool
+) -> tuple[list[Row], int]:
+    """Return the rows of the active partitions, and their record bytes.
+
+    `is_new`: the request has just arrived, so its fetch offsets have to be checked and noted.
+    """
+    now_ms = context.services.clock.monotonic_ms()
+    must_note = session.maybe_review(now_ms) or is_new
+    rows, size_bytes = [], 0
+    for one in tuple(session.active):
+        wanted, partition = one.wanted, one.partition
+        row = FetchPartitionResult(wanted.index)
+        try:
+            if partition is None or not partition.is_led_here:
+                partition = context.services.partitions.find_by_id(one.topic_id, wanted.index)
+                one.attach(partition)
+                row.diverging_epoch = note_fetch(partition, wanted, request, context, now_ms)
+            elif must_note or partition.leader_epoch != wanted.current_leader_epoch:
+                row.diverging_epoch = note_fetch(partition, wanted, request, context, now_ms)
+            row.high_watermark = partition.high_watermark
+            row.log_start_offset = partition.log.log_start_offset
+            if row.diverging_epoch is not None:
+                one.attach(None)
+                size_bytes += request.min_bytes  # Return it without waiting.
+            elif wanted.fetch_offset < partition.log.log_end_offset:
+                room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
+                row.records = records = _read_records(one, partition, room_bytes, request, context)
+                size_bytes += len(records)
+        except KafkaError as error:
+            row = FetchPartitionResult(wanted.index, error.error_code)
+            one.attach(None)
+            size_bytes += request.min_bytes
+        except OSError:  # Storage has logged it.
+            row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
+            one.attach(None)
+        rows.append((one, row))
+    return rows, size_bytes
 
 
-def read_for_follower(
+def note_fetch(
     partition: Partition,
     wanted: FetchPartition,
     request: FetchRequest,
     context: RequestContext,
-    room_bytes: int,
-) -> FetchPartitionResult:
+    now_ms: int,
+) -> tuple[int, int] | None:
+    """Note that the follower has all records below its fetch offset, unless its log diverges.
+
+    In that case, return the last epoch that both logs have and its end offset. Raises KafkaError.
+    """
     broker = context.services.metadata.brokers.get(request.replica_id)
     if broker is None or request.replica_epoch not in (-1, broker.epoch):
         raise KafkaError(ErrorCode.not_leader_or_follower)
     partition.check_leader_epoch(wanted.current_leader_epoch)
-    log, row = partition.log, FetchPartitionResult(wanted.index)
-    row.high_watermark = partition.high_watermark
-    row.last_stable_offset = -1
-    row.log_start_offset = log.log_start_offset
     if wanted.last_fetched_epoch >= 0:
         epoch, end_offset = partition.end_offset_for(wanted.last_fetched_epoch)
         if end_offset < 0:
             raise KafkaError(ErrorCode.offset_out_of_range)
         if epoch < wanted.last_fetched_epoch or end_offset < wanted.fetch_offset:
-            row.diverging_epoch = epoch, end_offset
-            return row
-    if not log.log_start_offset <= wanted.fetch_offset <= log.log_end_offset:
+            return epoch, end_offset
+    if not partition.log.log_start_offset <= wanted.fetch_offset <= partition.log.log_end_offset:
         raise KafkaError(ErrorCode.offset_out_of_range)
-    now_ms = context.services.clock.monotonic_ms()
     partition.on_replica_fetch(
         request.replica_id,
         wanted.fetch_offset,
@@ -145,11 +168,30 @@ def read_for_follower(
         broker_epoch=request.replica_epoch,
         start_offset=wanted.log_start_offset,
     )
-    row.high_watermark = partition.high_watermark
-    if wanted.fetch_offset < log.log_end_offset and room_bytes > 0:
-        try:
-            row.records = log.reader.read(wanted.fetch_offset, max_bytes=room_bytes)
-        except OSError as error:
-            logger.error("%s: cannot read: %s", log.name, error, extra=RARELY)
-            raise KafkaError(ErrorCode.kafka_storage_error) from error
-    return row
+    return None
+
+
+def _read_records(
+    one: SessionPartition,
+    partition: Partition,
+    room_bytes: int,
+    request: FetchRequest,
+    context: RequestContext,
+) -> bytes:
+    """Read from the fetch offset, as much as the throttle allows. Raises KafkaError."""
+    throttle = context.cluster.leader_throttle
+    is_throttled = throttle.applies_to(partition.topic, partition.index, request.replica_id)
+    if is_throttled:
+        room_bytes = min(room_bytes, throttle.available_bytes())
+    if room_bytes <= 0:
+        partition.unwatch_appends(one)  # More records are no reason to end the wait.
+        return b""
+    partition.watch_appends(one)
+    try:
+        records = partition.log.reader.read(one.wanted.fetch_offset, max_bytes=room_bytes)
+    except OSError as error:
+        logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
+        raise KafkaError(ErrorCode.kafka_storage_error) from error
+    if is_throttled:
+        throttle.record(len(records))
+    return records

@@ -1,0 +1,158 @@
+"""`FollowerSession`: what a leader remembers between the fetches of one follower (KIP-227).
+
+The first fetch names all partitions; later ones name those that changed, and are answered with
+those that changed. A fetch reads only the partitions that have work, so that a write costs the
+same however many partitions are idle. A session ends with its connection.
+Source: FetchSession in apache/kafka, core.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+from uuid import UUID
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.errors import KafkaError
+from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest, FetchTopicResult
+
+from .fetch_sessions import EPOCH_MAX, INITIAL_EPOCH, NO_SESSION, TopicKey
+from .partition import AppendWatcher, Partition
+
+SESSION_ID: Final = 1
+"""A connection has one session at most, so the ids need not differ."""
+REVIEW_MS: Final = 100
+"""How often a fetch counts for the idle partitions too: it keeps the follower in their ISR."""
+
+
+class SessionPartition:
+    """One partition of a session. It watches the log, and becomes active when that changes."""
+
+    __slots__ = ("_session", "name", "partition", "sent", "topic_id", "wanted")
+
+    def __init__(
+        self,
+        session: FollowerSession,
+        name: str | None,
+        topic_id: UUID | None,
+        wanted: FetchPartition,
+    ) -> None:
+        self._session = session
+        self.name = name
+        self.topic_id = topic_id
+        self.wanted = wanted
+        self.partition: Partition | None = None
+        """None until the fetch offset is accepted, and after an error."""
+        self.sent: tuple[int, int] | None = None
+        """The high watermark and log start offset that the follower knows."""
+
+    def attach(self, partition: Partition | None) -> None:
+        """Watch this partition instead of the previous one."""
+        if self.partition is not None:
+            self.partition.unwatch_appends(self)
+        self.partition = partition
+        if partition is not None:
+            partition.watch_appends(self)
+
+    def wake(self) -> None:
+        """The log has changed."""
+        session = self._session
+        session.active[self] = None
+        if session.waiter is not None:
+            session.waiter.wake()
+
+
+Row = tuple[SessionPartition, FetchPartitionResult]
+
+
+class FollowerSession:
+    """The partitions that a follower fetches. If it asks for no session, they last for one fetch."""
+
+    __slots__ = ("_epoch", "_partitions", "_review_ms", "active", "session_id", "waiter")
+
+    def __init__(self, request: FetchRequest) -> None:
+        """`request` is a full fetch."""
+        self.session_id = SESSION_ID if request.session_epoch == INITIAL_EPOCH else NO_SESSION
+        self.active: dict[SessionPartition, None] = {}
+        """The partitions to read, in order: the follower may lack something of them."""
+        self.waiter: AppendWatcher | None = None
+        """The fetch that waits for an append."""
+        self._partitions: dict[tuple[TopicKey, int], SessionPartition] = {}
+        self._epoch = INITIAL_EPOCH + 1
+        self._review_ms = 0
+        self._add(request)
+
+    def update(self, request: FetchRequest, partitions_max: int) -> None:
+        """Apply an incremental fetch.
+
+        Raises:
+            KafkaError: FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH; the follower
+                then starts over with a full fetch.
+        """
+        if not request.session_id == self.session_id == SESSION_ID:
+            raise KafkaError(ErrorCode.fetch_session_id_not_found)
+        if request.session_epoch != self._epoch:
+            raise KafkaError(ErrorCode.invalid_fetch_session_epoch)
+        self._epoch = self._epoch % EPOCH_MAX + 1
+        self._add(request)
+        for topic in request.forgotten_topics:
+            for index in topic.partitions:
+                if one := self._partitions.pop((topic.name or topic.topic_id, index), None):
+                    one.attach(None)
+                    self.active.pop(one, None)
+        if len(self._partitions) > partitions_max:  # It has accumulated nonexistent partitions.
+            self.close()
+            raise KafkaError(ErrorCode.fetch_session_id_not_found)
+
+    def _add(self, request: FetchRequest) -> None:
+        for topic in request.topics:
+            for wanted in topic.partitions:
+                key = topic.name or topic.topic_id, wanted.index
+                one = self._partitions.get(key)
+                if one is None:
+                    one = SessionPartition(self, topic.name, topic.topic_id, wanted)
+                    self._partitions[key] = one
+                one.wanted = wanted
+                self.active[one] = None
+
+    def maybe_review(self, now_ms: int) -> bool:
+        """Make all partitions active if that is due; return whether it was."""
+        if now_ms < self._review_ms:
+            return False
+        self._review_ms = now_ms + REVIEW_MS
+        self.active.update(dict.fromkeys(self._partitions.values()))
+        return True
+
+    def changes(self, rows: Iterable[Row]) -> list[FetchTopicResult]:
+        """Reduce the rows to what is new for the follower, and remember it as sent."""
+        topics: list[FetchTopicResult] = []
+        topic_rows: list[FetchPartitionResult] = []
+        active, previous = self.active, None
+        for one, row in rows:
+            offsets = row.high_watermark, row.log_start_offset
+            if one.partition is None:
+                one.sent = None
+            elif row.records:
+                one.sent = offsets
+                active[one] = active.pop(one)  # It is read last next time, so that none is starved.
+            else:
+                end_offset = one.partition.log.log_end_offset
+                if one.wanted.fetch_offset == row.high_watermark == end_offset:
+                    del active[one]
+                if offsets == one.sent:
+                    continue
+                one.sent = offsets
+            if (one.name, one.topic_id) != previous:
+                previous, topic_rows = (one.name, one.topic_id), []
+                topics.append(FetchTopicResult(one.name, one.topic_id, topic_rows))
+            topic_rows.append(row)
+        return topics
+
+    def close(self) -> None:
+        """Stop watching the partitions."""
+        for one in self._partitions.values():
+            one.attach(None)
+        self._partitions.clear()
+        self.active.clear()
+        self.session_id, self.waiter = NO_SESSION, None
