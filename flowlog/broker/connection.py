@@ -19,7 +19,6 @@ import select
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -129,7 +128,7 @@ class Connection(asyncio.Protocol):
         local = transport.get_extra_info("sockname") or ("", 0)
         self.client = Client(peer[0], peer[1], local[0], local[1])
         self._context = RequestContext(self._services, self.client, -1, None)
-        self._parked = ParkedWaiter()
+        self._parked = ParkedWaiter(self._finish_parked)
         self._loop = asyncio.get_running_loop()
         if not self._on_open(self):
             self._transport.abort()
@@ -137,8 +136,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self.was_active = True
         try:
-            self._frames.feed(data)
-            while (frame := self._frames.next_frame()) is not None:
+            for frame in self._frames.split(data):
                 if self._arriving_since_ms:
                     self._arriving_since_ms = 0
                     self._needs_room = False
@@ -150,7 +148,8 @@ class Connection(asyncio.Protocol):
                     self._serve(frame)
         except ProtocolError as error:
             self._refuse(error)
-        self._flush_soon()
+        if self._responses:
+            self._flush_soon()
         if (
             self._waiting
             or self._frames.pending_bytes
@@ -429,13 +428,15 @@ class Connection(asyncio.Protocol):
 
     def _wait_for_first(self) -> None:
         self._busy = True
-        api, header, response, _ = waiting = self._in_progress[0][0]
+        _, _, response, _ = waiting = self._in_progress[0][0]
         if isinstance(response, Parked):
-            self._parked.wait(response, partial(self._finish_parked, api, header, response))
+            self._parked.wait(response)
         else:
             self._spawn(self._finish, waiting)
 
-    def _finish_parked(self, api: Api, header: RequestHeader, parked: Parked[Any]) -> None:
+    def _finish_parked(self) -> None:
+        api, header, parked, _ = self._in_progress[0][0]
+        assert isinstance(parked, Parked)
         try:
             body = None if self.client.is_gone else api.write(header.api_version, parked.answer())
         except Exception:
@@ -463,7 +464,7 @@ class Connection(asyncio.Protocol):
         self._busy = False
         self._in_progress_bytes -= self._in_progress.popleft()[1]
         self._send(header, body)
-        self._flush_soon()
+        self._flush()
         self._resume()
 
     def _resume(self) -> None:
@@ -582,7 +583,7 @@ class Connection(asyncio.Protocol):
         """Flush after the other ready connections are served: writes in a row cost less."""
         if self._services.last_client is self.client:
             self._flush()  # The only busy connection has nothing to wait for.
-        elif self._responses:
+        else:
             self._services.last_client = self.client
             self._loop.call_soon(self._flush)
 

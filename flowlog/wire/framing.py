@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -45,6 +46,16 @@ class FrameReader:
             return 0
         size: int = _size.unpack_from(self._input, self._position)[0]
         return size
+
+    def split(self, data: Buffer) -> Iterable[memoryview]:
+        """`feed`, then each `next_frame`. Most reads bring exactly one frame, which costs less."""
+        if self._position == len(self._input) and len(data) >= SIZE_BYTES:
+            (frame_bytes,) = _size.unpack_from(data)
+            if len(data) - SIZE_BYTES == frame_bytes <= self.max_frame_bytes:
+                self._input, self._position = b"", 0
+                return (memoryview(data)[SIZE_BYTES:],)
+        self.feed(data)
+        return iter(self.next_frame, None)
 
     def feed(self, data: Buffer) -> None:
         """Take bytes as they arrive; keeps `data`, so the caller must not change it any more.

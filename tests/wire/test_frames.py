@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 import tracemalloc
+from itertools import pairwise
 
 import pytest
 from hypothesis import given, settings
@@ -41,6 +42,26 @@ def test_frames_are_those_sent_wherever_the_stream_is_cut(
             found += _read_all(reader)
     found += _read_all(reader)
     assert [bytes(view) for view in found] == payloads
+
+
+@settings(max_examples=examples(200), deadline=None)
+@given(
+    payloads=st.lists(st.binary(max_size=6), max_size=8),
+    cuts=st.lists(st.integers(0, 80), max_size=30),
+)
+def test_split_gives_the_frames_that_were_sent(payloads: list[bytes], cuts: list[int]) -> None:
+    stream = b"".join(frame(len(payload)) + payload for payload in payloads)
+    reader, edges = FrameReader(6), [0, *sorted(cuts), 80]
+    found = [view for start, stop in pairwise(edges) for view in reader.split(stream[start:stop])]
+    assert ([bytes(view) for view in found], reader.pending_bytes) == (payloads, 0)
+
+
+def test_split_takes_no_part_of_a_frame_for_a_whole_one_and_keeps_the_limit() -> None:
+    reader, inner = FrameReader(5), frame(1) + b"a"
+    assert list(reader.split(frame(5))) == []
+    assert list(map(bytes, reader.split(inner))) == [inner]
+    with pytest.raises(ProtocolError):
+        list(reader.split(frame(6) + bytes(6)))
 
 
 def test_a_frame_inside_one_chunk_is_a_view_of_it() -> None:

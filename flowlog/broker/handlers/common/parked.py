@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterable
-from functools import partial
 from time import monotonic
 from typing import Any, Generic, TypeVar
 
@@ -18,47 +17,44 @@ R = TypeVar("R")
 
 
 class Parked(Generic[R]):
-    """A delayed request that watches partitions. The connection calls `answer` when it is due."""
+    """A delayed request, due when it is woken or after its timeout.
 
-    __slots__ = ("_on_due", "_partitions", "answer", "deadline_s", "is_due")
+    The connection then calls `answer`.
+    """
+
+    __slots__ = ("_partitions", "answer", "deadline_s", "is_due", "on_due")
 
     reads_committed = False
 
     def __init__(
         self, partitions: list[Partition], answer: Callable[[], R], *, timeout_ms: int
     ) -> None:
-        """It is due when a partition signals, or after the timeout."""
         self.answer = answer
         self.is_due = False
+        self.on_due: Callable[[], object] | None = None
         self._partitions = partitions
-        self._on_due: Callable[[], object] | None = None
         self.deadline_s = monotonic() + timeout_ms / 1000
-
-    def when_due(self, callback: Callable[[], object]) -> None:
-        if self.is_due:
-            callback()
-        else:
-            self._on_due = callback
 
     def on_readable(self, size_bytes: int) -> None:
         self.end_wait()
 
     def wake(self) -> None:
-        self.on_readable(0)
+        self.end_wait()
 
     def end_wait(self) -> None:
         """Mark the request as due, even if it is not ready."""
         self.is_due = True
         for partition in self._partitions:
             partition.unwatch(self)
-        if self._on_due is not None:
-            self._on_due()
-            self._on_due = None
+        if self.on_due is not None:
+            self.on_due()
+            self.on_due = None
 
     def __await__(self) -> Generator[Any, None, R]:
         """For a request that has a task already."""
-        due, waiter = asyncio.Event(), ParkedWaiter()
-        waiter.wait(self, due.set)
+        due = asyncio.Event()
+        waiter = ParkedWaiter(due.set)
+        waiter.wait(self)
         try:
             yield from due.wait().__await__()
         finally:
@@ -91,6 +87,9 @@ class ParkedProduce(Parked[R]):
             pending.pop()
         self.end_wait()
 
+    def wake(self) -> None:
+        self.on_readable(0)
+
 
 class ParkedFetch(Parked[R]):
     """A consumer's fetch: due once enough bytes are readable, or a partition has moved."""
@@ -109,25 +108,25 @@ class ParkedFetch(Parked[R]):
         if self._missing_bytes <= 0:
             self.end_wait()
 
-    def wake(self) -> None:
-        self.end_wait()
-
 
 class ParkedWaiter:
     """Waits for one parked request after the other. They share a timer, because few time out."""
 
-    __slots__ = ("_loop", "_parked", "_timer", "_timer_s")
+    __slots__ = ("_callback", "_loop", "_parked", "_timer", "_timer_s")
 
-    def __init__(self) -> None:
+    def __init__(self, callback: Callable[[], None]) -> None:
+        """`callback` is scheduled on the event loop when one is due, never run inside a request."""
+        self._callback = callback
         self._loop = asyncio.get_running_loop()
         self._parked: Parked[Any] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
 
-    def wait(self, parked: Parked[Any], callback: Callable[[], None]) -> None:
-        """Schedule `callback` on the event loop when due, so it never runs inside a request."""
-        self._parked = parked
-        parked.when_due(partial(self._on_due, callback))
+    def wait(self, parked: Parked[Any]) -> None:
+        if parked.is_due:
+            self._on_due()
+            return
+        self._parked, parked.on_due = parked, self._on_due
         if self._timer is None or parked.deadline_s < self._timer_s:
             self._check_deadline()
 
@@ -137,9 +136,9 @@ class ParkedWaiter:
             self._timer.cancel()
             self._timer = None
 
-    def _on_due(self, callback: Callable[[], None]) -> None:
+    def _on_due(self) -> None:
         self._parked = None
-        self._loop.call_soon(callback)
+        self._loop.call_soon(self._callback)
 
     def _check_deadline(self) -> None:
         self.close()
