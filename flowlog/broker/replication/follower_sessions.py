@@ -27,7 +27,7 @@ REVIEW_MS: Final = 100
 
 
 class SessionPartition:
-    """One partition of a session. It watches the log, and becomes active when that changes."""
+    """One partition of a session. While idle it watches the log, and an append activates it."""
 
     __slots__ = ("_session", "name", "partition", "sent", "topic_id", "wanted")
 
@@ -48,12 +48,10 @@ class SessionPartition:
         """The high watermark and log start offset that the follower knows."""
 
     def attach(self, partition: Partition | None) -> None:
-        """Watch this partition instead of the previous one."""
+        """Replace the partition, and stop watching the previous one."""
         if self.partition is not None:
             self.partition.unwatch_appends(self)
         self.partition = partition
-        if partition is not None:
-            partition.watch_appends(self)
 
     def wake(self) -> None:
         """The log has changed."""

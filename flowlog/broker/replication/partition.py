@@ -419,14 +419,15 @@ class Partition:
         self._waiters.discard(waiter)
 
     def watch_appends(self, waiter: AppendWatcher) -> None:
-        """Tell `waiter` of records as soon as they are in the log."""
+        """Wake `waiter` as soon as more records are in the log, once."""
         self._append_waiters[waiter] = None
 
     def unwatch_appends(self, waiter: AppendWatcher) -> None:
         self._append_waiters.pop(waiter, None)
 
     def _wake_followers(self) -> None:
-        for waiter in tuple(self._append_waiters):
+        waiters, self._append_waiters = self._append_waiters, {}
+        for waiter in waiters:
             waiter.wake()
 
     def wake_all(self) -> None:

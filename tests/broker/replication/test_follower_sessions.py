@@ -123,6 +123,21 @@ async def test_an_append_between_two_fetches_is_not_missed(leader: Leader) -> No
     assert rows_of(response) == [(2, 0, [0])]
 
 
+async def test_a_wake_without_new_records_does_not_end_the_watch(leader: Leader) -> None:
+    partition = leader.partitions.find("clicks", 0)
+    batch = build_batch(
+        [Record(None, b"v", (), 1)], producer_id=5, producer_epoch=0, base_sequence=0
+    )
+    partition.append(batch, now_ms=1)
+    assert rows_of(leader.fetch({})) == [(0, 0, [0])]
+    parked = leader.fetch({0: 1})
+    assert partition.append(batch, now_ms=1).is_duplicate
+    assert rows_of(parked) == [(0, 1, [])]
+    parked = leader.fetch({})
+    leader.append(0)
+    assert parked.is_due
+
+
 async def test_idle_partitions_are_noted_only_now_and_then(leader: Leader) -> None:
     with patch.object(Partition, "on_replica_fetch", autospec=True) as noted:
         assert rows_of(leader.fetch({})) == []

@@ -59,6 +59,21 @@ def test_a_batch_gets_the_next_offset_and_the_leaders_epoch(
     assert stored[0].encoded[16:] == sent[16:], "all but offset and epoch is as it was sent"
 
 
+def test_the_tail_is_read_like_any_other_records(home, make_batch: MakeBatch) -> None:
+    log = home.open(config=SMALL)
+    while len(log.segments) < 2 or log.segments.active.size_bytes < 500:
+        append(log, make_batch(2))
+    for offset in range(log.log_end_offset + 1):
+        for max_bytes in (1, 300, 10_000):
+            expected = log.reader.read(offset, max_bytes=max_bytes)
+            assert log.reader.read_tail(offset, max_bytes) == expected
+    log.delete_records_before(log.log_end_offset - 1)
+    for offset in (log.log_end_offset - 2, log.log_end_offset + 1):
+        with pytest.raises(KafkaError) as error:
+            log.reader.read_tail(offset, 10_000)
+        assert code(error) is ErrorCode.offset_out_of_range
+
+
 def test_a_refused_batch_leaves_nothing(home, make_batch: MakeBatch) -> None:
     log = home.open()
     with pytest.raises(KafkaError) as error:

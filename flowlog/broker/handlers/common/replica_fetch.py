@@ -127,6 +127,8 @@ def _read_partitions(
                 room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
                 row.records = records = _read_records(one, partition, room_bytes, request, context)
                 size_bytes += len(records)
+            else:
+                partition.watch_appends(one)
         except KafkaError as error:
             row = FetchPartitionResult(wanted.index, error.error_code)
             one.attach(None)
@@ -184,11 +186,10 @@ def _read_records(
     if is_throttled:
         room_bytes = min(room_bytes, throttle.available_bytes())
     if room_bytes <= 0:
-        partition.unwatch_appends(one)  # More records are no reason to end the wait.
-        return b""
-    partition.watch_appends(one)
+        return b""  # Nor do more records end the wait.
+    partition.watch_appends(one)  # These may be fewer than `min_bytes`.
     try:
-        records = partition.log.reader.read(one.wanted.fetch_offset, max_bytes=room_bytes)
+        records = partition.log.reader.read_tail(one.wanted.fetch_offset, room_bytes)
     except OSError as error:
         logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
         raise KafkaError(ErrorCode.kafka_storage_error) from error

@@ -59,6 +59,13 @@ class RecentBatches:
             end = positions[max(behind, first + 1) if min_one_batch else behind]
         return begin, end
 
+    def extent_from(self, offset: int) -> tuple[int, int]:
+        """Position and size of all batches from the one that holds `offset`; empty unless recent."""
+        if offset < self.start_offset:
+            return 0, 0
+        position = self.positions[bisect_right(self.ends, offset)]
+        return position, self.positions[-1] - position
+
     def position_of(self, offset: int) -> int:
         """Where the batch that holds `offset` starts; the end if none does."""
         return self.positions[bisect_right(self.ends, offset)]
