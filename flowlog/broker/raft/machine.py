@@ -728,6 +728,14 @@ class RaftMachine:
         return voters
 
     @property
+    def reported_high_watermark(self) -> int:
+        """A leader's high watermark; -1 until a record of its epoch is committed.
+
+        Until then a follower may know a higher one, and Apache Kafka's exits if it goes back.
+        """
+        return self.high_watermark if self.high_watermark > self.epoch_start_offset else -1
+
+    @property
     def may_change_voters(self) -> bool:
         """Whether the previous change and a record of this leader's epoch are both committed."""
         return self.high_watermark > self.epoch_start_offset and self._is_list_committed

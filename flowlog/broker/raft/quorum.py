@@ -678,7 +678,7 @@ class Quorum:
             self.machine.note_alive(replica, self._now_ms())
             row = FetchPartitionResult(wanted.index, snapshot_id=self.snapshots.newest)
             row.current_leader = self.machine.leader_id, self.machine.epoch
-            row.high_watermark = self.machine.high_watermark
+            row.high_watermark = self.machine.reported_high_watermark
             row.log_start_offset = self.log.log_start_offset
             return row
         while True:
@@ -690,7 +690,7 @@ class Quorum:
             row.current_leader = self.machine.leader_id, self.machine.epoch
             if outcome.error is not ErrorCode.none:
                 return row
-            row.high_watermark = self.machine.high_watermark
+            row.high_watermark = self.machine.reported_high_watermark
             row.log_start_offset = self.log.log_start_offset
             if outcome.diverging is not None:
                 row.diverging_epoch = outcome.diverging
@@ -700,7 +700,7 @@ class Quorum:
                 row.records = self.log.reader.read(wanted.fetch_offset, max_bytes=FETCH_BYTES)
                 return row
             left_ms = deadline_ms - self._now_ms()
-            if self.machine.high_watermark > wanted.high_watermark or left_ms <= 0:
+            if row.high_watermark > wanted.high_watermark or left_ms <= 0:
                 return row
             await self.wait_changed(left_ms / 1000)
 

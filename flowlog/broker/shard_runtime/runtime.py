@@ -222,20 +222,20 @@ class ShardRuntime(Generic[M]):
             raise KafkaError(ErrorCode.coordinator_load_in_progress)
         raise KafkaError(ErrorCode.not_coordinator)
 
-    def execute(self, decide: Decide[M, R], *, reads_state: bool = False) -> Answer[R]:
+    def execute(self, decide: Decide[M, R]) -> Answer[R]:
         """Decide, write and answer.
 
-        Args:
-            reads_state: a decision without records also waits until earlier writes are committed.
+        A decision without records waits for earlier writes: it may rest on them, and they are
+        lost if this coordinator was deposed.
 
         Raises:
             KafkaError: from `decide`, or as `write`.
         """
         decision = decide(self.machine, self.now())
-        if reads_state and not decision.records:
-            assert not isinstance(decision.response, Reply), "a read is never parked"
-            return self.read(decision.response)
-        return self.write(decision)
+        if decision.records or isinstance(decision.response, Reply):
+            return self.write(decision)
+        self._report_deadline()
+        return self.read(decision.response)
 
     def write(self, decision: Decision[R, Any]) -> Answer[R]:
         """Write the machine's latest decision; return its response or an awaitable of it.

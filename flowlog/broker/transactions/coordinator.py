@@ -132,7 +132,7 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
             return shard.confirmed(transactional_id, Decision(verified))
 
         return answer_or_error(
-            lambda: self._shard(transactional_id).execute(decide, reads_state=True),
+            lambda: self._shard(transactional_id).execute(decide),
             lambda error: dict.fromkeys(partitions, error.error_code),
         )
 
@@ -243,7 +243,6 @@ class TransactionCoordinator(Coordinator[TransactionShard]):
     ) -> Answer[R]:
         answer = shard.execute(
             lambda machine, now: machine.confirmed(transactional_id, decide(machine, now)),
-            reads_state=True,
         )
         self._marker_sender.send()
         return answer

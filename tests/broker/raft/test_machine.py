@@ -457,3 +457,11 @@ def test_the_last_voter_elects_itself_and_cannot_be_removed() -> None:
     machine.on_timer(2_000)
     assert (machine.role, machine.next_timer_ms()) == (Role.LEADER, inf)
     assert error_of(machine.without_voter, named(1), 2_000) is ErrorCode.invalid_request
+
+
+def test_a_new_leader_reports_no_high_watermark_until_its_own_record_is_committed() -> None:
+    machine = leader()
+    machine.high_watermark = 1  # What it knew as a follower; others may know more.
+    assert machine.reported_high_watermark == -1
+    catch_up(machine, 2, now_ms=100)
+    assert machine.reported_high_watermark == 3

@@ -138,6 +138,19 @@ async def test_writes_are_finished_in_their_order_also_when_the_log_catches_up()
         assert finished == [1, 2]
 
 
+async def test_a_decision_without_records_waits_for_the_writes_that_it_rests_on() -> None:
+    """As a heartbeat that hands out an assignment, which a deposed coordinator never commits."""
+    log = MemoryCommitLog()
+    log.hold()
+    async with running(log) as shards:
+        shard = shards.get(0)
+        shard.carry_out(shard.machine.add(5))
+        answer = shard.execute(lambda machine, _: Decision(machine.total))
+        assert isinstance(answer, Awaitable)
+        log.release()
+        assert await answer == 5
+
+
 async def test_a_read_waits_for_the_writes_that_it_has_seen() -> None:
     log = MemoryCommitLog()
     log.hold()

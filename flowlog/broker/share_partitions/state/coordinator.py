@@ -223,9 +223,7 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
         self._notify(key)
 
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
-        return await self._execute(
-            key, lambda shard, now: shard.read(key, leader_epoch, now), reads_state=True
-        )
+        return await self._execute(key, lambda shard, now: shard.read(key, leader_epoch, now))
 
     async def write(self, key: SharePartitionKey, update: ShareStateUpdate) -> None:
         await self._execute(key, lambda shard, now: shard.write(key, update, now))
@@ -240,15 +238,9 @@ class ShareStateCoordinator(Coordinator[ShareStateShard]):
 
     # Internals.
 
-    async def _execute(
-        self,
-        key: SharePartitionKey,
-        decide: Decide[ShareStateShard, R],
-        *,
-        reads_state: bool = False,
-    ) -> R:
+    async def _execute(self, key: SharePartitionKey, decide: Decide[ShareStateShard, R]) -> R:
         shard = await self._loaded_shard(key)
-        return await result_of(shard.execute(decide, reads_state=reads_state))
+        return await result_of(shard.execute(decide))
 
     async def _loaded_shard(self, key: SharePartitionKey) -> ShardRuntime[ShareStateShard]:
         """Wait for the state's shard to load; does not suspend if it is already loaded."""
