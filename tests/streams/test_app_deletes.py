@@ -151,3 +151,21 @@ def test_deletes_that_a_repartition_topic_would_drop_are_refused() -> None:
     by_name.to_table(name="named")
     with pytest.raises(TopologyError, match="named would miss deletes"):
         app.topology()
+
+
+def test_a_step_that_keeps_deletes_from_a_table_is_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = fl.App("shop")
+    users = app.table("users", value=User)
+
+    @app.stream(users)
+    def name(user: User) -> str:
+        return user.name
+
+    name.filter(bool).to_table(name="names")
+    with app.test() as t:
+        t.send(users, User("Ada"), key="a")
+        assert not caplog.messages
+        t.send(users, None, key="a")
+    assert "name skips deletes, so names does not get them" in caplog.text

@@ -105,6 +105,7 @@ IDLE_CHECK_S: Final = 0.2
 SETTLE_S: Final = 0.05  # messages written together to several topics arrive within this time
 IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+REBALANCE_PAUSE_S: Final = 1.5  # librdkafka may take a second to resume the partitions that stay
 WORK_S: Final = 0.5  # processing time between polls
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
@@ -167,7 +168,9 @@ class Worker:
         self._counts: dict[str, int] = {}
         self._address = ""
         self._last_step_s = time.monotonic()
-        self._last_commit_s = self._last_tick_s = self._last_poll_s = -inf
+        self._last_commit_s = self._last_tick_s = self._fetches_again_s = -inf
+        self._last_poll_s = self._last_step_s
+        """The last poll that would have returned any new input."""
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
@@ -334,7 +337,8 @@ class Worker:
             0.0 if waiting else self._poll_wait_s(),
             limit=self._poll_records if waiting < BATCH_RECORDS else 1,
         )
-        self._last_poll_s = time.monotonic()
+        if (now_s := time.monotonic()) >= self._fetches_again_s:
+            self._last_poll_s = now_s
         is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
         self._restorer.has_busy_tasks = is_behind
         try:
@@ -675,6 +679,7 @@ class Worker:
 
     def _on_assigned(self, partitions: Sequence[Assigned]) -> list[TopicPart]:
         """Start the tasks; return the partitions that have to wait for their restore."""
+        self._note_rebalance()
         self._tasks.assign(partitions)
         self._recency.clear()
         waiting = []
@@ -715,8 +720,14 @@ class Worker:
         self._guard.forget(parts)
         if self._protocol.is_incremental:
             self._reader.pause(self._tasks.close(partitions))
+            self._note_rebalance()
         else:
             self._tasks.suspend()
+
+    def _note_rebalance(self) -> None:
+        """The client pauses all partitions, so the running tasks only seem to have no input."""
+        if self._tasks.running:
+            self._fetches_again_s = time.monotonic() + REBALANCE_PAUSE_S
 
     def _on_lost(self) -> None:
         log.warning("%s: lost its partitions", self._topology.app)

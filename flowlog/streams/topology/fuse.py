@@ -7,10 +7,13 @@ through.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
+from flowlog.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone, refuse_timestamp
@@ -49,6 +52,8 @@ from .stream_time import with_time
 from .table_rows import regrouper, subscriber
 from .topics import Topic
 
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
 Repartitions = Mapping[Node, Topic[Any, Any]]
 """Steps after which records go through a repartition topic before they reach state."""
 
@@ -60,6 +65,9 @@ _GLOBALS: Final = {
     "refuse_timestamp": refuse_timestamp,
     "with_time": with_time,
 }
+_SKIPS_DELETES: Final = (
+    "%s skips deletes, so %s does not get them; use a step whose value may be None"
+)
 _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
 
@@ -211,6 +219,9 @@ class Fuser(CodeWriter):
 
     def _child(self, child: Node, cursor: Cursor) -> None:
         before, self._step = self._step, child
+        if cursor.may_delete and cursor.value and (taker := _cut_off_from_deletes(child)):
+            warn = partial(log.warning, _SKIPS_DELETES, child.name, taker.name, extra=RARELY)
+            self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
         match child:
             case SinkNode():
                 self._sink(child.topic, cursor)
@@ -618,6 +629,16 @@ def _past_merges(node: Node) -> Iterator[Node]:
     """The step's children, with those of a merge in place of the merge."""
     for child in node.children:
         yield from _past_merges(child) if isinstance(child, MergeNode) else (child,)
+
+
+def _cut_off_from_deletes(node: Node) -> Node | None:
+    """A later step that takes deletes, if this one skips them."""
+    if node.takes_deletes or not isinstance(node, FilterNode | KeyNode | MapNode | StatefulNode):
+        return None
+    takers = (
+        one if one.takes_deletes else _cut_off_from_deletes(one) for one in _past_merges(node)
+    )
+    return next(filter(None, takers), None)
 
 
 def _check_needs_no_deletes(writer: Node) -> None:

@@ -88,10 +88,14 @@ class Progress:
         """The topics that are read may have grown since this worker started."""
         self._times += [-1] * (writer + 1 - len(self._times))
 
+    def assume(self, writer: int, time_ms: int) -> None:
+        """Take this for the writer's progress until its next mark."""
+        self._times[writer] = time_ms
+        self.time_ms = min(self._times)
+
     def forget(self, writer: int) -> None:
         """Do not wait for a writer until its next mark."""
-        self._times[writer] = EVERYTHING
-        self.time_ms = min(self._times)
+        self.assume(writer, EVERYTHING)
 
     def pack(self) -> str:
         """A bitmap of the writers that have sent everything; the others will send more marks."""

@@ -150,6 +150,10 @@ class WriterTimes:
         """Whether no writer will send more until it gets new input."""
         return self._is_idle.count(False) == len(self._holding)
 
+    def busy_writers(self) -> list[int]:
+        """The writers that will send another mark even without new input."""
+        return [n for n, idle in enumerate(self._is_idle) if not idle and n not in self._holding]
+
     @property
     def are_holding(self) -> bool:
         """Whether an idle writer holds results back."""
@@ -245,6 +249,10 @@ class StreamTime:
     def invalidate(self, topic: str, writer: int, end_offset: int) -> None:
         """See `WriterTimes`."""
         self._writers[topic].invalidate(writer, end_offset)
+
+    def busy_writers(self, topic: str) -> list[int]:
+        """See `WriterTimes`."""
+        return self._writers[topic].busy_writers()
 
     def restore_idle(self) -> None:
         """See `WriterTimes`."""

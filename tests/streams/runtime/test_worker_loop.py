@@ -586,13 +586,30 @@ def test_an_idle_writer_reports_new_input_before_it_starts_on_it(
     run.assign(("in", 0))
     run.step({("in", 0): 0})
     run.step(after_s=2)
-
-    def last_state() -> int:
-        [(_, mark, _)] = run.mocks.sender.send_to.call_args.args[2]
-        return int(read_mark(mark)[2])
-
-    assert last_state() == IDLE
+    assert last_mark_state(run) == IDLE
     run.step({("in", 0): 1}, after_s=QUIET_S)
-    assert (run.sent, last_state() == IDLE) == ([], False)
+    assert (run.sent, last_mark_state(run) == IDLE) == ([], False)
     run.step(after_s=0.2)
-    assert (len(run.sent), last_state()) == (1, state)
+    assert (len(run.sent), last_mark_state(run)) == (1, state)
+
+
+def test_a_writer_is_not_at_its_end_while_a_rebalance_pauses_its_partition(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="keyed").to_table(name="latest")
+    run = MockedWorker(monkeypatch, app).start()
+    run.assign(("in", 0))
+    run.step({("in", 0): 1})
+    run.assign(("in", 1))
+    states = []
+    for _ in range(3):
+        run.step(after_s=0.6)
+        states.append(last_mark_state(run))
+    assert states == [NEAR_END, BEHIND, IDLE]
+
+
+def last_mark_state(run: MockedWorker) -> int:
+    """Of the task that reads partition 0."""
+    marks = [read_mark(call.args[2][-1][1]) for call in run.mocks.sender.send_to.mock_calls]
+    return int([state for writer, _, state in marks if writer == 0][-1])

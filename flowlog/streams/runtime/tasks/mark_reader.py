@@ -86,7 +86,8 @@ class MarkReader:
             done=done,
         )
         if len(self.writers[topic]) > 1 and self._topology.needs_order(topic):
-            self.merged[topic].delay = ReorderDelay()
+            assert self.time is not None, "several writers need marks"
+            self.merged[topic].delay = ReorderDelay(self.time.busy_writers(topic))
         return self.merged[topic]
 
     @property
@@ -155,8 +156,8 @@ class MarkReader:
     def tick(self, now_s: float, *, is_draining: bool) -> None:
         """Called once per commit interval; see `ReorderDelay`."""
         for topic, merged in self.merged.items():
-            if is_draining and merged.delay is not None:
-                merged.delay.forget_writers()
+            if is_draining:
+                merged.forget_writers()
             if missing := merged.tick(now_s):
                 self._warn_of_silence(topic, missing)
 

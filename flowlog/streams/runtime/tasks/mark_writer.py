@@ -68,7 +68,7 @@ class MarkWriter:
         """Whether the task has input again, and its readers still take it for idle. They must hear
         of that before it starts on a batch, which may be slow."""
         self.since_poll_s = 0.0
-        """How long before the commit the worker last looked for input."""
+        """How long before the commit the worker last saw whether there is input."""
         self._now_s: float | None = None
         self._caught_up_since_s = inf
         self.sent: dict[str, SentTime] = {}
@@ -86,7 +86,7 @@ class MarkWriter:
             topic = written.topic.name
             writers = topology.writer_tasks(topic, partition_counts)
             self._numbers[topic] = writers.index(task_id)
-            if len(writers) > 1 and (written.is_awaited or topology.needs_order(topic)):
+            if topology.reports_progress(topic) or (len(writers) > 1 and written.is_awaited):
                 self._is_awaited = True
             sent_ms = position.sent.get(topic, -1)
             grace_ms = written.grace_ms if len(writers) > 1 else None
@@ -98,7 +98,6 @@ class MarkWriter:
                 self._loops[topic] = _LoopOutput(ignored, upstream.time.without(ignored, sent_ms))
         self.progress_topics = tuple(filter(topology.reports_progress, self.sent))
         """The topics whose marks also say how far the task has read its input."""
-        self._ordered_topics = tuple(filter(topology.needs_order, self.sent))
 
     def note_time(self, now_s: float) -> None:
         """Called periodically with the monotonic time."""
@@ -130,7 +129,7 @@ class MarkWriter:
 
     def heartbeat(self) -> bool:
         """The task has no input, but is not idle yet; return whether a mark must show it is alive."""
-        if self.is_idle or not self._ordered_topics:
+        if self.is_idle or not self.progress_topics:
             return False
         self._batch_count += 1
         return True
@@ -175,7 +174,7 @@ class MarkWriter:
             elif topic in self.progress_topics:
                 batch_count = self._batch_count  # newly started readers wait for a fresh mark
                 if state == BEHIND:
-                    state = self._busy_state(topic)
+                    state = self._busy_state()
                 if state in (BEHIND, NEAR_END):
                     processed_ms = self._processed_to_ms(stream_time_ms) - delay_ms
             if is_direct and self._is_quiet(topic) and self.is_recent and not self.is_waking:
@@ -189,12 +188,10 @@ class MarkWriter:
                     self._outputs.add_to(topic, partition, [(None, mark, max(0, processed_ms))])
         self.is_waking = False
 
-    def _busy_state(self, topic: str) -> int:
+    def _busy_state(self) -> int:
         """How far the task is from the end of its input."""
         if not self._is_at_end:
             return BEHIND
-        if topic not in self._ordered_topics:
-            return AT_END
         if self.since_poll_s > RECENT_S:
             return BEHIND
         return AT_END if self._inputs.is_idle and self.since_poll_s < FRESH_S else NEAR_END

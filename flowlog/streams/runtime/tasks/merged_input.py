@@ -6,7 +6,8 @@ their order. The processed messages are then no longer a prefix of the log, so a
 a processed offset per writer.
 
 Writers that keep up make no promise about time. Their records can still overtake each other,
-because workers commit at different moments; see `ReorderDelay`.
+because workers commit at different moments; see `ReorderDelay`. If such a writer falls silent, it
+counts as behind, so that the task's other topics do not run ahead of it either.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ import struct
 from base64 import b64decode, b64encode
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from math import inf
 from typing import Any, Final
 
 from flowlog.streams.topology.progress import EVERYTHING, UNKNOWN_WRITER, Progress, take_signature
@@ -28,6 +30,9 @@ HELD_MAX: Final = 200_000
 """The most messages held for slow writers; beyond this, the earliest is released anyway."""
 PATIENCE_S: Final = 30.0
 """How long to wait for a silent writer."""
+
+STALL_S: Final = 0.5
+"""A writer that keeps up sends marks more often than this, unless it is in a slow step or dead."""
 
 DELAY_COMMITS: Final = 2
 NEAR_END_S: Final = 2 * RECENT_S
@@ -51,7 +56,8 @@ class ReorderDelay:
     their time, but only for `NEAR_END_S`: the times in its partition may be behind for good.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, busy_writers: Iterable[int] = ()) -> None:
+        """`busy_writers`: as of the task's last commit; they may be moving to another worker too."""
         self._waited_ms = -1
         """Messages up to this time have waited for the commit intervals and the marks."""
         self._passed_ms: dict[int, int] = {}
@@ -60,7 +66,7 @@ class ReorderDelay:
         """The clock and the latest buffered time, at the ticks of the last `NEAR_END_S`."""
         self._old_ms = -1
         """The latest time that was buffered before those ticks."""
-        self._mark_offsets: dict[int, int] = {}
+        self._mark_offsets = dict.fromkeys(busy_writers, -1)
         """The last mark of each writer that keeps up and is not idle."""
         self._waiting: deque[tuple[float, int, int]] = deque()
         """At each tick: the clock, the offset of the last record and the latest buffered time."""
@@ -113,11 +119,14 @@ class MergedInput(InputTopic):
     __slots__ = (
         "_done",
         "_end_offset",
+        "_heard",
         "_last",
         "_next_offset",
         "_rows",
+        "_stalled",
         "_stuck_at",
         "_stuck_since_s",
+        "_tick_s",
         "delay",
         "has_overflowed",
         "progress",
@@ -160,6 +169,11 @@ class MergedInput(InputTopic):
         self.delay: ReorderDelay | None = None
         self.has_overflowed = False
         """Whether more than `HELD_MAX` messages were waiting for slow writers at some time."""
+        self._tick_s = -inf
+        self._heard: dict[int, tuple[float, int]] = {}
+        """For each writer that keeps up: the clock at its last mark, and that mark's timestamp."""
+        self._stalled: set[int] = set()
+        """The writers that kept up, and count as behind because they are silent."""
         self._stuck_at = 0
         self._stuck_since_s: float | None = None
 
@@ -196,8 +210,12 @@ class MergedInput(InputTopic):
         """Apply a mark, and return a time that sorts it after its writer's records."""
         self.progress.note(message)
         writer, time_ms, state = read_mark(message.value())
+        processed_ms = message.timestamp()[1]
+        self._stalled.discard(writer)
+        self._heard.pop(writer, None)
+        if state in (AT_END, NEAR_END):
+            self._heard[writer] = self._tick_s, processed_ms
         if self.delay is not None:
-            processed_ms = message.timestamp()[1]
             self.delay.note_mark(writer, state, offset=message.offset(), processed_ms=processed_ms)
         last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
         return int(max(time_ms, last[0] if last else -1))
@@ -218,6 +236,8 @@ class MergedInput(InputTopic):
         self._end_offset = self.next_offset
         self._rows, self._at = [], 0
         self._last.clear()
+        self._heard.clear()
+        self._stalled.clear()
         self.is_at_end = False
         self.progress.restore(self.worked.pack())
 
@@ -251,12 +271,29 @@ class MergedInput(InputTopic):
         return max(end - self._at, len(self) - DELAYED_MAX)
 
     def tick(self, now_s: float) -> list[int]:
-        """See `ReorderDelay.tick`."""
+        """Note the writers that have stalled; then as `ReorderDelay.tick`."""
+        self._tick_s = now_s
+        for writer, (heard_s, processed_ms) in list(self._heard.items()):
+            if now_s - heard_s > STALL_S:
+                del self._heard[writer]
+                self._stalled.add(writer)
+                self.progress.assume(writer, processed_ms)
         if self.delay is None:
             return []
         last_offset = max((row[1] for row in self._last.values()), default=-1)
         latest_ms = self._rows[-1][0] if self else -1
-        return self.delay.tick(now_s, last_offset=last_offset, latest_ms=latest_ms)
+        timed_out = self.delay.tick(now_s, last_offset=last_offset, latest_ms=latest_ms)
+        for writer in timed_out:
+            self.progress.forget(writer)
+        return timed_out
+
+    def forget_writers(self) -> None:
+        """Expect no further marks: the writers have been asked to stop."""
+        self._heard.clear()
+        while self._stalled:
+            self.progress.forget(self._stalled.pop())
+        if self.delay is not None:
+            self.delay.forget_writers()
 
     def widen(self, limit: int, concurrency: Concurrency | None) -> int:
         if concurrency is None or limit >= concurrency.calls:

@@ -609,7 +609,7 @@ class Task:
             self._tombstone_topics.add(topic)
             log.warning(
                 "steps skip the records of %s that have no value; a function gets these deletes"
-                " if its value may be None",
+                " if its value may be None and it reads the topic directly, without by= or window=",
                 topic,
             )
 

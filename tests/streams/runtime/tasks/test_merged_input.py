@@ -18,10 +18,11 @@ from flowlog.streams.runtime.tasks.merged_input import (
     DELAY_COMMITS,
     NEAR_END_S,
     PATIENCE_S,
+    STALL_S,
     MergedInput,
     ReorderDelay,
 )
-from flowlog.streams.topology.progress import Progress, signature
+from flowlog.streams.topology.progress import EVERYTHING, Progress, signature
 from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
 
 TOPIC = "orders-by-customer"
@@ -281,3 +282,34 @@ def test_a_writer_whose_times_stay_behind_delays_the_others_only_briefly() -> No
         log.mark(1, 2, NEAR_END)
         inputs.add(TOPIC, log.read()[-1:])
     assert records(take_all(inputs)) == ["0:1"]
+
+
+def test_a_task_that_has_just_started_waits_for_the_writers_that_were_busy() -> None:
+    log, topic = Log(), merged(2)
+    topic.delay = ReorderDelay(busy_writers=[1])
+    topic.progress.forget(1)
+    log.record(0, 9)
+    log.mark(0, 9, AT_END)
+    topic.add(log.read())
+    for _ in range(10):
+        topic.tick(0.0)
+    assert topic.undelayed_count == 0
+
+
+@pytest.mark.parametrize("end", ["mark", "drain"])
+def test_other_topics_wait_for_a_writer_that_kept_up_and_is_silent(end: str) -> None:
+    log, topic = Log(), merged(2)
+    topic.tick(0.0)
+    log.mark(0, 3, IDLE)
+    log.mark(1, 5, NEAR_END)
+    topic.add(log.read())
+    topic.tick(STALL_S)
+    assert topic.until_ms == EVERYTHING
+    topic.tick(STALL_S + 0.1)
+    assert topic.until_ms == 5
+    if end == "mark":
+        log.mark(1, 9, AT_END)
+        topic.add(log.read(2))
+    else:
+        topic.forget_writers()
+    assert topic.until_ms == EVERYTHING

@@ -9,7 +9,14 @@ import pytest
 import flowlog as fl
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.task import Task, TaskId
-from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, pack_mark, read_mark
+from flowlog.streams.topology.stream_time import (
+    AT_END,
+    BEHIND,
+    IDLE,
+    NEAR_END,
+    pack_mark,
+    read_mark,
+)
 
 
 def start(*, joins: bool) -> tuple[Sandbox, Task, Task]:
@@ -62,7 +69,7 @@ def test_a_mark_is_written_when_it_says_something_new(joins: bool) -> None:
     task.add("in", [sandbox.write("in", (b"k", b"1", 20, None, None), 1)])
     task.marks.is_recent = True
     task.process()
-    assert commit(task) == [(20, AT_END if joins else BEHIND, 20)]
+    assert commit(task) == [(20, NEAR_END if joins else BEHIND, 20)]
 
 
 @pytest.mark.parametrize(
