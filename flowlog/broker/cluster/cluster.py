@@ -32,6 +32,7 @@ from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
 from flowlog.broker.peers import Address, is_gone
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetcher import ReplicaFetcher
+from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.throttle import Throttle
 from flowlog.broker.storage.folder_stamp import RENEW_S, FolderStamp
@@ -44,6 +45,7 @@ from flowlog.wire.schema import is_flexible
 from .active_controller import ActiveController
 from .controller import ClusterController
 from .isr_keeper import IsrKeeper
+from .leader_check import confirm_leadership
 from .leader_search import LeaderSearch
 from .membership import Membership
 from .principals import ANONYMOUS, NODE
@@ -92,6 +94,7 @@ class Cluster:
         self._forwarding = ActiveController(quorum, "forwarding")
         self._heartbeats = ActiveController(quorum, "heartbeat")
         self._proposals = ActiveController(quorum, "alter-partition")
+        self._leader_checks = ActiveController(quorum, "leader-check")
         previous_epoch = partitions.directories.previous_broker_epoch
         self.membership = Membership(
             quorum.node_id,
@@ -162,6 +165,7 @@ class Cluster:
         finally:
             for connection in (self._forwarding, self._heartbeats, self._proposals):
                 connection.close()
+            self._leader_checks.close()
             self._leader_search.close()
             self.voter_changes.close()
 
@@ -257,6 +261,15 @@ class Cluster:
                         hint="this broker stops so that other replicas take over. Repair or "
                         "replace the disk, and start it again",
                     )
+
+    async def confirm_leadership(self, partitions: set[Partition]) -> set[Partition]:
+        """Those of the partitions that the controller says this broker still leads."""
+        return await confirm_leadership(
+            self._leader_checks,
+            partitions,
+            node_id=self.quorum.node_id,
+            broker_epoch=self.membership.epoch,
+        )
 
     async def allocate_producer_ids(self) -> range:
         """Get an unused block of producer ids from the controller. Raises KafkaError."""

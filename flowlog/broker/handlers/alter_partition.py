@@ -1,6 +1,7 @@
 """AlterPartition (API key 56): a partition's leader updates its in-sync replicas.
 
 Versions 2-3; v3 has the epochs of the brokers. Handled by the active controller.
+A leader proposes its current ISR to learn whether it still leads: see `cluster/leader_check.py`.
 Source: AlterPartitionRequest.json in apache/kafka; KIP-497, KIP-903.
 """
 
@@ -14,7 +15,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import MetadataImage
 from flowlog.broker.controller.leadership import IsrRequest, decide_isr
-from flowlog.broker.controller.records import MetadataRecord
+from flowlog.broker.controller.records import MetadataRecord, NoOpRecord
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -47,6 +48,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
                     errors[topic.topic_id, row.partition_index] = decided
                 elif decided is not None:
                     records.append(decided)
+        if not records and len(errors) < sum(len(topic.partitions) for topic in request.topics):
+            return [NoOpRecord()]  # A deposed controller cannot commit it, so it confirms nothing.
         return records
 
     try:

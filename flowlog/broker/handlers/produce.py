@@ -8,6 +8,8 @@ A transactional batch that starts a transaction in its partition is verified wit
 (`transaction_gate`); from v12 on that also adds the partition to the transaction.
 A batch whose records have to be read (the topic is compacted, or has a codec of its own) is read in
 a thread unless it is small. The connection's next request waits, so a producer's batches stay in order.
+OUT_OF_ORDER_SEQUENCE_NUMBER makes a producer fail or change its epoch, which can duplicate records. So
+unlike in Kafka, the leader of a replicated partition returns it only after checking that it still leads.
 Source: ProduceRequest.json in apache/kafka.
 """
 
@@ -79,7 +81,7 @@ class Redirected(Results):
 
 
 class Deferred(NamedTuple):
-    """A batch that `PartitionLog.conform` has to read first, or one of many that create their log."""
+    """A batch for `_finish`: it must be read first, seems out of order, or creates one of many logs."""
 
     partition: Partition
     records: memoryview
@@ -147,6 +149,7 @@ async def _finish(
     deferred: list[Deferred],
 ) -> Results | None:
     """Append the deferred batches, in the request's order, and wait for the disk."""
+    out_of_order = []
     for number, (partition, records, row, verification) in enumerate(deferred, 1):
         if number % NEW_LOGS_AT_ONCE == 0:
             await asyncio.sleep(0)
@@ -161,6 +164,10 @@ async def _finish(
                 _append(partition, conformed, row, context, uncommitted, verification, is_read=True)
         except (KafkaError, OSError) as error:
             _reject(row, error, partition)
+            if _needs_leader_check(error, partition):
+                out_of_order.append((partition, row))
+    if out_of_order:
+        await _reject_if_deposed(out_of_order, context)
     kept = []
     for partition, end_offset, row in uncommitted:
         try:
@@ -176,6 +183,26 @@ async def _finish(
             row.base_offset = -1
     answer = _wait_for_replicas(request, context, results, kept)
     return await answer if isinstance(answer, Parked) else answer
+
+
+def _needs_leader_check(error: KafkaError | OSError, partition: Partition) -> bool:
+    """Whether the error is a gap in the sequence, which a newer leader may not have."""
+    return (
+        isinstance(error, KafkaError)
+        and error.error_code is ErrorCode.out_of_order_sequence_number
+        and partition.replicas is not None
+    )
+
+
+async def _reject_if_deposed(
+    rejected: list[tuple[Partition, ProducePartitionResult]], context: RequestContext
+) -> None:
+    """Make the errors retriable, unless the controller confirms that this broker leads."""
+    led = await context.cluster.confirm_leadership({partition for partition, _ in rejected})
+    for partition, row in rejected:
+        if partition not in led:
+            row.error_code, row.error_message = ErrorCode.not_leader_or_follower, None
+            row.log_start_offset = -1
 
 
 def _check_still_leader(partition: Partition) -> None:
@@ -260,7 +287,10 @@ def _append_topic(
             assert records is not None
             deferred.append(Deferred(partition, records, row, verification))
         except (KafkaError, OSError) as error:
-            _reject(row, error, partition)
+            if partition and records and _needs_leader_check(error, partition):
+                deferred.append(Deferred(partition, records, row, verification))
+            else:
+                _reject(row, error, partition)
         rows.append(row)
     return ProduceTopicResult(topic.name, topic.topic_id, rows)
 

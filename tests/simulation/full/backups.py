@@ -5,11 +5,12 @@ Prints each story's outcome. `--unnoticed` is the negative control: no copy is r
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from unittest.mock import patch
 
 from flowlog.broker.storage.folder_stamp import FolderStamp
@@ -26,6 +27,8 @@ ADD_VOTER: Final = (80, 0)
 DEADLINE_S: Final = 60.0
 LONG_S: Final = 15.0
 """Time enough for an election and for registrations."""
+
+T = TypeVar("T")
 
 
 class Site:
@@ -51,10 +54,14 @@ class Site:
         broker.request_stop()
         self.wait(lambda: not broker.process.is_alive, "stop")
 
-    def _call(self, call: Coroutine[Any, Any, Any]) -> None:
-        task = self._clients.create_task(call)
+    def result_of(self, call: Coroutine[Any, Any, T]) -> T:
+        task: asyncio.Task[T] = self._clients.create_task(call)
         self.wait(task.done, "respond")
-        assert not task.result().error_code, task.result()
+        return task.result()
+
+    def _call(self, call: Coroutine[Any, Any, Any]) -> None:
+        response = self.result_of(call)
+        assert not response.error_code, response
 
     def _client(self) -> Client:
         return Client([broker.node_id for broker in self.brokers])

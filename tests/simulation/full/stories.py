@@ -1,0 +1,70 @@
+"""Failures that were found, as short stories: `python -m tests.simulation.full.stories [NAME]`."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import Final
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.broker.peers import Address, Peer
+from flowlog.records.builder import build_batch
+from flowlog.records.record import Record
+from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
+from flowlog.wire import messages
+
+from .backups import LONG_S, Site, site_of
+from .client import TOPIC
+from .workload import PRODUCE
+
+
+def _produce(site: Site, broker: SimulatedBroker, sequence: int) -> ErrorCode:
+    """Send one idempotent batch to this broker, whether it leads or not."""
+    m = messages.produce.request
+    batch = build_batch(
+        [Record(None, b"", (), 1)], producer_id=7, producer_epoch=0, base_sequence=sequence
+    )
+    rows = (m.PartitionProduceData(index=0, records=batch),)
+    topics = (m.TopicProduceData(name=TOPIC, partition_data=rows),)
+    request = m.ProduceRequest(acks=-1, timeout_ms=10_000, topic_data=topics)
+
+    async def send() -> ErrorCode:
+        peer = Peer(Address(broker.host, PORT), "producer")
+        response = await peer.call(*PRODUCE, request, timeout_s=LONG_S)
+        return ErrorCode(response.responses[0].partition_responses[0].error_code)
+
+    return site.result_of(send())
+
+
+def _controller_first(site: Site) -> list[SimulatedBroker]:
+    return sorted(
+        site.brokers, key=lambda b: not (b.node and b.node.quorum and b.node.quorum.is_active)
+    )
+
+
+def a_deposed_leader_reports_no_gap_in_a_sequence() -> None:
+    with site_of() as site:
+        site.start(*site.brokers)
+        old, new, third = _controller_first(site)
+        site.create_topic(old.node_id, new.node_id, third.node_id)
+        site.write()
+        assert _produce(site, old, 0) is ErrorCode.none
+        assert _produce(site, old, 2) is ErrorCode.out_of_order_sequence_number
+        for other in new, third:
+            site.world.cuts |= {(old.host, other.host), (other.host, old.host)}
+        assert _produce(site, old, 2) is ErrorCode.not_leader_or_follower, "it asked only itself"
+        site.world.run(LONG_S)
+        assert _produce(site, new, 1) is ErrorCode.none
+        assert _produce(site, old, 2) is ErrorCode.not_leader_or_follower
+        assert _produce(site, new, 3) is ErrorCode.out_of_order_sequence_number
+        assert _produce(site, new, 2) is ErrorCode.none
+
+
+STORIES: Final = (a_deposed_leader_reports_no_gap_in_a_sequence,)
+
+if __name__ == "__main__":
+    logging.disable()
+    for story in STORIES:
+        if story.__name__ in sys.argv or len(sys.argv) == 1:
+            story()

@@ -1,0 +1,10 @@
+"""Failures that were found stay fixed. The simulation patches modules, so it runs apart."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+
+def test_every_story_ends_well() -> None:
+    subprocess.run([sys.executable, "-m", "tests.simulation.full.stories"], check=True, timeout=240)
