@@ -58,7 +58,12 @@ from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, reconcile_logs
-from flowlog.broker.storage.directory_files import START_ANEW, VOTERS, read_identity
+from flowlog.broker.storage.directory_files import (
+    START_ANEW,
+    VOTERS,
+    known_voter_ids,
+    read_identity,
+)
 from flowlog.broker.storage.directory_survey import (
     RESTORE,
     DirectoriesError,
@@ -232,14 +237,17 @@ class Node:
     def _check_voters(self, quorum: Quorum, *, is_joining: bool) -> None:
         """Raise ConfigError if this node would form a quorum apart from its cluster's."""
         path, given = self.directory.paths[0], self.config.voters
-        if len(given) > 1 and quorum.machine.is_alone:
+        identity = read_identity(self.directory.files, path) or {}
+        # Voters that were removed may stay in the list. A copy cannot know if they came back.
+        has_shrunk = not self.stamp.is_copy and set(map(str, given)) <= known_voter_ids(identity)
+        if len(given) > 1 and quorum.machine.is_alone and not has_shrunk:
             raise ConfigError(
                 f"the data in {path} is from before the cluster grew: this broker"
                 " would lead alone, and lose records",
                 hint="if the other brokers have the data, start it with an empty folder. To grow a"
                 " cluster from this data, list only this broker in --voters and let the others --join",
             )
-        stored = (read_identity(self.directory.files, path) or {}).get(VOTERS, "")
+        stored = identity.get(VOTERS, "")
         is_static = stored and quorum.log.log_end_offset and not (is_joining or quorum.voters)
         if is_static and BrokerConfig({VOTERS: stored}).voters.keys() != given.keys():
             raise ConfigError(

@@ -63,6 +63,8 @@ CLEANED_TO: Final = "cleaner-offset-checkpoint"
 CHECKPOINTS: Final = (RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANED_TO)
 META_PROPERTIES: Final = "meta.properties"
 VOTERS: Final = "controller.quorum.voters"
+PAST_VOTERS: Final = "past.voter.ids"
+"""The ids that `VOTERS` once had and no longer has, separated by commas."""
 META_VERSION: Final = "1"
 CLEAN_MARKER: Final = ".kafka_cleanshutdown"
 NOT_CLOSED: Final = "-"
@@ -145,6 +147,16 @@ def read_identity(files: FileSystem, directory: str) -> dict[str, str] | None:
             f"{path} is damaged: {error}",
             hint="remove it: it is recreated from the metadata log",
         ) from None
+
+
+def voter_ids(voters: str) -> set[str]:
+    """The ids in a list such as `1@a:9092,2@b:9092` or `1,2`."""
+    return {one.partition("@")[0].strip() for one in voters.split(",")} - {""}
+
+
+def known_voter_ids(identity: Mapping[str, str]) -> set[str]:
+    """The ids of all nodes that this directory has ever had as voters."""
+    return voter_ids(identity.get(VOTERS, "")) | voter_ids(identity.get(PAST_VOTERS, ""))
 
 
 def open_identity(

@@ -283,8 +283,12 @@ class LogDirectory:
         self.has_lost_identity = False
 
     def remember_voters(self, voters: str) -> None:
-        """Record the metadata quorum's voters in `meta.properties`."""
+        """Record the metadata quorum's voters in `meta.properties`, and those that have left."""
         if self._identity.get(df.VOTERS) != voters:
+            if past := df.known_voter_ids(self._identity) - df.voter_ids(voters):
+                self._identity[df.PAST_VOTERS] = ",".join(sorted(past))
+            else:
+                self._identity.pop(df.PAST_VOTERS, None)
             self._identity[df.VOTERS] = voters
             df.write_identity(self.files, self.path, self._identity)
 

@@ -15,7 +15,8 @@ from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
 from flowlog.wire import messages
 
 from .backups import LONG_S, Site, site_of
-from .client import TOPIC
+from .client import TOPIC, Client
+from .scenario import REMOVE_VOTER
 from .workload import PRODUCE
 
 
@@ -61,7 +62,37 @@ def a_deposed_leader_reports_no_gap_in_a_sequence() -> None:
         assert _produce(site, new, 2) is ErrorCode.none
 
 
-STORIES: Final = (a_deposed_leader_reports_no_gap_in_a_sequence,)
+def _remove_voter(site: Site, broker: SimulatedBroker) -> None:
+    assert broker.node is not None
+    assert broker.node.quorum is not None
+    request = messages.remove_raft_voter.RemoveRaftVoterRequest(
+        cluster_id=None,
+        voter_id=broker.node_id,
+        voter_directory_id=broker.node.quorum.me.directory_id,
+    )
+    site.world.run(2)
+    assert not site.result_of(Client([1]).call(None, REMOVE_VOTER, request)).error_code
+
+
+def the_last_voter_starts_with_its_old_list_of_voters() -> None:
+    with site_of() as site:
+        last, *removed = site.brokers
+        site.start(*site.brokers)
+        for broker in removed:
+            _remove_voter(site, broker)
+        for _ in range(2):
+            site.stop(last)
+            site.start(last)
+        last.restore(last.back_up())
+        last.start()
+        site.wait(lambda: last.exit_error, "refuse a copy")
+        assert "before the cluster grew" in str(last.exit_error)
+
+
+STORIES: Final = (
+    a_deposed_leader_reports_no_gap_in_a_sequence,
+    the_last_voter_starts_with_its_old_list_of_voters,
+)
 
 if __name__ == "__main__":
     logging.disable()
