@@ -189,17 +189,20 @@ class Node:
         directory.settle_identity(directory.cluster_id)
         snapshot_bytes = self.config.integer(SNAPSHOT_BYTES)
         kept = replace(KEPT, segment_bytes=snapshot_bytes)  # Only whole segments are deleted.
+        self.stamp = FolderStamp(directory.files, self._metadata_folder)
         log = directory.get(TOPIC_ID, 0)
-        if log is None or log.has_damage:
+        is_recreated = log is None or log.has_damage
+        if log is None or is_recreated:
             log = self._recreate_metadata_log()
         log.config = kept
         log.segments.active.log.ensure_created()
         log.flush()  # Recovered records count in elections, so they must be durable.
+        if is_recreated and self.stamp.is_copy:
+            self.stamp.mark_as_copy()  # The old stamp was set aside with the log.
         snapshots = SnapshotFolder(directory.files, log.directory)
         if snapshots.newest is not None and snapshots.newest.end_offset > log.log_end_offset:
             # Crashed before truncating.
             log.truncate_fully_and_start_at(snapshots.newest.end_offset)
-        self.stamp = FolderStamp(directory.files, log.directory)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
         servers = self.config.strings("controller.quorum.bootstrap.servers")
         self.quorum = Quorum(
@@ -509,6 +512,8 @@ class Node:
 
     def close(self, broker_epoch: int = -1) -> None:
         """Flush everything and mark the folder clean; nothing may be appended any more."""
+        if any(replica.is_copy for replica in self.partitions.followed.values()):
+            broker_epoch = -1  # With this epoch the next start would trust them.
         # Until partitions are opened, replicas may have holes that only crash recovery finds.
         self.directory.close(clean=not self._is_joining, broker_epoch=broker_epoch)
 

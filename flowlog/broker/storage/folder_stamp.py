@@ -12,7 +12,7 @@ renewed while the broker runs, because rsync skips a file that has not changed s
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file
@@ -33,28 +33,47 @@ class FolderStamp:
         self._files = files
         self._directory = directory
         self.path = f"{directory}/{FOLDER_STAMP}"
-        self._name = SECOND
         self.is_copy = False
         """Whether the folder was copied or restored before this start."""
-        if files.exists(self.path):
-            stored = read_file(files, self.path)
-            self._name = FIRST if stored.startswith(FIRST.encode()) else SECOND
+        if (stored := self._read()) is not None:
             try:
-                self.is_copy = stored != self._describe(self._name)
+                self.is_copy = stored != self._describe(_name_in(stored))
             except FileNotFoundError:
                 self.is_copy = True
+
+    def _read(self) -> bytes | None:
+        return read_file(self._files, self.path) if self._files.exists(self.path) else None
 
     def _describe(self, name: str) -> bytes:
         return f"{name} {self._files.changed_ns(f'{self._directory}/{name}')}\n".encode()
 
+    def mark_as_copy(self) -> None:
+        """Write a stamp that does not match, in a folder that replaces a copy. Raises OSError."""
+        replace_file(self._files, self.path, b"copy\n")
+        self.is_copy = True
+
     def renew(self) -> None:
-        """Mark this folder as the original, on any thread. After an error the old stamp stays."""
-        old, new = self._name, SECOND if self._name == FIRST else FIRST
+        """Mark this folder as the original, on any thread. After an error the stamp stays valid."""
         try:
-            replace_file(self._files, f"{self._directory}/{new}", b"")
+            old = _name_in(self._read() or b"")  # A failed renewal may have replaced the stamp.
+            new = SECOND if old == FIRST else FIRST
+            self._create(f"{self._directory}/{new}")
             replace_file(self._files, self.path, self._describe(new))
-            self._name = new
             with suppress(FileNotFoundError):
                 self._files.remove(f"{self._directory}/{old}")
         except OSError as error:
             logger.info("storage.copy: %s is not renewed: %s", self.path, error, extra=RARELY)
+
+    def _create(self, path: str) -> None:
+        """Create an empty file durably. A rename would change its change time after the sync."""
+        files = self._files
+        if files.exists(path):  # A renewal failed, and the stamp on disk may still name this file.
+            files.sync_dir(self._directory)
+            files.remove(path)
+        with closing(files.open(path, create=True)) as file:
+            file.sync()
+        files.sync_dir(self._directory)
+
+
+def _name_in(stamp: bytes) -> str:
+    return FIRST if stamp.startswith(FIRST.encode()) else SECOND

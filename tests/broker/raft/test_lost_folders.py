@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -77,3 +78,22 @@ async def test_a_damaged_metadata_log_is_kept_and_begun_anew(tmp_path: Path) -> 
 
 def _bytes_in(folder: Path) -> str:
     return "".join(path.read_text("latin1") for path in folder.rglob("*.log"))
+
+
+@pytest.mark.parametrize("is_copy", [True, False])
+async def test_a_copy_stays_one_when_its_damaged_metadata_log_is_replaced(
+    tmp_path: Path, is_copy: bool
+) -> None:
+    folder = tmp_path / "data"
+    [segment] = (await live_once(folder)).glob("*.log")
+    content = bytearray(segment.read_bytes())
+    content[100] ^= 1
+    segment.write_bytes(content)
+    if is_copy:
+        folder = shutil.copytree(folder, tmp_path / "copy")
+    for _ in range(2):
+        node = await open_node(folder)
+        node.close()
+        assert node.quorum is not None
+        assert node.quorum.machine.state.is_new
+        assert node.stamp.is_copy == is_copy

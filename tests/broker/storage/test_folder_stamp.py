@@ -81,6 +81,21 @@ def test_a_backup_is_recognised_when_it_overwrites_the_original(
     assert stamp_of(folder).is_copy
 
 
+def test_two_failed_renewals_do_not_make_a_copy() -> None:
+    for last_steps in itertools.product(range(20), repeat=2):
+        files = MemoryFiles()
+        files.make_dirs("/data")
+        stamp = FolderStamp(files, "/data")
+        stamp.renew()
+        for last_step in last_steps:
+            steps, failure = iter(range(last_step)), OSError(errno.ENOSPC, "injected")
+            files.fail_when(lambda *_, s=steps, f=failure: f if next(s, None) is None else None)
+            stamp.renew()
+            files.heal()
+        for left in files.after_kill(), files.crash_clone(random.Random(sum(last_steps))):
+            assert not FolderStamp(left, "/data").is_copy, last_steps
+
+
 def test_a_power_cut_during_a_renewal_does_not_make_a_copy() -> None:
     for last_step, seed in itertools.product(range(20), range(5)):
         files, steps = MemoryFiles(), iter(range(last_step))

@@ -89,7 +89,23 @@ def the_last_voter_starts_with_its_old_list_of_voters() -> None:
         assert "before the cluster grew" in str(last.exit_error)
 
 
+def a_copied_replica_is_still_one_after_a_clean_restart() -> None:
+    with site_of() as site:
+        site.start(*site.brokers)
+        controller, leader, copy = _controller_first(site)
+        site.create_topic(leader.node_id, controller.node_id, copy.node_id)
+        site.write()
+        copy.restore(copy.back_up())
+        site.world.cuts |= {(copy.host, leader.host), (leader.host, copy.host)}
+        for _ in range(2):
+            site.start(copy)
+            assert copy.node is not None
+            assert [one.is_copy for one in copy.node.partitions.followed.values()] == [True]
+            site.stop(copy)
+
+
 STORIES: Final = (
+    a_copied_replica_is_still_one_after_a_clean_restart,
     a_deposed_leader_reports_no_gap_in_a_sequence,
     the_last_voter_starts_with_its_old_list_of_voters,
 )
