@@ -234,7 +234,7 @@ class RaftMachine:
         self._log_ends: dict[int, Position] = {}
         """Copy only: from the other nodes' pre-votes, which they send while there is no leader."""
         self._knows_of_others = False
-        """Whether another node has treated this one as a voter since it started."""
+        """Whether a node that is ahead has treated this one as a voter since it started."""
         self._requested_ms = NEVER
         self._since_ms = now_ms
         self._begin(now_ms)
@@ -408,7 +408,8 @@ class RaftMachine:
         """Handle a vote request, even as a non-voter: the candidate's voter set may be newer."""
         if vote.voter is not None and vote.voter not in (self._me, Key(self._me.node_id)):
             return self._answer(ErrorCode.invalid_voter_key)
-        self._knows_of_others = True
+        if vote.log_end > self._log.end():  # A removed voter that still calls has a shorter log.
+            self._knows_of_others = True
         if vote.epoch < self.epoch:
             return self._answer(ErrorCode.fenced_leader_epoch)
         if vote.epoch > self.epoch:
@@ -532,9 +533,9 @@ class RaftMachine:
         self._enter(Role.RESIGNED, now_ms)
 
     def on_begin_epoch(self, begin: BeginEpoch, now_ms: float) -> Answer:
-        self._knows_of_others = True
         if begin.epoch < self.epoch:
             return self._answer(ErrorCode.fenced_leader_epoch)
+        self._knows_of_others = True
         self._follow(begin.epoch, begin.leader_id, now_ms)
         return self._answer(ErrorCode.none)
 

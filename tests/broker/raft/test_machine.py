@@ -413,6 +413,17 @@ def test_a_copy_of_an_only_voter_leads_if_no_other_voter_calls(message: Message 
     assert machine.is_leader == (message is None)
 
 
+@pytest.mark.parametrize("message", [Vote(Key(2), 3, Position(2, 1), True), BeginEpoch(2, 2)])
+def test_a_copy_of_an_only_voter_leads_though_a_removed_voter_calls(message: Message) -> None:
+    machine = node(State(3, 1, is_copy=True), voters=1)
+    if isinstance(message, Vote):
+        machine.on_vote(message, 0)
+    elif isinstance(message, BeginEpoch):
+        machine.on_begin_epoch(message, 0)
+    machine.on_timer(LISTEN_MS)
+    assert machine.is_leader
+
+
 # Voter changes
 
 
