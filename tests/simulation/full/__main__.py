@@ -42,8 +42,14 @@ def main() -> int:
 
 
 def _finds(seeds: range, bug: str) -> bool:
-    with PLANTED_BUGS[bug]():
-        return any(_fails(seed, f"{bug}: ") for seed in seeds)
+    """Whether a seed fails with the bug, and passes without it."""
+    for seed in seeds:
+        with PLANTED_BUGS[bug]():
+            has_failed = _fails(seed, f"{bug}: ")
+        if has_failed and not _fails(seed, "without a planted bug: "):
+            return True
+    print(f"{bug}: not found", flush=True)
+    return False
 
 
 def _fails(seed: int, label: str = "") -> bool:

@@ -48,6 +48,8 @@ class Workload:
         self._seen: dict[Place, int] = {}
         self._commits_sent: set[int] = set()
         """The transactions that may have been committed."""
+        self._last_committed = -1
+        """The newest transaction whose commit was acknowledged."""
         self._plain: set[int] = set()
         self._committed_offsets: set[int] = set()
         self._owners: dict[tuple[int, int], str] = {}
@@ -105,6 +107,7 @@ class Workload:
             if row.error_code:
                 return row
             written[partition, row.base_offset] = number
+        await self._check_committed_offset(client)
         if (row := await _commit_in_transaction(client, producer, number)).error_code:
             return row
         if not await self._pause() or random.random() < 0.1:
@@ -116,8 +119,15 @@ class Workload:
         client.maybe_duplicate(TXN_COORDINATOR, END_TXN, request)
         if commits and not response.error_code:
             self._acknowledge(written)
+            self._last_committed = number
             self.progress["transactions"] += 1
         return response
+
+    async def _check_committed_offset(self, client: Client) -> None:
+        """All earlier transactions have ended, so their offset must become stable and visible."""
+        while (number := await _fetch_offset(client, TXN)) < self._last_committed:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)  # A deposed coordinator may still answer.
+        assert number == -1 or number in self._commits_sent, f"aborted offset: {number}"
 
     # Groups
 
