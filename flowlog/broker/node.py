@@ -58,7 +58,12 @@ from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, reconcile_logs
-from flowlog.broker.storage.directory_files import START_ANEW, VOTERS, read_identity
+from flowlog.broker.storage.directory_files import (
+    START_ANEW,
+    VOTERS,
+    known_voter_ids,
+    read_identity,
+)
 from flowlog.broker.storage.directory_survey import (
     RESTORE,
     DirectoriesError,
@@ -184,17 +189,20 @@ class Node:
         directory.settle_identity(directory.cluster_id)
         snapshot_bytes = self.config.integer(SNAPSHOT_BYTES)
         kept = replace(KEPT, segment_bytes=snapshot_bytes)  # Only whole segments are deleted.
+        self.stamp = FolderStamp(directory.files, self._metadata_folder)
         log = directory.get(TOPIC_ID, 0)
-        if log is None or log.has_damage:
+        is_recreated = log is None or log.has_damage
+        if log is None or is_recreated:
             log = self._recreate_metadata_log()
         log.config = kept
         log.segments.active.log.ensure_created()
         log.flush()  # Recovered records count in elections, so they must be durable.
+        if is_recreated and self.stamp.is_copy:
+            self.stamp.mark_as_copy()  # The old stamp was set aside with the log.
         snapshots = SnapshotFolder(directory.files, log.directory)
         if snapshots.newest is not None and snapshots.newest.end_offset > log.log_end_offset:
             # Crashed before truncating.
             log.truncate_fully_and_start_at(snapshots.newest.end_offset)
-        self.stamp = FolderStamp(directory.files, log.directory)
         voters = {node: Address(*at) for node, at in self.config.voters.items()}
         servers = self.config.strings("controller.quorum.bootstrap.servers")
         self.quorum = Quorum(
@@ -232,14 +240,17 @@ class Node:
     def _check_voters(self, quorum: Quorum, *, is_joining: bool) -> None:
         """Raise ConfigError if this node would form a quorum apart from its cluster's."""
         path, given = self.directory.paths[0], self.config.voters
-        if len(given) > 1 and quorum.machine.is_alone:
+        identity = read_identity(self.directory.files, path) or {}
+        # Voters that were removed may stay in the list. A copy cannot know if they came back.
+        has_shrunk = not self.stamp.is_copy and set(map(str, given)) <= known_voter_ids(identity)
+        if len(given) > 1 and quorum.machine.is_alone and not has_shrunk:
             raise ConfigError(
                 f"the data in {path} is from before the cluster grew: this broker"
                 " would lead alone, and lose records",
                 hint="if the other brokers have the data, start it with an empty folder. To grow a"
                 " cluster from this data, list only this broker in --voters and let the others --join",
             )
-        stored = (read_identity(self.directory.files, path) or {}).get(VOTERS, "")
+        stored = identity.get(VOTERS, "")
         is_static = stored and quorum.log.log_end_offset and not (is_joining or quorum.voters)
         if is_static and BrokerConfig({VOTERS: stored}).voters.keys() != given.keys():
             raise ConfigError(
@@ -501,6 +512,8 @@ class Node:
 
     def close(self, broker_epoch: int = -1) -> None:
         """Flush everything and mark the folder clean; nothing may be appended any more."""
+        if any(replica.is_copy for replica in self.partitions.followed.values()):
+            broker_epoch = -1  # With this epoch the next start would trust them.
         # Until partitions are opened, replicas may have holes that only crash recovery finds.
         self.directory.close(clean=not self._is_joining, broker_epoch=broker_epoch)
 

@@ -1,0 +1,117 @@
+"""Failures that were found, as short stories: `python -m tests.simulation.full.stories [NAME]`."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import Final
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.broker.peers import Address, Peer
+from flowlog.records.builder import build_batch
+from flowlog.records.record import Record
+from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
+from flowlog.wire import messages
+
+from .backups import LONG_S, Site, site_of
+from .client import TOPIC, Client
+from .scenario import REMOVE_VOTER
+from .workload import PRODUCE
+
+
+def _produce(site: Site, broker: SimulatedBroker, sequence: int) -> ErrorCode:
+    """Send one idempotent batch to this broker, whether it leads or not."""
+    m = messages.produce.request
+    batch = build_batch(
+        [Record(None, b"", (), 1)], producer_id=7, producer_epoch=0, base_sequence=sequence
+    )
+    rows = (m.PartitionProduceData(index=0, records=batch),)
+    topics = (m.TopicProduceData(name=TOPIC, partition_data=rows),)
+    request = m.ProduceRequest(acks=-1, timeout_ms=10_000, topic_data=topics)
+
+    async def send() -> ErrorCode:
+        peer = Peer(Address(broker.host, PORT), "producer")
+        response = await peer.call(*PRODUCE, request, timeout_s=LONG_S)
+        return ErrorCode(response.responses[0].partition_responses[0].error_code)
+
+    return site.result_of(send())
+
+
+def _controller_first(site: Site) -> list[SimulatedBroker]:
+    return sorted(
+        site.brokers, key=lambda b: not (b.node and b.node.quorum and b.node.quorum.is_active)
+    )
+
+
+def a_deposed_leader_reports_no_gap_in_a_sequence() -> None:
+    with site_of() as site:
+        site.start(*site.brokers)
+        old, new, third = _controller_first(site)
+        site.create_topic(old.node_id, new.node_id, third.node_id)
+        site.write()
+        assert _produce(site, old, 0) is ErrorCode.none
+        assert _produce(site, old, 2) is ErrorCode.out_of_order_sequence_number
+        for other in new, third:
+            site.world.cuts |= {(old.host, other.host), (other.host, old.host)}
+        assert _produce(site, old, 2) is ErrorCode.not_leader_or_follower, "it asked only itself"
+        site.world.run(LONG_S)
+        assert _produce(site, new, 1) is ErrorCode.none
+        assert _produce(site, old, 2) is ErrorCode.not_leader_or_follower
+        assert _produce(site, new, 3) is ErrorCode.out_of_order_sequence_number
+        assert _produce(site, new, 2) is ErrorCode.none
+
+
+def _remove_voter(site: Site, broker: SimulatedBroker) -> None:
+    assert broker.node is not None
+    assert broker.node.quorum is not None
+    request = messages.remove_raft_voter.RemoveRaftVoterRequest(
+        cluster_id=None,
+        voter_id=broker.node_id,
+        voter_directory_id=broker.node.quorum.me.directory_id,
+    )
+    site.world.run(2)
+    assert not site.result_of(Client([1]).call(None, REMOVE_VOTER, request)).error_code
+
+
+def the_last_voter_starts_with_its_old_list_of_voters() -> None:
+    with site_of() as site:
+        last, *removed = site.brokers
+        site.start(*site.brokers)
+        for broker in removed:
+            _remove_voter(site, broker)
+        for _ in range(2):
+            site.stop(last)
+            site.start(last)
+        last.restore(last.back_up())
+        last.start()
+        site.wait(lambda: last.exit_error, "refuse a copy")
+        assert "before the cluster grew" in str(last.exit_error)
+
+
+def a_copied_replica_is_still_one_after_a_clean_restart() -> None:
+    with site_of() as site:
+        site.start(*site.brokers)
+        controller, leader, copy = _controller_first(site)
+        site.create_topic(leader.node_id, controller.node_id, copy.node_id)
+        site.write()
+        copy.restore(copy.back_up())
+        site.world.cuts |= {(copy.host, leader.host), (leader.host, copy.host)}
+        for _ in range(2):
+            site.start(copy)
+            assert copy.node is not None
+            assert [one.is_copy for one in copy.node.partitions.followed.values()] == [True]
+            site.stop(copy)
+
+
+STORIES: Final = (
+    a_copied_replica_is_still_one_after_a_clean_restart,
+    a_deposed_leader_reports_no_gap_in_a_sequence,
+    the_last_voter_starts_with_its_old_list_of_voters,
+)
+
+if __name__ == "__main__":
+    logging.disable()
+    for story in STORIES:
+        if story.__name__ in sys.argv or len(sys.argv) == 1:
+            story()
