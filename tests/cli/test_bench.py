@@ -144,7 +144,8 @@ def test_consume_that_gets_too_few_records_prints_them_and_times_out(
             break
     assert code == 5
     assert json.loads(out)["records"] == 20
-    assert err == "error[TIMED_OUT]: only 20 records arrived\n"
+    lines = [line for line in err.splitlines() if not line.endswith(" records/s")]  # Progress.
+    assert lines == ["error[TIMED_OUT]: only 20 records arrived"]
 
 
 @pytest.mark.parametrize("acks", ["1", "all"])
