@@ -6,6 +6,7 @@ flowlog's own writing and reading would show.
 
 from __future__ import annotations
 
+import fnmatch
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -170,7 +171,7 @@ class FlightsWorld:
     def _is_counted(self) -> bool:
         """Input before output: what is finished upstream has already been written downstream."""
         topics = self._topics()
-        between = sorted(name for name in topics if name.endswith("-repartition"))
+        between = sorted(fnmatch.filter(topics, f"{GROUP}-*-repartition"))
         for name in (INPUT, *between, ROUTE_DAYS, *between):
             part = {name: topics[name]}
             committed = self._committed(part)

@@ -164,15 +164,13 @@ def test_every_command_leads_to_one_event_and_no_account_is_overdrawn(example: E
         given = [event for key, event in events if key == account]
         assert given == balances[account][0]
     example.start()
-    for account in accounts:
-        wait_until(
-            lambda account=account: (
-                example.worker.ask(f"/v1/tables/balances/{account}") is not None
-            ),  # type: ignore[misc]
-            what="answering",
-        )
+
+    def balance(account: str) -> int | None:
         answer = example.worker.ask(f"/v1/tables/balances/{account}")
-        assert answer["value"] == balances[account][1]
+        return answer and answer["value"]
+
+    expected = [balances[account][1] for account in accounts]
+    wait_until(lambda: list(map(balance, accounts)) == expected, what="all events applied")
 
 
 def _bank(commands: Records) -> dict[str | None, tuple[list[Any], int]]:

@@ -86,7 +86,7 @@ def test_a_worker_killed_half_way_gives_the_same_answers(
     with ThreadPoolExecutor(1) as executor:
         publishing = executor.submit(world.publish_slowly, january, seconds=4.0)
         for loses_disk in (False, True):
-            started_at = world.counted()
+            started_at = min(world.counted(), len(january) - 1)  # It may have finished already.
             wait_until(lambda at=started_at: world.counted() > at, "at work")
             time.sleep(rng.uniform(0, 0.5))  # the moment of the fault, not a synchronisation
             worker.kill()
