@@ -514,8 +514,10 @@ class Node:
         """Flush everything and mark the folder clean; nothing may be appended any more."""
         if any(replica.is_copy for replica in self.partitions.followed.values()):
             broker_epoch = -1  # With this epoch the next start would trust them.
-        # Until partitions are opened, replicas may have holes that only crash recovery finds.
-        self.directory.close(clean=not self._is_joining, broker_epoch=broker_epoch)
+        if self._is_joining:  # The replicas are as they were: after a crash they may have holes.
+            broker_epoch = self.directory.previous_broker_epoch
+        is_clean = not self._is_joining or broker_epoch >= 0
+        self.directory.close(clean=is_clean, broker_epoch=broker_epoch)
 
     async def register(self, host: str, port: int) -> None:
         """Register this broker and its address in the metadata.

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flowlog.broker.storage.directory_files import SHUTDOWN_EPOCH
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
@@ -65,8 +66,24 @@ def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
 def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> None:
     ports = free_ports(3)
     voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in enumerate(ports, 1))
-    command = [sys.executable, "-m", "flowlog", "broker", "--data-dir", str(tmp_path)]
-    command += ["--listen", f"127.0.0.1:{ports[0]}", "--voters", voters]
+    stop_while_waiting(tmp_path, ports[0], voters)
+    assert not (tmp_path / SHUTDOWN_EPOCH).exists()
+
+
+def test_a_clean_shutdown_still_counts_after_a_start_that_only_waited(tmp_path: Path) -> None:
+    """Otherwise its partitions would have no leader until the others are back."""
+    with ClusterProcess(tmp_path) as cluster:
+        broker = cluster.brokers[1]
+        broker.stop()
+        cluster.kill()
+    epoch = (broker.data_dir / SHUTDOWN_EPOCH).read_text().split()[-2]
+    stop_while_waiting(broker.data_dir, broker.port, broker.properties["controller.quorum.voters"])
+    assert (broker.data_dir / SHUTDOWN_EPOCH).read_text().split()[-2] == epoch
+
+
+def stop_while_waiting(data_dir: Path, port: int, voters: str) -> None:
+    command = [sys.executable, "-m", "flowlog", "broker", "--data-dir", str(data_dir)]
+    command += ["--listen", f"127.0.0.1:{port}", "--voters", voters]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as broker:
         assert broker.stderr is not None
         assert any("waiting for a majority" in line for line in broker.stderr)
