@@ -55,7 +55,8 @@ def test_dead_letters_say_what_where_and_why() -> None:
         t.send(numbers, -5, key="k", timestamp=99, headers=[("own", b"1")])
         t.send(numbers, 6)
         [letter] = t.read_raw("app-dlq")
-        assert (letter.key, letter.value, letter.timestamp) == (b"k", b"-5", 99)
+        assert (letter.key, letter.value) == (b"k", b"-5")
+        assert dict(letter.headers)["__streams.errors.timestamp"] == b"99"
         headers = dict(letter.headers)
         assert headers["own"] == b"1"
         assert headers["__streams.errors.exception"] == b"ValueError"
@@ -305,10 +306,10 @@ def test_a_result_without_a_source_record_becomes_a_dead_letter_too() -> None:
     with app.test() as t:
         t.send(orders, 7, key="ada", timestamp=1_000)
         t.send(orders, 8, key="bob", timestamp=9_000)
-        letters = {
-            dict(letter.headers)["__streams.errors.step"]: (letter.key, letter.value)
-            for letter in t.read_raw("shop-dlq")
-        }
+        found = t.read_raw("shop-dlq")
+    letters = {dict(one.headers)["__streams.errors.step"]: (one.key, one.value) for one in found}
+    assert {dict(one.headers)["__streams.errors.timestamp"] for one in found} == {b"1000"}
+    assert all(one.timestamp > 10**12 for one in found), "or retention would delete them"
     window = b"ada" + (1_000).to_bytes(8)
     assert letters == {
         b"post": (window, b"1"),

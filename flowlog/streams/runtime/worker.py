@@ -169,8 +169,8 @@ class Worker:
         self._address = ""
         self._last_step_s = time.monotonic()
         self._last_commit_s = self._last_tick_s = self._fetches_again_s = -inf
-        self._last_poll_s = self._last_step_s
-        """The last poll that would have returned any new input."""
+        self._last_poll_s = self._last_full_poll_s = self._last_step_s
+        """The last poll outside a rebalance's pause, and the last that also emptied the queue."""
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
@@ -333,13 +333,13 @@ class Worker:
         if self._has_more_work:  # otherwise all buffered messages are waiting for more input
             running = self._tasks.running.values()
             waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
-        polled = self._reader.poll(
-            0.0 if waiting else self._poll_wait_s(),
-            limit=self._poll_records if waiting < BATCH_RECORDS else 1,
-        )
+        limit = self._poll_records if waiting < BATCH_RECORDS else 1
+        polled = self._reader.poll(0.0 if waiting else self._poll_wait_s(), limit=limit)
+        is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
         if (now_s := time.monotonic()) >= self._fetches_again_s:
             self._last_poll_s = now_s
-        is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
+            if not is_behind:
+                self._last_full_poll_s = now_s
         self._restorer.has_busy_tasks = is_behind
         try:
             if self._restart_reason is not None:
@@ -480,20 +480,27 @@ class Worker:
             for task in self._tasks.running.values()
             if task.inputs.is_idle and self._guard.may_idle(task)
         ]
-        polled_ms = self._last_poll_s * 1000  # Input may have arrived since, during a slow step.
         for task in idle:
             if now_s - self._reader.last_error_s < IDLE_AFTER_MS / 1000:
                 self._idleness.note_input(task.id, now_s * 1000)  # There may be more on the broker.
-            elif self._idleness.idle_ms(task.id, polled_ms) >= IDLE_AFTER_MS:
+            elif self._idleness.idle_ms(task.id, self._polled_s(task) * 1000) >= IDLE_AFTER_MS:
                 task.note_idle()
             elif not self._guard.drain_request:
                 task.heartbeat()
-        for task, tables in self._idleness.idle_tables(idle, polled_ms):
-            task.close_idle_windows(tables)
-            task.outputs.drain(self._outlet)
+            for _, tables in self._idleness.idle_tables([task], self._polled_s(task) * 1000):
+                task.close_idle_windows(tables)
+                task.outputs.drain(self._outlet)
         if self._guard.drain_request:
             for task in self._tasks.running.values():
                 task.finish(self._guard.drain_request)
+
+    def _polled_s(self, task: Task) -> float:
+        """When the task last got all its input. More may wait behind a slow step or a backlog."""
+        if self._last_full_poll_s < self._last_poll_s and task.inputs.is_idle:
+            ends = self._reader.seen_ends([(topic, task.partition) for topic in task.topics])
+            if not all(task.has_seen_end(topic, end) for (topic, _), end in ends.items()):
+                return self._last_full_poll_s
+        return self._last_poll_s
 
     def _is_recent(self, task: Task, now_s: float) -> bool:
         topics = task.inputs.unfinished()
@@ -541,7 +548,7 @@ class Worker:
             return True
         for task in tasks:
             self._has_more_work |= task.marks.is_waking
-            task.marks.since_poll_s = started_s - self._last_poll_s
+            task.marks.since_poll_s = started_s - self._polled_s(task)
             task.flush()
             task.outputs.drain(self._outlet)
         offsets = [

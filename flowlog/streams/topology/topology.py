@@ -246,6 +246,17 @@ class Topology:
             self.reports_progress(written.topic.name) for written in behind
         )
 
+    def hop_counts(self, repartition_topic: str) -> set[int]:
+        """How many repartition topics its records have passed, this one included; loops apart."""
+        counts = set()
+        for writer in self.writers_of(repartition_topic):
+            for source in writer.sources:
+                if not source.is_repartition or self.is_in_loop(source.topic.name):
+                    counts.add(1)
+                else:
+                    counts |= {count + 1 for count in self.hop_counts(source.topic.name)}
+        return counts
+
     def is_in_loop(self, repartition_topic: str) -> bool:
         """Whether the topic's writers read results derived from its records."""
         left, seen = [self.sub_topology_of(repartition_topic)], set[int]()

@@ -609,6 +609,20 @@ def test_a_writer_is_not_at_its_end_while_a_rebalance_pauses_its_partition(
     assert states == [NEAR_END, BEHIND, IDLE]
 
 
+@pytest.mark.parametrize(("end_offset", "state"), [(1, IDLE), (2, BEHIND)])
+def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(
+    monkeypatch: pytest.MonkeyPatch, end_offset: int, state: int
+) -> None:
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="keyed").to_table(name="latest")
+    run = MockedWorker(monkeypatch, app).start()
+    run.assign(("in", 0), ("in", 1))
+    run.step({("in", 0): 1})
+    run.mocks.reader.seen_ends = lambda parts: dict.fromkeys(parts, end_offset)
+    run.step({("in", 1): 1_000}, after_s=2)
+    assert last_mark_state(run) == state
+
+
 def last_mark_state(run: MockedWorker) -> int:
     """Of the task that reads partition 0."""
     marks = [read_mark(call.args[2][-1][1]) for call in run.mocks.sender.send_to.mock_calls]

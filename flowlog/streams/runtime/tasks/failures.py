@@ -2,13 +2,15 @@
 
 Dead letters carry the source record's key and value, its headers, and the headers of KIP-1034:
 `__streams.errors.exception`, `.message`, `.stacktrace`, `.topic`, `.partition`, `.offset`; and
-`.step`, which is ours. A table's update, a closed window or a timer has no source record: its dead
+`.step` and `.timestamp`, which are ours.
+ A table's update, a closed window or a timer has no source record: its dead
 letter has the key and the value that failed, and no topic, partition or offset.
 """
 
 from __future__ import annotations
 
 import logging
+import time
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
@@ -102,8 +104,10 @@ def _dead_letter(error: Exception, step: Node | None, message: Any, row: Sequenc
         headers = list(message.headers() or [])
         fields["topic"] = message.topic()
         fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
+    fields["timestamp"] = str(timestamp_ms)
     headers += [(PREFIX + name, text.encode()) for name, text in fields.items()]
-    return key, value, max(0, timestamp_ms), headers, None
+    # With its event time, retention could delete it at once, or the topic refuse it.
+    return key, value, time.time_ns() // 1_000_000, headers, None
 
 
 def _encoded(value: Any) -> bytes | None:

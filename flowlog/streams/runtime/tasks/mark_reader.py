@@ -85,9 +85,12 @@ class MarkReader:
             offset=offset,
             done=done,
         )
-        if len(self.writers[topic]) > 1 and self._topology.needs_order(topic):
-            assert self.time is not None, "several writers need marks"
-            self.merged[topic].delay = ReorderDelay(self.time.busy_writers(topic))
+        if self._topology.needs_order(topic):
+            most = max(max(self._topology.hop_counts(name)) for name in self.writers)
+            extra_hops = most - min(self._topology.hop_counts(topic))
+            if len(self.writers[topic]) > 1 or extra_hops:
+                busy = () if self.time is None else self.time.busy_writers(topic)
+                self.merged[topic].delay = ReorderDelay(busy, extra_hops)
         return self.merged[topic]
 
     @property

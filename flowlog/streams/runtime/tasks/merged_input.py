@@ -35,6 +35,8 @@ STALL_S: Final = 0.5
 """A writer that keeps up sends marks more often than this, unless it is in a slow step or dead."""
 
 DELAY_COMMITS: Final = 2
+HOP_COMMITS: Final = 6
+"""How many commit intervals a live record may take to pass a task: waking, reordering, committing."""
 NEAR_END_S: Final = 2 * RECENT_S
 DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
 """The most messages that a `ReorderDelay` holds: few enough that fetching resumes."""
@@ -56,8 +58,14 @@ class ReorderDelay:
     their time, but only for `NEAR_END_S`: the times in its partition may be behind for good.
     """
 
-    def __init__(self, busy_writers: Iterable[int] = ()) -> None:
-        """`busy_writers`: as of the task's last commit; they may be moving to another worker too."""
+    def __init__(self, busy_writers: Iterable[int] = (), extra_hops: int = 0) -> None:
+        """Start with nothing buffered.
+
+        Args:
+            busy_writers: as of the task's last commit; they may be moving to another worker too.
+            extra_hops: other records reach the task through so many more repartition topics.
+        """
+        self._commits = DELAY_COMMITS + extra_hops * HOP_COMMITS
         self._waited_ms = -1
         """Messages up to this time have waited for the commit intervals and the marks."""
         self._passed_ms: dict[int, int] = {}
@@ -91,7 +99,7 @@ class ReorderDelay:
         while self._recent[0][0] <= now_s - NEAR_END_S:
             _, self._old_ms = self._recent.popleft()
         timed_out: list[int] = []
-        while len(self._waiting) > DELAY_COMMITS:
+        while len(self._waiting) > self._commits:
             since_s, offset, time_ms = self._waiting[0]
             silent = [writer for writer, at in self._mark_offsets.items() if at < offset]
             if silent and now_s - since_s < PATIENCE_S:

@@ -208,6 +208,10 @@ class Task:
         """Whether the message at this offset, or a later one, was already received."""
         return offset < self._next_input.get(topic, 0)
 
+    def has_seen_end(self, topic: str, end_offset: int) -> bool:
+        """Whether all of a topic below this offset was received."""
+        return end_offset <= max(self._next_input.get(topic, 0), self._end_offsets.get(topic, 0))
+
     def forget_input(self) -> None:
         """Drop buffered input; it will be fetched again from the next offset."""
         self._next_input = dict(self.next_offsets)

@@ -49,7 +49,8 @@ def test_a_rejected_row_becomes_a_dead_letter_in_the_same_drain() -> None:
     outputs.append_to("full")((None, b"result", 5, None, source))
     outputs.drain(sender)
     [(topic, [(key, value, timestamp_ms, headers, _)])] = sender.sent
-    assert (topic, key, value, timestamp_ms) == ("shop-dlq", b"k", b"v", 0)
+    assert (topic, key, value) == ("shop-dlq", b"k", b"v")
+    assert timestamp_ms > 10**12, "the time of the failure"
     assert headers[0] == ("trace", b"1")
     origin = [dict(headers)[PREFIX + name] for name in ("topic", "partition", "offset", "step")]
     assert origin == [b"in", b"2", b"7", b""]

@@ -8,6 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.runtime.sandbox import Sandbox
+from flowlog.streams.runtime.tasks.merged_input import DELAY_COMMITS, HOP_COMMITS
 from flowlog.streams.runtime.tasks.task import Task, TaskId
 from flowlog.streams.topology.stream_time import (
     AT_END,
@@ -97,3 +98,27 @@ def test_an_idle_reader_waits_thirty_seconds_for_a_writer_with_a_backlog(
     expected = (500, True) if is_at_end and not is_restoring else (5, False)
     assert (task.stream_time_ms, task.is_dirty) == expected
     assert task.expects_records() != task.is_dirty
+
+
+def test_the_shorter_of_two_branches_waits_for_the_hop_that_it_lacks() -> None:
+    app = fl.App("app")
+    cards = app.topic("charges", value=int).by(str, name="by-card")
+
+    @app.stream(cards)
+    def checked(charge: int, state: fl.State[int]) -> int:
+        return charge
+
+    refunds = app.topic("refunds", value=int).by(str, name="short")
+    checked.by(str, name="long").merge(refunds).to_table(name="latest")
+    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
+    sandbox.start()
+    topic = "app-short-repartition"
+    reader = sandbox.running()[TaskId(sandbox.topology.sub_topology_of(topic).number, 0)]
+    mark = pack_mark(0, 5, IDLE)
+    rows = (b"k", b"1", 5, None, None), (None, mark, 5, None, None)
+    reader.add(topic, [sandbox.write(topic, row, 0) for row in rows])
+    short = reader.upstream.merged[topic]
+    for _ in range(DELAY_COMMITS + HOP_COMMITS + 1):
+        assert short.undelayed_count == 0
+        short.tick(0.0)
+    assert short.undelayed_count == 2
