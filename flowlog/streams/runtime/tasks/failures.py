@@ -3,8 +3,9 @@
 Dead letters carry the source record's key and value, its headers, and the headers of KIP-1034:
 `__streams.errors.exception`, `.message`, `.stacktrace`, `.topic`, `.partition`, `.offset`; and
 `.step` and `.timestamp`, which are ours.
- A table's update, a closed window or a timer has no source record: its dead
-letter has the key and the value that failed, and no topic, partition or offset.
+
+A table's update, a closed window or a timer has no source record. Its dead letter has the key and
+the value that failed, and no topic, partition or offset.
 """
 
 from __future__ import annotations
