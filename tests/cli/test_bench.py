@@ -137,7 +137,7 @@ def test_consume_that_gets_too_few_records_prints_them_and_times_out(
     ask("bench", "produce", "--topic", topic, "--num-records", "20")
     for timeout_s in ("1", "5", "25"):  # On a busy machine the first record may take longer.
         code, out, err = run(
-            "-b", flowlog_broker.bootstrap, "--timeout", timeout_s,  # type: ignore[attr-defined]
+            "-b", flowlog_broker.bootstrap, "--timeout", timeout_s,  # type: ignore[attr-defined]  # untyped fixture
             "bench", "consume", "--topic", topic, "--num-records", "21", "-o", "json",
         )  # fmt: skip
         if '"records"' in out and json.loads(out)["records"]:

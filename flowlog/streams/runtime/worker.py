@@ -170,7 +170,7 @@ class Worker:
         self._last_step_s = time.monotonic()
         self._last_commit_s = self._last_tick_s = self._fetches_again_s = -inf
         self._last_poll_s = self._last_full_poll_s = self._last_step_s
-        """The last poll outside a rebalance's pause, and the last that also emptied the queue."""
+        """The last poll outside a rebalance's pause, and the last such poll without a backlog."""
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0

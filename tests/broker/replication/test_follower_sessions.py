@@ -43,7 +43,7 @@ class Leader:
         self.image.apply(TopicRecord("clicks", CLICKS))
         both = {"replicas": (1, 2), "isr": (1, 2), "leader": 1, "leader_epoch": 3}
         for index in range(3):
-            self.image.apply(PartitionRecord(partition_id=index, topic_id=CLICKS, **both))  # type: ignore[arg-type]
+            self.image.apply(PartitionRecord(partition_id=index, topic_id=CLICKS, **both))  # type: ignore[arg-type]  # fields of mixed types
         self.logs = LogManager.open(("/data",), node_id=1, files=MemoryFiles(), clock=self.clock)
         self.partitions = Partitions(
             self.image, self.logs, GroupCommit(), lambda _: LogConfig(), node_id=1, clock=self.clock

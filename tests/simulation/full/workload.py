@@ -125,7 +125,7 @@ class Workload:
 
     async def _check_committed_offset(self, client: Client) -> None:
         """All earlier transactions have ended, so their offset must become stable and visible."""
-        while (number := await _fetch_offset(client, TXN)) < self._last_committed:  # noqa: ASYNC110
+        while (number := await _fetch_offset(client, TXN)) < self._last_committed:  # noqa: ASYNC110  # polls a broker
             await asyncio.sleep(0.1)  # A deposed coordinator may still answer.
         assert number == -1 or number in self._commits_sent, f"aborted offset: {number}"
 
