@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from flowlog.streams.app import App as App
     from flowlog.streams.context import Ctx as Ctx
     from flowlog.streams.context import State as State
+    from flowlog.streams.context import StateMap as StateMap
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.reading import Answer as Answer
     from flowlog.streams.reading import Window as Window
@@ -53,6 +54,7 @@ _HOMES = {
     "GlobalTable": "streams.table",
     "Rec": "streams.records",
     "State": "streams.context",
+    "StateMap": "streams.context",
     "Stream": "streams.stream",
     "Table": "streams.table",
     "Tombstone": "streams.records",

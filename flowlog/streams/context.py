@@ -1,27 +1,42 @@
-"""Optional parameters of user functions: `fl.Ctx`, the current record, and `fl.State`."""
+"""Optional parameters of user functions: `fl.Ctx` (the current record), `fl.State`, `fl.StateMap`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, MutableMapping
 from datetime import datetime
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers, refuse_timestamp, timestamp_ms_of
+from flowlog.streams.operators.state_maps import StateMaps
+from flowlog.streams.records import (
+    TIMESTAMP_MAX_MS,
+    UNSET,
+    Headers,
+    refuse_timestamp,
+    timestamp_ms_of,
+)
 from flowlog.streams.serdes.serde import Serde
 
 T = TypeVar("T")
+K = TypeVar("K", str, int, bytes)
 V = TypeVar("V")
 
 Send = Callable[[Any, Any, Any, int, "Headers | None"], Callable[[], None]]
 """Adds a record to a task's outputs; returns the function that removes it again."""
-SetTimer = Callable[[bytes, str, "int | None", int], None]
+
+
+class StepTimers(Protocol):
+    """See `operators.timers.Timers`."""
+
+    def now_ms(self, name: str, timestamp_ms: int) -> int: ...
+
+    def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None: ...
 
 
 class Ctx:
     """The current record. The object is reused for every record: do not keep it."""
 
-    __slots__ = ("_key", "_key_serde", "_message", "_send", "_sent", "set_timer", "timestamp")
+    __slots__ = ("_key", "_key_serde", "_message", "_send", "_sent", "timers", "timestamp")
 
     timestamp: int
     """The record's time in ms since 1970."""
@@ -33,7 +48,7 @@ class Ctx:
         self._message: Any = None
         self._sent: list[Callable[[], None]] | None = None
         self.timestamp = -1
-        self.set_timer: SetTimer | None = None
+        self.timers: StepTimers | None = None
         """Set by the runtime for steps that have timers."""
 
     def bind(self, message: Any, key: bytes | None, timestamp_ms: int) -> None:
@@ -96,35 +111,39 @@ class Ctx:
         after: Duration | None = None,
         every: Duration | None = None,
     ) -> None:
-        """Have the function under `@step.on_timer(name)` called for this key, by stream time.
+        """Have the function under `@step.on_timer(name)` called for this key.
 
         It replaces the key's timer of that name, and is committed with the step's state.
 
         Args:
             at: when, as a datetime or in ms since 1970.
-            after: or how long after the current record's time, e.g. "1h".
-            every: repeat until it is cancelled; periods that stream time jumps over are skipped.
+            after: or how long after the current record's time, e.g. "1h"; for a wall-clock timer,
+                how long from now.
+            every: repeat until it is cancelled; periods that time jumps over are skipped.
 
         Raises:
             ValueError: not exactly one of `at` and `after`, or no function handles the timer.
         """
         if (at is None) == (after is None):
             raise ValueError(f'timer "{name}" needs either at= or after=')
-        at_ms = self.timestamp + to_ms(after or 0) if at is None else timestamp_ms_of(at)
+        timers, key = self._timers_and_key(name)
+        now_ms = timers.now_ms(name, self.timestamp)
+        at_ms = now_ms + to_ms(after or 0) if at is None else timestamp_ms_of(at)
         if not 0 <= at_ms <= TIMESTAMP_MAX_MS:
             refuse_timestamp(at_ms)
-        self._set_timer(name, at_ms, to_ms(every or 0))
+        timers.set(key, name, at_ms, to_ms(every or 0))
 
     def cancel_timer(self, name: str) -> None:
         """Cancel this key's timer of that name, if it is set."""
-        self._set_timer(name, None, 0)
+        timers, key = self._timers_and_key(name)
+        timers.set(key, name, None, 0)
 
-    def _set_timer(self, name: str, at_ms: int | None, every_ms: int) -> None:
-        if self.set_timer is None or self._key is None:
+    def _timers_and_key(self, name: str) -> tuple[StepTimers, bytes]:
+        if self.timers is None or self._key is None:
             raise ValueError(
                 f'timer "{name}" needs a step with fl.State, and @STEP.on_timer("{name}")'
             )
-        self.set_timer(self._key, name, at_ms, every_ms)
+        return self.timers, self._key
 
 
 class State(Generic[T]):
@@ -141,3 +160,53 @@ class State(Generic[T]):
     def __init__(self, value: T | None = None) -> None:
         """The app passes a `State` to functions; create one to call such a function in a test."""
         self.value = value
+
+
+class StateMap(MutableMapping[K, V]):
+    """A sorted map that belongs to the current record's key. Do not keep this object.
+
+    Unlike a `dict` in an `fl.State`, each entry is read and stored on its own, so the map may be
+    larger than memory. Values may be changed in place. A call that raises changes nothing.
+    """
+
+    __slots__ = ("_keys", "_maps")
+
+    def __init__(self, maps: StateMaps, key_serde: Serde[K]) -> None:
+        self._maps = maps
+        self._keys: Serde[K] = key_serde
+
+    def scan(self, *, from_key: K | None = None, to_key: K | None = None) -> Iterator[tuple[K, V]]:
+        """The entries in the order of their keys, without `to_key`. You may delete them meanwhile."""
+        begin = b"" if from_key is None else self._keys.encode(from_key)
+        end = None if to_key is None else self._keys.encode(to_key)
+        for key in self._maps.keys(begin, end):
+            yield self._keys.decode(key), self._maps.get(key)
+
+    def __getitem__(self, key: K) -> V:
+        value: V = self._maps.get(self._keys.encode(key))
+        if value is UNSET:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._maps.put(self._keys.encode(key), value)
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._maps.put(self._keys.encode(key), UNSET)
+
+    def __iter__(self) -> Iterator[K]:
+        return map(self._keys.decode, self._maps.keys(b"", None))
+
+    def __len__(self) -> int:
+        """Reads all keys."""
+        return sum(1 for _ in self._maps.keys(b"", None))
+
+    def __bool__(self) -> bool:
+        return any(True for _ in self)
+
+    def clear(self) -> None:
+        """Delete all entries of the current record's key."""
+        for key in self._maps.keys(b"", None):
+            self._maps.put(key, UNSET)

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, T
 
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates import Aggregation
-from flowlog.streams.context import Ctx, State
+from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import STOP, OnError
+from flowlog.streams.operators.state_maps import ENTRY_KEYS
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Serde
@@ -30,6 +31,7 @@ from flowlog.streams.topology.nodes import (
     Node,
     ScheduleNode,
     StatefulNode,
+    StateMapNode,
     StoreNode,
     TableKeyNode,
 )
@@ -109,7 +111,7 @@ class StreamDecorator(Generic[K, V]):
         read = read_function(function, caller_locals(1))
         name = checked_name(self._name or step_name(function), "step")
         parent = self._app._input(self._sources, read.first_type)
-        check_arguments(read, [given_by(parent)], injectable=(Ctx, State))
+        check_arguments(read, [given_by(parent)], injectable=(Ctx, State, StateMap))
         check_returns(read, wants_result=self._to is not None)
         self._check_async(read)
         node = self._step(name, read, parent)
@@ -122,7 +124,7 @@ class StreamDecorator(Generic[K, V]):
     def _step(self, name: str, read: Function, parent: Node) -> MapNode | StatefulNode:
         is_rekeyed = read.key_type is not UNSET
         key_serde = key_serde_for(read.key_type) if is_rekeyed else parent.key_serde
-        if read.state_type is not UNSET:
+        if read.has_state:
             return StatefulNode(
                 name=name,
                 key_serde=key_serde or STR,
@@ -130,7 +132,8 @@ class StreamDecorator(Generic[K, V]):
                 on_error=self._on_error,
                 function=read,
                 state_key_serde=parent.key_serde or STR,
-                state_serde=serde_for(read.state_type),
+                state_serde=BYTES if read.state_type is UNSET else serde_for(read.state_type),
+                maps={one: _state_map(name, read, one, parent) for one in read.map_types},
             )
         return MapNode(
             name=name,
@@ -151,7 +154,7 @@ class StreamDecorator(Generic[K, V]):
                 f"{read.name} is not an async def: its calls run one after the other",
                 hint=f"async def {read.name}, or leave out concurrency= and ordered=",
             )
-        if is_async and read.state_type is not UNSET:
+        if is_async and read.has_state:
             raise ConfigError(
                 f"{read.name} is an async def and has no state",
                 hint="keep the state in a plain function before or after it",
@@ -162,6 +165,22 @@ class StreamDecorator(Generic[K, V]):
                 code="TYPE_UNKNOWN",
                 hint="fl.State[Account], with the class of the state",
             )
+
+
+def _state_map(step: str, read: Function, parameter: str, parent: Node) -> StateMapNode:
+    key_type, value_type = read.map_types[parameter] or (Any, Any)
+    if key_type not in ENTRY_KEYS or value_type is Any:
+        raise TopologyError(
+            f"{read.name}: {parameter} needs keys of type str, int or bytes, and a type of values",
+            code="TYPE_UNKNOWN",
+            hint=f"{parameter}: fl.StateMap[str, Item]",
+        )
+    return StateMapNode(
+        name=checked_name(f"{step}-{parameter.strip('_').replace('_', '-')}", "store"),
+        state_key_serde=parent.key_serde or STR,
+        state_serde=serde_for(value_type),
+        entry_key_serde=ENTRY_KEYS[key_type],
+    )
 
 
 def result_serde(read: Function) -> Serde[Any] | None:

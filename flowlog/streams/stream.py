@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State
+from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
@@ -243,10 +243,15 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
         result: T = self.__wrapped__(*args, **kwargs)
         return result
 
-    def on_timer(self, name: str) -> Callable[[F], F]:
+    def on_timer(self, name: str, *, wall_clock: bool = False) -> Callable[[F], F]:
         """Decorate the function that `ctx.timer(name, ...)` of this step calls.
 
-        It may ask for `fl.Ctx` and the step's `fl.State`. Its results go where the step's go.
+        It may ask for `fl.Ctx`, the step's `fl.State`, and its `fl.StateMap`s by their names. Its
+        results go where the step's go.
+
+        Args:
+            wall_clock: the timer uses the worker's clock instead of stream time, and so fires
+                without new records. It waits while the task works through a backlog.
 
         Raises:
             ConfigError: the step has no state, or the function cannot be called.
@@ -256,7 +261,8 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
             raise ConfigError("a timer needs a name", hint=f'@{self.__name__}.on_timer("due")')
 
         def add(function: F) -> F:
-            add_timer(self._node, name, read_function(function, caller_locals(1)))
+            handler = read_function(function, caller_locals(1))
+            add_timer(self._node, name, handler, wall_clock=wall_clock)
             self._app._changed()
             return function
 
@@ -341,7 +347,7 @@ def default_name(function: Callable[..., Any], parent: Node, what: str) -> str:
     return f"{parent.name}-{what}" if name == "<lambda>" else step_name(function)
 
 
-def add_timer(step: Node, name: str, handler: Function) -> None:
+def add_timer(step: Node, name: str, handler: Function, *, wall_clock: bool) -> None:
     """See `StreamFunction.on_timer`."""
     if not isinstance(step, StatefulNode):
         raise ConfigError(
@@ -350,17 +356,12 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
         )
     if handler.form is Form.COROUTINE:
         raise ConfigError(f"{handler.name} handles a timer and cannot be async", hint="use def")
-    if checked_name(name, "timer") in step.timers:
+    if checked_name(name, "timer") in step.timers | step.wall_timers:
         raise ConfigError(f'{step.name} has two functions for timer "{name}"', hint="rename one")
-    check_arguments(handler, [], injectable=(Ctx, State))
+    check_arguments(handler, [], injectable=(Ctx, State, StateMap))
     check_returns(handler, wants_result=False)
     own = step.function
-    if handler.state_type not in (UNSET, own.state_type):
-        raise TopologyError(
-            f"{handler.name} gets the state of {own.name}, which is of another type",
-            code="TYPE_MISMATCH",
-            hint=f"fl.State[{shown(own.state_type)}]",
-        )
+    _check_same_state(handler, own)
     has_results = handler.result_type not in (UNSET, type(None))
     has_same_types = fits(handler.result_type, own.result_type) and handler.key_type == own.key_type
     if has_results and not has_same_types:
@@ -370,8 +371,30 @@ def add_timer(step: Node, name: str, handler: Function) -> None:
             code="TYPE_MISMATCH",
             hint=f"annotate both alike, as -> {shown(handler.result_type)} | None, or use ctx.send",
         )
-    step.timers[name] = handler
-    step.schedule = step.schedule or ScheduleNode(name=f"{step.name}-timers")
+    if wall_clock:
+        step.wall_timers[name] = handler
+        step.wall_schedule = step.wall_schedule or ScheduleNode(name=f"{step.name}-wall-timers")
+    else:
+        step.timers[name] = handler
+        step.schedule = step.schedule or ScheduleNode(name=f"{step.name}-timers")
+
+
+def _check_same_state(handler: Function, own: Function) -> None:
+    if handler.state_type not in (UNSET, own.state_type):
+        raise TopologyError(
+            f"{handler.name} gets the state of {own.name}, which is of another type",
+            code="TYPE_MISMATCH",
+            hint=f"add the same fl.State to {own.name}"
+            if own.state_type is UNSET
+            else f"fl.State[{shown(own.state_type)}]",
+        )
+    for name, types in handler.map_types.items():
+        if own.map_types.get(name) != types:
+            raise TopologyError(
+                f"{handler.name} asks for the map {name}, but {own.name} has none of that name and type",
+                code="TYPE_MISMATCH",
+                hint="give the parameter the same name and annotation in both functions",
+            )
 
 
 def add_merge(parents: Sequence[Node], name: str | None = None) -> MergeNode:

@@ -218,7 +218,7 @@ class TopologyTestDriver:
         return self._sandbox.now_ms()
 
     def advance(self, duration: Duration) -> None:
-        """Advance the wall clock, firing any idle timeouts that are due."""
+        """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due."""
         self._sandbox.advance(to_ms(duration))
         self._work()
 

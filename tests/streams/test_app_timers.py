@@ -173,3 +173,91 @@ def test_a_record_that_is_older_than_a_fired_timer_is_reported(
             assert not caplog.text
             t.send(beats, 1, key="a", timestamp=timestamp)
     assert "after a later timer" in caplog.text
+
+
+def watching(*, is_rekeyed: bool) -> fl.App:
+    """Counts, by minute, the keys that were silent for 5 ms of the wall clock."""
+    app = fl.App("app")
+    pings = app.topic("pings", value=str)
+
+    @app.stream(pings.by(str.lower, name="by-name") if is_rekeyed else pings, to="out")
+    def watch(_: str, ctx: fl.Ctx, count: fl.State[int]) -> int | None:
+        count.value = (count.value or 0) + 1
+        ctx.timer("silent", after=5)
+        return None
+
+    @watch.on_timer("silent", wall_clock=True)
+    def silent(count: fl.State[int]) -> int | None:
+        return count.value
+
+    watch.count(name="alarms", window=fl.tumbling("1m")).to("alarms")
+    return app
+
+
+@given(
+    st.booleans(),
+    st.lists(
+        st.tuples(
+            st.sampled_from("abc"),
+            st.integers(0, 6),
+            st.sampled_from([None, "now", "flushed", "committed"]),
+        ),
+        max_size=8,
+    ),
+)
+def test_wall_clock_timers_fire_once_and_leave_event_time_alone(
+    is_rekeyed: bool, steps: list[Any]
+) -> None:
+    due: dict[str, int] = {}
+    wanted = []
+    with watching(is_rekeyed=is_rekeyed).test(partitions=2) as t:
+        for number, (key, wait_ms, crash) in enumerate(steps):
+            t.send("pings", key, key=key, timestamp=number)
+            due[key] = t.now_ms + 5
+            t.advance(wait_ms)
+            for name in [name for name, at_ms in due.items() if at_ms <= t.now_ms]:
+                wanted.append((name, [step[0] for step in steps[: number + 1]].count(name)))
+                del due[name]
+            if crash:
+                t.crash(at=crash)
+                t.restart(wipe_state=True)
+        assert sorted((one.key, one.value) for one in t.read("out")) == sorted(wanted)
+        assert [one.key.start for one in t.read("alarms")][:1] == [0][: len(wanted)]
+
+
+@pytest.mark.parametrize("is_rekeyed", [False, True])
+def test_a_backlog_is_read_before_wall_clock_timers_fire(is_rekeyed: bool) -> None:
+    with watching(is_rekeyed=is_rekeyed).test(partitions=2) as t:
+        for key in "ab":
+            t.send("pings", key, key=key)
+        t.crash()
+        t.advance("1h")
+        t.send("pings", "a", key="a")
+        t.restart()
+        assert [record.key for record in t.read("out")] == ["b"]
+
+
+def test_a_step_may_have_timers_of_both_clocks() -> None:
+    app = fl.App("app")
+
+    @app.stream("ticks", to="out")
+    def start(_: int, ctx: fl.Ctx, _state: fl.State[int]) -> str | None:
+        if ctx.timestamp == 0:
+            ctx.timer("wall", after=10, every=10)
+            ctx.timer("stream", after=10)
+        return None
+
+    start.on_timer("wall", wall_clock=True)(lambda: "wall")
+
+    @start.on_timer("stream")
+    def stream(ctx: fl.Ctx) -> str:
+        ctx.cancel_timer("wall")
+        return "stream"
+
+    with app.test() as t:
+        t.send("ticks", 1, key="k", timestamp=0)
+        for wait_ms in 9, 1, 35:
+            t.advance(wait_ms)
+        t.send("ticks", 1, key="k", timestamp=10)
+        t.advance(100)
+        assert [record.value for record in t.read("out")] == ["wall", "wall", "stream"]

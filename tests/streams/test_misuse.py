@@ -67,6 +67,21 @@ def result_of_another_type(w: World) -> None:
         return f"hello {name}"
 
 
+@mistake("seen needs keys of type str, int or bytes", "fl.StateMap[str, Item]")
+def map_without_types(w: World) -> None:
+    @w.app.stream(w.names)
+    def note(name: str, seen: fl.StateMap) -> None: ...  # type: ignore[type-arg]
+
+
+@mistake("asks for the map others, but note has none", "same name")
+def timer_with_another_map(w: World) -> None:
+    @w.app.stream(w.names)
+    def note(name: str, seen: fl.StateMap[str, int]) -> None: ...
+
+    @note.on_timer("due")
+    def due(others: fl.StateMap[str, int]) -> None: ...
+
+
 @mistake("more than one dataclass", "tag=True")
 def union_of_dataclasses(w: World) -> None:
     w.app.topic("events", value=Click | User)

@@ -152,12 +152,22 @@ class Sandbox:
                 return
             for task in self._tasks.values():
                 task.note_idle()
+            if not self._is_dirty and self._fire_wall_timers():
+                continue
             if not self._is_dirty:
                 for task in 2 * list(self._tasks.values()):  # Time follows at the second call.
                     task.settle_time()
             if not self._is_dirty:
                 return
             self.commit()
+
+    def _fire_wall_timers(self) -> bool:
+        """Return whether any was due."""
+        for task in self._tasks.values():
+            task.note_wall_time(self._now_ms)
+            if task.process():
+                task.outputs.drain(self)
+        return self._is_dirty
 
     @property
     def _is_dirty(self) -> bool:
@@ -298,7 +308,7 @@ class Sandbox:
             partition_counts={name: len(logs) for name, logs in self._logs.items()},
             runner=self._runner,
             global_rows=self.global_rows,
-            now_ms=self._now_ms,
+            wall_clock=self.now_ms,
             placement_check=self._placement_check,
         )
         self._idleness.note_input(task_id, self._now_ms)

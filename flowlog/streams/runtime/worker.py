@@ -56,7 +56,8 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalReader, Global
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
-from flowlog.streams.runtime.tasks.backlogs import Recency, detect_backlogs
+from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
+from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES
 from flowlog.streams.runtime.tasks.outputs import Sender
@@ -105,7 +106,6 @@ IDLE_CHECK_S: Final = 0.2
 SETTLE_S: Final = 0.05  # messages written together to several topics arrive within this time
 IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
-REBALANCE_PAUSE_S: Final = 1.5  # librdkafka may take a second to resume the partitions that stay
 WORK_S: Final = 0.5  # processing time between polls
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
@@ -168,16 +168,13 @@ class Worker:
         self._counts: dict[str, int] = {}
         self._address = ""
         self._last_step_s = time.monotonic()
-        self._last_commit_s = self._last_tick_s = self._fetches_again_s = -inf
-        self._last_poll_s = self._last_full_poll_s = self._last_step_s
-        """The last poll outside a rebalance's pause, and the last such poll without a backlog."""
+        self._last_commit_s = self._last_tick_s = -inf
         self._next_idle_check_s = 0.0
         self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
         self._has_new_tasks = False
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
-        self._recency: dict[TaskId, Recency] = {}
         self._queries_failing_since_s: float | None = None
         """When the steps' table queries started failing."""
         self._restoring_parts: dict[TaskId, list[TopicPart]] = {}
@@ -188,6 +185,7 @@ class Worker:
         messages are dropped and read again."""
         self.global_rows = GlobalRows(self._topology.global_tables)
         self._idleness = Idleness(self._topology)
+        self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
         self._guard = VersionGuard(self._cluster, self._topology)
         self._protocol: GroupProtocol
@@ -336,10 +334,7 @@ class Worker:
         limit = self._poll_records if waiting < BATCH_RECORDS else 1
         polled = self._reader.poll(0.0 if waiting else self._poll_wait_s(), limit=limit)
         is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
-        if (now_s := time.monotonic()) >= self._fetches_again_s:
-            self._last_poll_s = now_s
-            if not is_behind:
-                self._last_full_poll_s = now_s
+        self._freshness.note_poll(time.monotonic(), is_behind=is_behind)
         self._restorer.has_busy_tasks = is_behind
         try:
             if self._restart_reason is not None:
@@ -473,43 +468,38 @@ class Worker:
         is_restoring = bool(self._tasks.restoring_jobs())
         for task in self._tasks.running.values():
             task.note_held(now_s, is_restoring=is_restoring)
-            if task.marks.sent:
-                task.marks.is_recent = self._is_recent(task, now_s)
+            if task.marks.sent or task.has_wall_timers:
+                task.marks.is_recent = self._freshness.is_recent(task, now_s)
+            if task.has_wall_timers and self._may_fire_timers(task, now_s):
+                unseen_s = now_s - self._freshness.polled_s(task)
+                task.note_wall_time(self.now_ms() - round(unseen_s * 1000))
         idle = [
             task
             for task in self._tasks.running.values()
             if task.inputs.is_idle and self._guard.may_idle(task)
         ]
         for task in idle:
-            if now_s - self._reader.last_error_s < IDLE_AFTER_MS / 1000:
-                self._idleness.note_input(task.id, now_s * 1000)  # There may be more on the broker.
-            elif self._idleness.idle_ms(task.id, self._polled_s(task) * 1000) >= IDLE_AFTER_MS:
+            polled_ms = self._freshness.polled_s(task) * 1000
+            if self._misses_broker(now_s):
+                self._idleness.note_input(task.id, now_s * 1000)
+            elif self._idleness.idle_ms(task.id, polled_ms) >= IDLE_AFTER_MS:
                 task.note_idle()
             elif not self._guard.drain_request:
                 task.heartbeat()
-            for _, tables in self._idleness.idle_tables([task], self._polled_s(task) * 1000):
+            for _, tables in self._idleness.idle_tables([task], polled_ms):
                 task.close_idle_windows(tables)
                 task.outputs.drain(self._outlet)
         if self._guard.drain_request:
             for task in self._tasks.running.values():
                 task.finish(self._guard.drain_request)
 
-    def _polled_s(self, task: Task) -> float:
-        """When the task last got all its input. More may wait behind a slow step or a backlog."""
-        if self._last_full_poll_s < self._last_poll_s and task.inputs.is_idle:
-            ends = self._reader.seen_ends([(topic, task.partition) for topic in task.topics])
-            if not all(task.has_seen_end(topic, end) for (topic, _), end in ends.items()):
-                return self._last_full_poll_s
-        return self._last_poll_s
+    def _misses_broker(self, now_s: float) -> bool:
+        """Whether a broker was unreachable just now, so that it may have more input."""
+        return now_s - self._reader.last_error_s < IDLE_AFTER_MS / 1000
 
-    def _is_recent(self, task: Task, now_s: float) -> bool:
-        topics = task.inputs.unfinished()
-        ends = self._reader.seen_ends([(topic, task.partition) for topic in topics])
-        recency = self._recency.setdefault(task.id, Recency())
-        if len(ends) < len(topics):
-            return False  # nothing was fetched yet
-        named = {topic: end for (topic, _), end in ends.items()}
-        return recency.poll(task.next_offsets, named, now_s)
+    def _may_fire_timers(self, task: Task, now_s: float) -> bool:
+        is_held = self._guard.drain_request or not self._guard.may_idle(task)
+        return not is_held and not self._misses_broker(now_s)
 
     # Commits
 
@@ -548,7 +538,7 @@ class Worker:
             return True
         for task in tasks:
             self._has_more_work |= task.marks.is_waking
-            task.marks.since_poll_s = started_s - self._polled_s(task)
+            task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
             task.flush()
             task.outputs.drain(self._outlet)
         offsets = [
@@ -688,7 +678,7 @@ class Worker:
         """Start the tasks; return the partitions that have to wait for their restore."""
         self._note_rebalance()
         self._tasks.assign(partitions)
-        self._recency.clear()
+        self._freshness.note_new_tasks()
         waiting = []
         for assigned in partitions:
             task_id = self._tasks.task_id_of(assigned.topic, assigned.partition)
@@ -732,9 +722,8 @@ class Worker:
             self._tasks.suspend()
 
     def _note_rebalance(self) -> None:
-        """The client pauses all partitions, so the running tasks only seem to have no input."""
         if self._tasks.running:
-            self._fetches_again_s = time.monotonic() + REBALANCE_PAUSE_S
+            self._freshness.note_rebalance(time.monotonic())
 
     def _on_lost(self) -> None:
         log.warning("%s: lost its partitions", self._topology.app)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State
+from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.typed_json import type_name
@@ -24,7 +24,7 @@ from .nodes import Node, TableKeyNode
 Given = tuple[str, Any]
 """Where a value comes from, and its type (UNSET: not known)."""
 
-_ANNOTATIONS: Final = {Ctx: "fl.Ctx", State: "fl.State[T]"}
+_ANNOTATIONS: Final = {Ctx: "fl.Ctx", State: "fl.State[T]", StateMap: "fl.StateMap[K, V]"}
 _POSITIONAL: Final = (
     inspect.Parameter.POSITIONAL_ONLY,
     inspect.Parameter.POSITIONAL_OR_KEYWORD,
@@ -123,14 +123,14 @@ def _check_others(
         if not parameter.is_injected and not parameter.is_required:
             may_follow = False
             continue
-        kind = typing.get_origin(parameter.type) or parameter.type
+        kind = parameter.origin
         if kind not in injectable:
             suggestions = [f"{parameter.name}: {_ANNOTATIONS[known]}" for known in injectable]
             raise ConfigError(
                 f"{function.name}: nothing can fill its parameter {parameter.name}",
                 hint=" or ".join([*suggestions, "give it a default"]),
             )
-        if kind in seen:
+        if kind in seen and kind is not StateMap:
             raise ConfigError(
                 f"{function.name} asks for {_ANNOTATIONS[kind]} twice",
                 hint="combine both in one class",

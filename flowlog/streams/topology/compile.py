@@ -42,11 +42,11 @@ from .nodes import (
     Node,
     SinkNode,
     SourceNode,
-    StatefulNode,
     StoreNode,
     StreamJoinNode,
     TableKeyNode,
     TableSourceNode,
+    UserStateNode,
     source_topics,
     tables_read,
 )
@@ -78,10 +78,10 @@ def compile_topology(
         TopologyError: two steps or stores of one name, a type that is not known.
     """
     nodes = in_order(roots)
-    _check_names(list(_with_schedules(nodes)))
+    _check_names(list(_with_side_stores(nodes)))
     _check_rows(nodes)
     _check_merges(nodes)
-    _check_state_fields(nodes)
+    _check_state_fields(list(_with_side_stores(nodes)))
     _check_own_topics(nodes)
     repartitions = {node: _repartition(app, node) for node in find_repartitions(nodes)}
     readers = {_reader(topic, node): node for node, topic in repartitions.items()}
@@ -221,7 +221,7 @@ def _check_merges(nodes: Sequence[Node]) -> None:
 def _check_state_fields(nodes: Sequence[Node]) -> None:
     """Check for a forgotten annotation: a dataclass then has an attribute that is never stored."""
     for node in nodes:
-        if isinstance(node, FoldNode | StatefulNode) and is_dataclass(node.state_serde.type):
+        if isinstance(node, UserStateNode) and is_dataclass(node.state_serde.type):
             annotated = node.state_serde.type.__dataclass_fields__
             for name, value in vars(node.state_serde.type).items():
                 is_data = isinstance(value, int | float | str | list | dict | set | None)
@@ -368,19 +368,19 @@ def _sub_topology(
         sources,
         stages=tuple(
             _stage(node, repartitions, has_marks=has_marks)
-            for node in _with_schedules(nodes)
+            for node in _with_side_stores(nodes)
             if gathers(node)
         ),
         writes=tuple(_written(node, repartitions) for node in repartitions if node in nodes),
     )
 
 
-def _with_schedules(nodes: Iterable[Node]) -> Iterator[Node]:
-    """The steps, each followed by its second store if it has one."""
+def _with_side_stores(nodes: Iterable[Node]) -> Iterator[Node]:
+    """The steps, each followed by its other stores."""
     for node in nodes:
         yield node
-        if isinstance(node, StoreNode) and node.schedule is not None:
-            yield node.schedule
+        if isinstance(node, StoreNode):
+            yield from node.side_stores
 
 
 def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:

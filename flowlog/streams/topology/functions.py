@@ -21,11 +21,12 @@ from enum import Enum
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State
+from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import without_none
 
 _ITERABLES: Final = (Iterator, Iterable, Generator)
+_INJECTED: Final = (Ctx, State, StateMap)
 
 
 class Form(Enum):
@@ -47,8 +48,13 @@ class Parameter:
 
     @property
     def is_injected(self) -> bool:
-        """Whether its annotation says what it gets: `fl.Ctx` or `fl.State[T]`."""
-        return self.type is Ctx or _is_state(self.type)
+        """Whether its annotation says what it gets: `fl.Ctx`, `fl.State` or `fl.StateMap`."""
+        return self.origin in _INJECTED
+
+    @property
+    def origin(self) -> Any:
+        """Its type without type arguments."""
+        return _origin(self.type)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,9 +99,20 @@ class Function:
     def state_type(self) -> Any:
         """T of its parameter `fl.State[T]`; UNSET if it has none."""
         for parameter_type in self.parameter_types:
-            if _is_state(parameter_type):
+            if _origin(parameter_type) is State:
                 return (*typing.get_args(parameter_type), Any)[0]
         return UNSET
+
+    @property
+    def map_types(self) -> dict[str, tuple[Any, ...]]:
+        """K and V of its parameters `fl.StateMap[K, V]`, by name."""
+        maps = (one for one in self.parameters or () if one.origin is StateMap)
+        return {one.name: typing.get_args(one.type) for one in maps}
+
+    @property
+    def has_state(self) -> bool:
+        """Whether it asks for an `fl.State` or an `fl.StateMap`."""
+        return self.state_type is not UNSET or bool(self.map_types)
 
 
 def read_function(
@@ -170,7 +187,7 @@ def _parameters_of(
 def _injected_type(annotation: Any) -> Any:
     """`fl.Ctx | None` is a context too, for functions that are also called without one."""
     alone = without_none(annotation)
-    return alone if alone is Ctx or _is_state(alone) else annotation
+    return alone if _origin(alone) in _INJECTED else annotation
 
 
 def _returns_nothing(function: Callable[..., Any]) -> bool:
@@ -189,8 +206,8 @@ def _returns_nothing(function: Callable[..., Any]) -> bool:
     return bool(ends) and all(ends)
 
 
-def _is_state(annotation: Any) -> bool:
-    return annotation is State or typing.get_origin(annotation) is State
+def _origin(annotation: Any) -> Any:
+    return typing.get_origin(annotation) or annotation
 
 
 def _form_of(function: Callable[..., Any], result: Any) -> Form:

@@ -9,6 +9,7 @@ from typing import Any, Literal
 from flowlog.streams.aggregates import ReadyAggregation
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.foreign_key_join import result_key, result_of
+from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
@@ -128,6 +129,11 @@ class StoreNode(Node):
         return True
 
     @property
+    def side_stores(self) -> list[SideStoreNode]:
+        """The step's other stores."""
+        return [] if self.schedule is None else [self.schedule]
+
+    @property
     def result_serde(self) -> Serde[Any]:
         """The serde of the values that readers see, which may be derived from the state."""
         return self.state_serde
@@ -147,8 +153,8 @@ class StoreNode(Node):
 
 
 @dataclass(eq=False, kw_only=True)
-class ScheduleNode(StoreNode):
-    """The second store of another step; it is no part of the graph."""
+class SideStoreNode(StoreNode):
+    """One more store of another step; it is no part of the graph."""
 
     key_serde: Serde[Any] | None = None
     value_serde: Serde[Any] | None = None
@@ -158,6 +164,18 @@ class ScheduleNode(StoreNode):
     @property
     def is_table(self) -> bool:
         return False
+
+
+@dataclass(eq=False, kw_only=True)
+class ScheduleNode(SideStoreNode):
+    """Keeps timers, or updates that are held back."""
+
+
+@dataclass(eq=False, kw_only=True)
+class StateMapNode(SideStoreNode):
+    """Keeps an `fl.StateMap`; `state_serde` is that of its values."""
+
+    entry_key_serde: Serde[Any]
 
 
 @dataclass(eq=False, kw_only=True)
@@ -224,11 +242,24 @@ class FoldNode(StoreNode):
 class StatefulNode(StoreNode):
     """Calls a function per record, which may read and change the state of the record's key.
 
-    timers: by name, the functions that its timers call.
+    timers, wall_timers: by name, the functions that its timers call.
+    wall_schedule: the store of its wall-clock timers.
+    maps: the stores of its `fl.StateMap` parameters, by their names.
     """
 
     function: Function
     timers: dict[str, Function] = field(default_factory=dict)
+    wall_timers: dict[str, Function] = field(default_factory=dict)
+    wall_schedule: ScheduleNode | None = None
+    maps: dict[str, StateMapNode] = field(default_factory=dict)
+
+    @property
+    def is_table(self) -> bool:
+        return self.function.state_type is not UNSET
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [*filter(None, (self.schedule, self.wall_schedule)), *self.maps.values()]
 
 
 @dataclass(eq=False, kw_only=True)
@@ -329,6 +360,9 @@ class TableJoinNode(StoreNode):
 
 FunctionNode = MapNode | StatefulNode | StreamJoinNode
 """Steps that emit what the user's function returns."""
+
+UserStateNode = FoldNode | StatefulNode | StateMapNode
+"""Stores whose values are of a type that the user chose, and may change."""
 
 
 def connect_join(join: StreamJoinNode | TableJoinNode, *inputs: Node) -> None:

@@ -24,6 +24,7 @@ from .nodes import (
     SinkNode,
     SourceNode,
     StatefulNode,
+    StateMapNode,
     StoreNode,
     StreamJoinNode,
     SubscribeNode,
@@ -69,6 +70,8 @@ def _facts(stage: Stage) -> Iterator[str]:
             for side, parent in zip(("left", "right"), node.parents, strict=True):
                 yield from (f"{topic} on the {side}" for topic in source_topics(parent))
                 yield from (f"{keys} on the {side}" for keys in _key_origins(parent))
+        case StateMapNode():
+            yield f"fl.StateMap keys of type {node.entry_key_serde.name}"
         case TableJoinNode(tables=(left, right)):
             yield f'{left.name} and {right.name}, how="{node.how}"'
         case SubscriptionsNode(parents=parents):

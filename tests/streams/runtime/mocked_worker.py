@@ -15,6 +15,7 @@ from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.tasks import task_set
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
 from flowlog.streams.state.memory import MemoryStore
 
@@ -62,9 +63,9 @@ class MockedWorker:
             getattr(mocks, name).return_value = getattr(mocks, instance)
         for name in (*CLASSES, *FUNCTIONS):
             patch.setattr(module, name, getattr(mocks, name))
-        patch.setattr(
-            module, "time", SimpleNamespace(monotonic=lambda: self.now_s, time_ns=lambda: 10**15)
-        )
+        time = SimpleNamespace(monotonic=lambda: self.now_s, time_ns=lambda: int(self.now_s * 1e9))
+        patch.setattr(module, "time", time)
+        patch.setattr(task_set, "time", time)
         topics = app.topology().source_topics()
         mocks.prepare_topics.return_value = dict.fromkeys(topics, 2)
         mocks.check_start.return_value.sorted_topics = frozenset()

@@ -124,15 +124,15 @@ def test_a_slow_step_commits_and_polls_between_batches(start: Start) -> None:
         return number
 
     run = start(app, FIRST, commit_interval_ms=10**9)
-    run.step({FIRST: BATCH_RECORDS + 100})
-    assert (len(run.sent), run.committed[FIRST].offset) == (100, 0)
-    for done, limit in (100, 1), (101, BATCH_RECORDS):
+    run.step({FIRST: BATCH_RECORDS + 1})
+    assert (len(run.sent), run.committed[FIRST].offset) == (1, 0)
+    for done, limit in (1, 1), (2, BATCH_RECORDS):
         run.step()
         assert (len(run.sent), run.committed[FIRST].offset) == (done + 1, done)
         assert run.mocks.reader.poll.call_args == call(0.0, limit=limit)
     run.stop.set()
     run.step()
-    assert len(run.sent) == 102
+    assert len(run.sent) == 3
 
 
 @pytest.mark.parametrize("other", ["", "foreign", encode_position(TaskPosition(commit_number=1))])
@@ -329,6 +329,36 @@ def test_windows_close_when_their_task_has_been_idle(start: Start) -> None:
     assert run.sent == [("out", ANY)]
 
 
+@pytest.mark.parametrize("obstacle", ["", "backlog", "broker", "rebalance"])
+def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(
+    start: Start, obstacle: str
+) -> None:
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def watch(_: int, ctx: fl.Ctx, _state: fl.State[int]) -> str | None:
+        ctx.timer("silent", after="1s")
+        return None
+
+    watch.on_timer("silent", wall_clock=True)(lambda: "silent")
+    run = start(app, FIRST)
+    run.step({FIRST: 1})
+    run.step(after_s=0.9)
+    [task] = run.worker.running().values()
+    if obstacle == "backlog":
+        task.inputs.note_more(FIRST[0])
+    elif obstacle == "broker":
+        run.mocks.reader.last_error_s = run.now_s
+    elif obstacle == "rebalance":
+        run.assign(SECOND)
+    for _ in range(2):
+        run.step(after_s=0.3)
+    assert run.sent == ([] if obstacle else [("out", b"silent")])
+    for _ in range(2):
+        run.step({FIRST: 0}, after_s=1)
+    assert run.sent == [("out", b"silent")]
+
+
 @pytest.mark.parametrize(("end", "is_recent"), [(None, False), (0, True), (9, False)])
 def test_a_writer_is_recent_if_it_reaches_the_last_known_end(
     start: Start, end: int | None, is_recent: bool
@@ -430,7 +460,7 @@ def test_what_a_worker_reports_about_standbys(start: Start) -> None:
         0,
         None,
     )
-    assert (worker.now_ms(), worker.known_owner_of(TaskId(0, 0))) == (10**9, ANY)
+    assert (worker.now_ms(), worker.known_owner_of(TaskId(0, 0))) == (10**6, ANY)
     run = start(counting(), standbys=True)
     run.mocks.standbys.offsets.return_value = {FIRST: 33, SECOND: 45}
     assert (run.worker.standby_count(), run.worker.standby_lag()) == (2, 7)

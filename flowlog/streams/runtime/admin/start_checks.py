@@ -27,6 +27,7 @@ from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import (
     FoldNode,
+    StateMapNode,
     StoreNode,
     StreamJoinNode,
     TableSourceNode,
@@ -199,10 +200,12 @@ def _renamed(
     ]
     if not new or not left:
         return None
+    is_map = any(isinstance(n, StateMapNode) and n.name == new[0] for _, n in topology.stores())
+    keep = "the old name of the step and its parameter" if is_map else f'name="{left[0]}"'
     return StateError(
         f"table {new[0]} is new and the state of table {left[0]} would be left behind",
         code="STORE_RENAMED",
-        hint=f'name="{left[0]}" keeps it; to discard it, delete its changelog',
+        hint=f"{keep} keeps it; to discard it, delete its changelog",
         try_command=f"flowlog topics delete {changelog_topic(topology.app, left[0])}",
     )
 

@@ -10,14 +10,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from math import inf
 from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, last_stable_offsets
-from flowlog.streams.topology.stream_time import RECENT_S
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .task import Task
@@ -25,23 +23,6 @@ from .task import Task
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 HasMore = Callable[[str, int], bool]
-
-
-class Recency:
-    """Tracks whether a task keeps up with topics that are written continuously.
-
-    Such a task never reaches the end of its topics, but it does reach their recent end offsets.
-    """
-
-    def __init__(self) -> None:
-        self._ends: Mapping[str, int] = {}
-        self._sampled_s = self._reached_s = -inf
-
-    def poll(self, read_to: Mapping[str, int], ends: Mapping[str, int], now_s: float) -> bool:
-        """Called periodically; `ends`: the end offsets of topics not yet fully read."""
-        if all(read_to.get(topic, 0) >= self._ends.get(topic, 0) for topic in ends):
-            self._reached_s, self._sampled_s, self._ends = self._sampled_s, now_s, ends
-        return now_s - self._reached_s < RECENT_S
 
 
 def detect_backlogs(

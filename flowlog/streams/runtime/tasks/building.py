@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -10,25 +10,27 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flowlog.logs import RARELY
-from flowlog.streams.context import Ctx, State
+from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.errors import StateError
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.as_of_join import AsOfJoin
 from flowlog.streams.operators.expiring_table import ExpiringTable
-from flowlog.streams.operators.fold import Fold, Result, count
+from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.foreign_key_join import ForeignKeyResults, Subscriptions
 from flowlog.streams.operators.hopping_table import HoppingTable
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.session_table import SessionTable
 from flowlog.streams.operators.sliding_table import SlidingTable
 from flowlog.streams.operators.source_table import SourceTable
+from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.operators.stateful_step import StatefulStep
 from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.operators.table_join import TableJoin
-from flowlog.streams.operators.timers import Timers
+from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTimers
 from flowlog.streams.operators.window_table import WindowTable
 from flowlog.streams.operators.windowed import CACHE_ENTRIES
 from flowlog.streams.records import Tombstone
@@ -44,14 +46,16 @@ from flowlog.streams.topology.nodes import (
     ForeignKeyJoinNode,
     HistoryNode,
     MapNode,
-    ScheduleNode,
+    SideStoreNode,
     StatefulNode,
+    StateMapNode,
     StoreNode,
     StreamJoinNode,
     SubscribeNode,
     SubscriptionsNode,
     TableJoinNode,
     TableKeyNode,
+    UserStateNode,
 )
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.topology.topology import Stage
@@ -72,7 +76,6 @@ from .stages import (
     SubscriptionsStage,
     TableStage,
     TaskStage,
-    TimerStage,
     WindowStage,
     delayed_ms,
 )
@@ -125,8 +128,8 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
             return _stateful(task, node, then, now_ms)
         case StreamJoinNode():
             return _stream_join(task, node, then, now_ms)
-        case ScheduleNode():
-            return StoreStage(task.schedules[node], then)
+        case SideStoreNode():
+            return StoreStage(task.side_stores[node], then)
         case TableJoinNode():
             return _table_join(task, node, then)
         case SubscriptionsNode():
@@ -149,49 +152,86 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
     return TableStage(source, then)
 
 
+def build_side_store(app: str, node: SideStoreNode, store: Store) -> Schedule | StateMaps:
+    """Build one more store of a step, before the step's own stage."""
+    if isinstance(node, StateMapNode):
+        return StateMaps(store, stored_state_serde(app, node))
+    return Schedule(store)
+
+
 def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
-    function = node.function
     context, state = Ctx(node.state_key_serde, task.send), State[Any]()
-    call, timers = _with_injected(node, function, context, state), None
+    maps = {name: task.side_stores[one] for name, one in node.maps.items()}
+    inject = partial(_with_injected, node, context=context, state=state, maps=maps)
+    call, timers, wall_timers = inject(node.function), None, None
     if node.schedule is not None:
-        schedule = task.schedules[node.schedule]
-        timers = Timers(schedule, node.timers, stream_time_ms=now_ms)
+        timers = StreamTimers(task.side_stores[node.schedule], node.timers, stream_time_ms=now_ms)
         timers.on_late = LateWarning(node.name, task.partition, AFTER_TIMER)
-        context.set_timer = timers.set
-        handlers = {
-            name: _with_injected(node, one, context, state) for name, one in node.timers.items()
-        }
-        call = timers.dispatcher(call, handlers)
+    if node.wall_schedule is not None:
+        schedule = task.side_stores[node.wall_schedule]
+        wall_timers = WallClockTimers(schedule, node.wall_timers, task.wall_clock)
+    if handlers := node.timers | node.wall_timers:
+        context.timers = all_timers = Timers(filter(None, (timers, wall_timers)))
+        call = all_timers.dispatcher(call, {name: inject(one) for name, one in handlers.items()})
+    bind = context.bind if node.function.takes_context or handlers else None
     step = StatefulStep(
         node.name,
         task.stores[node.name],
         stored_state_serde(task.app, node),
         call,
         state,
-        bind=context.bind if function.takes_context or timers else None,
+        bind=_bind_with_maps(context, maps) if maps else bind,
         needs_guard=_needs_guard(task, node),
         on_failure=_on_failure(task, node),
         cache_entries=task.cache_entries,
     )
-    return StatefulStage(step, then) if timers is None else TimerStage(step, then, timers)
+    return StatefulStage(step, then, timers, wall_timers)
+
+
+def _bind_with_maps(context: Ctx, maps: Mapping[str, StateMaps]) -> Bind:
+    def bind(message: Any, key: bytes, timestamp_ms: int) -> None:
+        context.bind(message, key, timestamp_ms)
+        for one in maps.values():
+            one.begin(key, timestamp_ms)
+
+    return bind
 
 
 def _with_injected(
-    node: StatefulNode, function: Function, context: Ctx, state: State[Any]
+    node: StatefulNode,
+    function: Function,
+    *,
+    context: Ctx,
+    state: State[Any],
+    maps: Mapping[str, StateMaps],
 ) -> Callable[..., Sequence[Any]]:
     """Wrap a function to inject its context and state, and to return a list of results."""
     injected = [
-        context if p.type is Ctx else state for p in function.parameters or () if p.is_injected
+        StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
+        if p.origin is StateMap
+        else {Ctx: context, State: state}[p.origin]
+        for p in function.parameters or ()
+        if p.is_injected
     ]
+    user_function = function.call
+    is_generator = function.form is Form.GENERATOR
     # Results are emitted after the batch. If one refers to the state, the next record changes it.
-    needs_copy = not any(s and s.is_immutable for s in (node.state_serde, node.value_serde))
+    kept = (node.state_serde, *(one.state_serde for one in node.maps.values()))
+    needs_copy = not all(serde.is_immutable for serde in kept) and not (
+        node.value_serde and node.value_serde.is_immutable
+    )
 
     def call(*values: Any) -> Sequence[Any]:
         try:
-            given = function.call(*values, *injected)
-            if function.form is Form.GENERATOR:
-                return list(map(copy_value, given) if needs_copy else given)
-            return (copy_value(given) if needs_copy else given,)
+            given = user_function(*values, *injected)
+            if is_generator:
+                results: Sequence[Any] = list(map(copy_value, given) if needs_copy else given)
+            else:
+                results = (copy_value(given) if needs_copy else given,)
+            if maps:  # All are encoded first, because that may fail.
+                for one, changes in [(one, one.changes()) for one in maps.values()]:
+                    one.apply(changes)
+            return results
         except Exception:
             context.take_back()
             raise
@@ -269,7 +309,7 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
     return SubscriptionsStage(subscriptions, then, sides=2)
 
 
-def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
+def stored_state_serde(app: str, node: UserStateNode) -> Serde[Any]:
     """A table's serde for stored states, which an older version may have written."""
     decode = node.state_serde.decode
 
@@ -299,9 +339,9 @@ def stored_state_serde(app: str, node: FoldNode | StatefulNode) -> Serde[Any]:
     return replace(checked, decode=decode_stored)
 
 
-def columns_not_in(node: FoldNode | StatefulNode, state: bytes) -> list[str]:
+def columns_not_in(node: UserStateNode, state: bytes) -> list[str]:
     """The aggregate columns added since this state was written, such as "sum ms"."""
-    if isinstance(node, StatefulNode) or node.aggregation is None:
+    if not isinstance(node, FoldNode) or node.aggregation is None:
         return []
     known = msgspec.msgpack.decode(state)
     names = [field.encode_name for field in msgspec.structs.fields(node.state_serde.type)]
@@ -327,7 +367,7 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
             kind = CountTable if node.is_count else KeyedTable
             stage = TableStage(kind(store, state_serde, fold, **options), then)
         if node.schedule is not None:
-            schedule = task.schedules[node.schedule]
+            schedule = task.side_stores[node.schedule]
             stage.rate_limit = RateLimit(schedule, node.result_serde, node.emit.every_ms, now_ms)
         return stage
     windows = make_window_table(

@@ -10,7 +10,7 @@ from typing import Final
 
 from flowlog.streams.topology.topology import TaskId
 
-FIRST: Final = 100
+FIRST: Final = 1
 MOST: Final = 2_000
 MOMENT_S: Final = 0.1
 SLOW_S: Final = 1.0

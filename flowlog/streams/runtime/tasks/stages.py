@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Any, Protocol
 
 import msgspec
@@ -11,13 +12,13 @@ from flowlog.streams.context import Ctx, Send
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, OnFailure, Row
-from flowlog.streams.operators.timers import Timers
+from flowlog.streams.operators.timers import StreamTimers, WallClockTimers
 from flowlog.streams.serdes.round_trip import CHECKED_BYTES_MAX
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, StatefulNode
+from flowlog.streams.topology.nodes import MapNode, Node, UserStateNode
 from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
@@ -65,7 +66,7 @@ class StoreStage:
         """Emit updates, and return the changes for the commit to write."""
         flushed: Flushed = (
             _flush_states(self.table, node)
-            if isinstance(node, FoldNode | StatefulNode)
+            if isinstance(node, UserStateNode)
             else self.table.flush()
         )
         if flushed.changes:
@@ -89,7 +90,7 @@ class StoreStage:
             self._then(results)
 
 
-def _flush_states(table: Any, node: FoldNode | StatefulNode) -> Flushed:
+def _flush_states(table: Any, node: UserStateNode) -> Flushed:
     """Flush and decode one state: an unreadable one, once committed, would fail every restart.
 
     Raises:
@@ -184,27 +185,39 @@ class SubscriptionsStage(StoreStage):
 
 
 class StatefulStage(StoreStage):
-    """A step with per-key state; emits its results immediately."""
+    """A step with per-key state; emits its results at once. Timers fire without records too."""
 
-    def _take(self, side: int, rows: Sequence[Any]) -> None:
-        self._emit(self.table.process_records(rows))
-
-
-class TimerStage(StoreStage):
-    """A stateful step with timers, which fire even when the step gets no record."""
-
-    def __init__(self, table: Any, then: Continue, timers: Timers) -> None:
+    def __init__(
+        self,
+        table: Any,
+        then: Continue,
+        timers: StreamTimers | None,
+        wall_timers: WallClockTimers | None,
+    ) -> None:
         super().__init__(table, then)
         self._timers = timers
+        self.wall_timers = wall_timers
         self._stream_time_ms = -1
 
     def process(self, stream_time_ms: int) -> None:
         self._stream_time_ms = stream_time_ms
         super().process(stream_time_ms)
-        self._take(0, ())
+        if self._timers is not None:
+            self._take(0, ())
 
-    def _take(self, side: int, rows: Sequence[Any]) -> None:
-        self._emit(self.table.process_records(self._timers.among(rows, self._stream_time_ms)))
+    def fire_wall_timers(self, until_ms: int, stream_time_ms: int, limit: int) -> int:
+        """Call the step for at most `limit` wall-clock timers that are due; return how many."""
+        assert self.wall_timers is not None
+        count = 0
+        for record in islice(self.wall_timers.until(until_ms, stream_time_ms), limit):
+            self._emit(self.table.process_records((record,)))
+            count += 1
+        return count
+
+    def _take(self, side: int, rows: Any) -> None:
+        if self._timers is not None:
+            rows = self._timers.among(rows, self._stream_time_ms)
+        self._emit(self.table.process_records(rows))
 
 
 class TimedStage(StoreStage):

@@ -19,7 +19,6 @@ from msgspec import structs
 from flowlog.streams.context import Ctx, Send
 from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
-from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
@@ -32,7 +31,7 @@ from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
     Node,
-    ScheduleNode,
+    SideStoreNode,
     SinkNode,
     StoreNode,
     TableSourceNode,
@@ -45,7 +44,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topol
 from flowlog.streams.topology.wiring import code_checksums, wiring
 
 from .async_steps import AsyncRunner, Concurrency
-from .building import build_stage
+from .building import build_side_store, build_stage
 from .copartitioning import CopartitionCheck, PlacementCheck
 from .failures import Failures
 from .inputs import Inputs, InputTopic, TimeOf
@@ -57,6 +56,7 @@ from .stages import (
     DelayedStage,
     ExpiringStage,
     HistoryStage,
+    StatefulStage,
     StoreStage,
     TableStage,
     TaskStage,
@@ -84,7 +84,7 @@ class Task:
         partition_counts: Mapping[str, int],
         runner: AsyncRunner,
         global_rows: GlobalRows,
-        now_ms: int,
+        wall_clock: Callable[[], int],
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
         placement_check: PlacementCheck,
@@ -94,9 +94,11 @@ class Task:
         Args:
             offsets: the next offset to read per topic, where known.
             topics: the source topics assigned to this task.
+            wall_clock: returns the time in ms since 1970.
         """
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
+        self.wall_clock = wall_clock
         self.sub_topology = sub_topology
         self.stores = dict(stores)
         self.outputs = Outputs(self._on_refused)
@@ -134,7 +136,7 @@ class Task:
         self._next_settle_s = -inf
         self._finished = 0
         self._end_offsets: dict[str, int] = {}
-        self._commit_number = max(position.commit_number + 1, now_ms)
+        self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
         self._forms = tuple(state_form(node) for node in sub_topology.stores)
@@ -147,10 +149,10 @@ class Task:
         self._keyless_steps: set[str] = set()
         self._flushed: dict[str, Flushed] = {}
         self._is_dirty = False
-        self.schedules = {
-            node: Schedule(stores[node.name])
+        self.side_stores: dict[SideStoreNode, Any] = {
+            node: build_side_store(self.app, node, stores[node.name])
             for node in sub_topology.stores
-            if isinstance(node, ScheduleNode)
+            if isinstance(node, SideStoreNode)
         }
         self._stages: dict[Node, TaskStage] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
@@ -162,6 +164,12 @@ class Task:
             self._followers[stage.node] = self._bind(stage.segment)
         self.queries_tables = any(stage.may_suspend for stage in self._async_stages())
         """Whether a step may query any table and wait for the result."""
+        self._wall_stages = [
+            one
+            for one in self._stages.values()
+            if isinstance(one, StatefulStage) and one.wall_timers
+        ]
+        self._wall_due_ms: int | None = None
         self._concurrency = self._shared_concurrency()
         self._in_order = [
             self._stages[stage.node]
@@ -225,7 +233,7 @@ class Task:
         self._is_dirty = self._is_dirty or self.marks.has_unreported_end
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
-        """Process the next messages, at most `limit`; return how many.
+        """Process the next messages or wall-clock timers, at most `limit`; return how many.
 
         Args:
             fills_steps: exceed `limit` if async steps process the messages concurrently.
@@ -233,6 +241,8 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
+        if self._wall_due_ms is not None and (fired := self._fire(self._wall_due_ms, limit)):
+            return fired
         taken = self.inputs.take(limit, self._concurrency if fills_steps else None)
         if taken is None:
             return 0
@@ -251,6 +261,28 @@ class Task:
             run(messages)
             self._process_stages()
         return len(messages)
+
+    @property
+    def has_wall_timers(self) -> bool:
+        """Whether a step can set wall-clock timers."""
+        return bool(self._wall_stages)
+
+    def note_wall_time(self, seen_ms: int) -> None:
+        """Let the wall-clock timers up to `seen_ms` fire, unless a backlog could still cancel them.
+
+        `seen_ms`: when the task last got all its input.
+        """
+        if self._wall_stages and self.marks.is_caught_up:
+            self._wall_due_ms = seen_ms
+
+    def _fire(self, until_ms: int, limit: int) -> int:
+        for stage in self._wall_stages:
+            if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
+                self._is_dirty = True
+                self._process_stages()
+                return count
+        self._wall_due_ms = None
+        return 0
 
     def note_idle(self) -> None:
         """Tell downstream tasks that this one has been idle for a while."""
@@ -462,7 +494,7 @@ class Task:
         if isinstance(stage, TimedStage) and stage.table.idle_stream_time_ms() is not None:
             return True
         schedule = node.schedule if isinstance(node, StoreNode) else None
-        return schedule in self.schedules and not self.schedules[schedule].is_empty
+        return schedule in self.side_stores and not self.side_stores[schedule].is_empty
 
     # Wiring
 

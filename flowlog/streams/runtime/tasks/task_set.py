@@ -29,7 +29,13 @@ from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store, StorePosition
-from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    StatefulNode,
+    StoreNode,
+    TableSourceNode,
+    UserStateNode,
+)
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
@@ -370,8 +376,9 @@ class TaskSet:
                     self._topology.app,
                     self._cluster_option,
                 )
-            if isinstance(node, FoldNode | StatefulNode):
+            if isinstance(node, UserStateNode):
                 self._check_type(node, store)
+            if isinstance(node, FoldNode | StatefulNode):
                 self._check_keys(node, store, start.position)
         if self._reads_from_start:  # so that a first commit can publish the task's owner
             for topic in start.topics:
@@ -379,7 +386,7 @@ class TaskSet:
         task = self.running[task_id] = self._make(task_id, start)
         return task
 
-    def _check_type(self, node: FoldNode | StatefulNode, store: Store) -> None:
+    def _check_type(self, node: UserStateNode, store: Store) -> None:
         """Decode one state, to detect a type change before there is work to lose.
 
         Raises:
@@ -471,7 +478,7 @@ class TaskSet:
             topic_ids=self._topic_ids,
             runner=self._runner,
             global_rows=self._global_rows,
-            now_ms=time.time_ns() // 1_000_000,
+            wall_clock=lambda: time.time_ns() // 1_000_000,
             memory=self._memory,
             placement_check=self._placement_check,
         )

@@ -25,7 +25,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TopicPart
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.names import application_id, name_and_version
-from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
+from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 
 from .log import VersionLog, VersionRole, Versions, role_of
@@ -116,7 +116,7 @@ class VersionGuard:
         self._log = VersionLog(cluster, self._app)
         self._own_topics = {topic.name for topic in topology.internal_topics}
         self._sources = set(topology.source_topics()) - self._own_topics
-        self._closes_by_clock = bool(tables_closed_by_clock(topology))
+        self._uses_wall_clock = bool(wall_clock_steps(topology))
         self._role = VersionRole()
         self._applied_versions: Versions | None = None
         self._draining_since_s = 0.0
@@ -222,9 +222,9 @@ class VersionGuard:
     def drain_request(self) -> int:
         """The entry number that tasks must report once they have finished; 0 if none.
 
-        Negative if they can never finish, because the wall clock keeps closing their windows.
+        Negative if they can never finish, because the wall clock closes windows or fires timers.
         """
-        return -self._role.drain_request if self._closes_by_clock else self._role.drain_request
+        return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
 
     def _limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit."""
@@ -316,12 +316,13 @@ class VersionGuard:
         self._update_role()
 
 
-def tables_closed_by_clock(topology: Topology) -> list[str]:
-    """The tables with `idle_close`."""
+def wall_clock_steps(topology: Topology) -> list[str]:
+    """The steps with `idle_close` or wall-clock timers."""
     return [
         node.name
         for _, node in topology.stores()
-        if isinstance(node, FoldNode | StreamJoinNode) and node.idle_close_ms is not None
+        if (isinstance(node, FoldNode | StreamJoinNode) and node.idle_close_ms is not None)
+        or (isinstance(node, StatefulNode) and node.wall_timers)
     ]
 
 

@@ -32,7 +32,7 @@ from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.wiring import CLOSES_AFTER, HOLDS_FOR
 
-from .guard import reads_what_it_writes, tables_closed_by_clock
+from .guard import reads_what_it_writes, wall_clock_steps
 from .log import Step, VersionLog, Versions, role_of
 
 POLL_INTERVAL_S: Final = 0.3
@@ -387,8 +387,8 @@ class Rebuild:
         )
         if -versions.number in now.live.finished.values():
             raise StateError(
-                f"version {versions.live} of {self.app} has tables with idle_close, which close"
-                " windows by the clock: it is unknown which of them it has written",
+                f"version {versions.live} of {self.app} has idle_close or wall-clock timers: it is"
+                " unknown which of their results it has written",
                 code="CANNOT_REBUILD",
                 hint="stop it, then recompute all tables and write all results again",
                 try_command=f"flowlog app reset {live}",
@@ -507,11 +507,10 @@ class Rebuild:
 
 def refuse(topology: Topology) -> None:
     """Raises StateError, CANNOT_REBUILD, for apps whose results cannot be handed over exactly."""
-    closed = tables_closed_by_clock(topology)
-    if closed:
+    if steps := wall_clock_steps(topology):
         raise StateError(
-            f"table {closed[0]} has idle_close, which closes windows by the clock: it is unknown"
-            " which of them the old version has written",
+            f"{steps[0]} has idle_close or wall-clock timers: it is unknown which of their results"
+            " the old version has written",
             code="CANNOT_REBUILD",
             hint="to recompute all tables and write all results again, keep the version and reset"
             " the app",

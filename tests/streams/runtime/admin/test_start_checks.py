@@ -203,6 +203,23 @@ def test_a_renamed_field_is_not_reset_to_its_default(before: Any, now: Any) -> N
     assert error.startswith("STATE_TYPE_CHANGED table a: its field n was replaced by total")
 
 
+def test_a_map_keeps_its_name_and_the_types_of_its_keys_and_values() -> None:
+    def with_map(name: str = "seen", key: Any = str, value: Any = Old) -> fl.App:
+        app, names = fl.App("app"), {"fl": fl, "K": key, "V": value}
+        exec(f"def step(line: str, {name}: fl.StateMap[K, V]) -> None: ...", names)
+        app.stream("lines")(names["step"])
+        return app
+
+    before = after_running(with_map())
+    for changed, codes in [
+        (with_map(), []),
+        (with_map(name="other"), ["STORE_RENAMED"]),
+        (with_map(key=int), ["STEP_CHANGED"]),
+        (with_map(value=Renamed), ["STATE_TYPE_CHANGED"]),
+    ]:
+        assert [error.code for error in problems(changed.topology(), before)] == codes
+
+
 def test_a_field_may_be_removed() -> None:
     assert refused(folding(state=New), folding(state=Old)) == []
 

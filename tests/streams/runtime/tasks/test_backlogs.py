@@ -13,7 +13,8 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks import backlogs, mark_reader
-from flowlog.streams.runtime.tasks.backlogs import Recency, detect_backlogs, tasks_behind
+from flowlog.streams.runtime.tasks.backlogs import detect_backlogs, tasks_behind
+from flowlog.streams.runtime.tasks.freshness import Recency
 from flowlog.streams.topology.topology import TaskId
 
 COUNTS = {"orders": 2, "customers": 2, "app-by-customer-repartition": 2}

@@ -10,8 +10,8 @@ TASK = TaskId(0, 0)
 
 def test_slow_steps_get_small_batches_and_quick_ones_large() -> None:
     pace = Pace()
-    assert pace.limit(TASK) == FIRST
-    pace.note(TASK, FIRST, 3.0)
+    assert pace.limit(TASK) == 1, "nobody knows yet how long a record takes"
+    pace.note(TASK, 100, 3.0)
     assert pace.limit(TASK) == 3
     for _ in range(10):
         pace.note(TASK, pace.limit(TASK), 0.001)
@@ -39,7 +39,7 @@ def test_async_steps_are_filled_until_that_takes_too_long() -> None:
 
 
 def test_a_full_batch_grows_if_the_larger_one_would_still_be_quick() -> None:
-    for count, share, limit in [(FIRST, 0.24, 4 * FIRST), (FIRST, 0.25, FIRST), (99, 0.1, FIRST)]:
+    for count, share, limit in [(FIRST, 0.24, 4 * FIRST), (FIRST, 0.25, FIRST), (0, 0.1, FIRST)]:
         pace = Pace()
         pace.note(TASK, count, share * MOMENT_S)
         assert pace.limit(TASK) == limit

@@ -193,7 +193,7 @@ def test_apps_that_cannot_be_handed_over_exactly_are_refused() -> None:
     orders.count(name="fine")
     refuse(app.topology())
     orders.count(name="idle", window=fl.tumbling("1m"), emit="close", idle_close="5s")
-    with pytest.raises(StateError, match="table idle has idle_close"):
+    with pytest.raises(StateError, match="idle has idle_close"):
         refuse(app.topology())
 
     app = fl.App("shop", version=2)

@@ -1,0 +1,85 @@
+"""How current each task's view of its input is.
+
+An empty buffer does not prove that a task has no input. More may wait in the client behind a slow
+step or another task's backlog, and around a rebalance the client delivers nothing at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from math import inf
+from typing import Final
+
+from flowlog.streams.topology.stream_time import RECENT_S
+from flowlog.streams.topology.topology import TaskId
+
+from .task import Task
+from .task_set import TopicPart
+
+REBALANCE_PAUSE_S: Final = 1.5  # librdkafka may take a second to resume the partitions that stay
+
+SeenEnds = Callable[[Collection[TopicPart]], Mapping[TopicPart, int]]
+"""The end offsets that the client saw in its last fetches."""
+
+
+class Recency:
+    """Tracks whether a task keeps up with topics that are written continuously.
+
+    Such a task never reaches the end of its topics, but it does reach their recent end offsets.
+    """
+
+    def __init__(self) -> None:
+        self._ends: Mapping[str, int] = {}
+        self._sampled_s = self._reached_s = -inf
+
+    def poll(self, read_to: Mapping[str, int], ends: Mapping[str, int], now_s: float) -> bool:
+        """Called periodically; `ends`: the end offsets of topics not yet fully read."""
+        if all(read_to.get(topic, 0) >= self._ends.get(topic, 0) for topic in ends):
+            self._reached_s, self._sampled_s, self._ends = self._sampled_s, now_s, ends
+        return now_s - self._reached_s < RECENT_S
+
+
+class Freshness:
+    """Follows the polls of one worker. Times are in seconds, on the monotonic clock."""
+
+    def __init__(self, seen_ends: SeenEnds, now_s: float) -> None:
+        self._seen_ends = seen_ends
+        self._fetches_again_s = -inf
+        self._last_poll_s = self._last_full_poll_s = now_s
+        """The last poll outside a rebalance's pause, and the last such poll without a backlog."""
+        self._recency: dict[TaskId, Recency] = {}
+
+    def note_poll(self, now_s: float, *, is_behind: bool) -> None:
+        """The worker has polled; `is_behind`: it may have left messages in the client."""
+        if now_s >= self._fetches_again_s:
+            self._last_poll_s = now_s
+            if not is_behind:
+                self._last_full_poll_s = now_s
+
+    def note_rebalance(self, now_s: float) -> None:
+        """The client pauses all partitions, so the running tasks only seem to have no input."""
+        self._fetches_again_s = now_s + REBALANCE_PAUSE_S
+
+    def note_new_tasks(self) -> None:
+        """Every task has to show again that it keeps up."""
+        self._recency.clear()
+
+    def polled_s(self, task: Task) -> float:
+        """When the task last got all its input."""
+        if self._last_full_poll_s < self._last_poll_s and task.inputs.is_idle:
+            ends = self._ends(task, task.topics)
+            if not all(task.has_seen_end(topic, end) for topic, end in ends.items()):
+                return self._last_full_poll_s
+        return self._last_poll_s
+
+    def is_recent(self, task: Task, now_s: float) -> bool:
+        """Called periodically; see `Recency`."""
+        topics = task.inputs.unfinished()
+        ends = self._ends(task, topics)
+        if len(ends) < len(topics):
+            return False  # nothing was fetched yet
+        return self._recency.setdefault(task.id, Recency()).poll(task.next_offsets, ends, now_s)
+
+    def _ends(self, task: Task, topics: Collection[str]) -> dict[str, int]:
+        ends = self._seen_ends([(topic, task.partition) for topic in topics])
+        return {topic: end for (topic, _), end in ends.items()}
