@@ -316,3 +316,22 @@ def test_a_result_without_a_source_record_becomes_a_dead_letter_too() -> None:
         b"post-later": (window, b"1"),
         b"unpaid": (b"ada", b"7"),
     }
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+def test_the_dead_letter_of_a_table_update_is_encoded_like_the_table(has_state: bool) -> None:
+    app = fl.App("app", on_error=fl.dlq())
+    binary: Any = fl.int64
+    latest = app.topic("numbers", value=binary).to_table(name="latest")
+
+    def plain(number: int) -> int:
+        return number // 0
+
+    def stateful(number: int, _: fl.State[int]) -> int:
+        return number // 0
+
+    step: Any = stateful if has_state else plain
+    app.stream(latest, to="out")(step)
+    with app.test() as t:
+        t.send("numbers", 7, key="k")
+        assert [letter.value for letter in t.read_raw("app-dlq")] == [(7).to_bytes(8)]

@@ -31,6 +31,12 @@ def crash(sandbox: Sandbox, pick: random.Random) -> None:
     sandbox.start(wipe_state=pick.random() < 0.5)
 
 
+def rebalance(sandbox: Sandbox, pick: random.Random) -> None:
+    tasks = list(sandbox.running().values())
+    moved = pick.sample(tasks, pick.randint(1, len(tasks)))
+    sandbox.move(moved, wipe_state=pick.random() < 0.5, lost_count=pick.choice((0, 1, 100)))
+
+
 def live(sandbox: Sandbox, app: RandomApp) -> None:
     """Every record is finished before the next is written."""
     for record in app.inputs:
@@ -41,7 +47,7 @@ def live(sandbox: Sandbox, app: RandomApp) -> None:
         sandbox.run()
 
 
-def backlog(sandbox: Sandbox, app: RandomApp) -> None:
+def backlog(sandbox: Sandbox, app: RandomApp, rebalance_rate: float = 0) -> None:
     """Tasks catch up at different speeds, in batches, with commits and crashes at any point."""
     pick = app.random
     sandbox.crash()
@@ -59,7 +65,14 @@ def backlog(sandbox: Sandbox, app: RandomApp) -> None:
             sandbox.commit()
         elif pick.random() < 0.02:
             crash(sandbox, pick)
+        if rebalance_rate and pick.random() < rebalance_rate:
+            rebalance(sandbox, pick)
     sandbox.run()
+
+
+def rebalances(sandbox: Sandbox, app: RandomApp) -> None:
+    """Some tasks move to another worker in the middle of a backlog, and the others keep running."""
+    backlog(sandbox, app, rebalance_rate=0.1)
 
 
 def differences(app: RandomApp, drive: Drive) -> list[str]:
@@ -83,7 +96,7 @@ def differences(app: RandomApp, drive: Drive) -> list[str]:
         return list(app.differences(read))
 
 
-@pytest.mark.parametrize("drive", [live, backlog])
+@pytest.mark.parametrize("drive", [live, backlog, rebalances])
 @pytest.mark.parametrize(("seed", "step_count"), SEEDS)
 def test_a_random_app_gives_the_batch_results(
     seed: int, step_count: int | None, drive: Drive, caplog: pytest.LogCaptureFixture
@@ -92,7 +105,7 @@ def test_a_random_app_gives_the_batch_results(
     try:
         app.app.topology()
         for name in re.findall(r"(\w+) gets a key's records out of timestamp order", caplog.text):
-            if drive is backlog and f"{name} = to_table" in str(app):
+            if drive is not live and f"{name} = to_table" in str(app):
                 pytest.skip("the app is warned that it cannot know which value is the latest")
         assert not differences(app, drive), f"in this app:\n{app}"
     except TopologyError as error:

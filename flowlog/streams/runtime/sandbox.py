@@ -126,11 +126,11 @@ class Sandbox:
                 self._start_task(sub_topology, partition)
         self.detect_backlogs()
 
-    def detect_backlogs(self) -> None:
-        """Tell the tasks which writers have a backlog, as a starting worker does."""
+    def detect_backlogs(self, tasks: Sequence[Task] = ()) -> None:
+        """Tell these tasks, or all, which writers have a backlog, as a starting worker does."""
         counts = {name: len(logs) for name, logs in self._logs.items()}
         behind = tasks_behind(self._topology, counts, self._has_more)
-        for task in self._tasks.values():
+        for task in tasks or self._tasks.values():
             ends = {topic: len(self._logs[topic][task.partition]) for topic in task.upstream.topics}
             task.invalidate_marks(behind, ends)
 
@@ -203,6 +203,24 @@ class Sandbox:
             self._commit_transaction()
         self._uncommitted.clear()
         self._tasks.clear()
+
+    def move(self, tasks: Sequence[Task], *, wipe_state: bool = False, lost_count: int = 0) -> None:
+        """Commit, and start these tasks on another worker while the others keep running.
+
+        Args:
+            lost_count: their worker processed so many more records for each, and died.
+        """
+        self.commit()
+        for task in tasks if lost_count else ():
+            self.process(task, limit=lost_count)
+            task.flush()
+            task.outputs.drain(self)
+        self._uncommitted.clear()
+        for task in tasks:
+            for name in task.stores if wipe_state else ():
+                del self._stores[name, task.partition]
+            self._start_task(task.sub_topology, task.partition)
+        self.detect_backlogs([self._tasks[task.id] for task in tasks])
 
     def advance(self, duration_ms: int) -> None:
         """Advance the wall clock; close the windows of tasks that have been idle long enough."""

@@ -485,7 +485,8 @@ def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
 
 
 def _on_failure(task: Task, node: StoreNode | MapNode) -> OnFailure:
-    return lambda error, row: task.failures.handle(error, node, row[3], row)
+    serde = node.parents[0].value_serde if len(node.parents) == 1 else None
+    return lambda error, row: task.failures.handle(error, node, row[3], row, serde)
 
 
 def _late(

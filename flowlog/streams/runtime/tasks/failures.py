@@ -14,6 +14,7 @@ import logging
 import time
 import traceback
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, Dlq, OnError
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node, SourceNode
 
@@ -44,11 +46,17 @@ class Failures:
         self._outputs = outputs
 
     def handle(
-        self, error: Exception, step: Node | None, message: Any, row: Sequence[Any] | None = None
+        self,
+        error: Exception,
+        step: Node | None,
+        message: Any,
+        row: Sequence[Any] | None = None,
+        serde: Serde[Any] | None = None,
     ) -> None:
         """Skip the record or send it to the dead-letter topic.
 
-        `row` begins with key, value and timestamp; it stands in where there is no message.
+        `row` begins with key, value and timestamp; it stands in where there is no message. `serde`
+        is that of its value, if known.
 
         Raises:
             ProcessingError: the step's policy is to stop.
@@ -65,7 +73,7 @@ class Failures:
         elif isinstance(policy, Dlq):
             self.dead_letter_count += 1
             log.warning("dead letter: %s", text)
-            letter = _dead_letter(error, step, message, row or ())
+            letter = _dead_letter(error, step, message, row or (), serde)
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=_line_of_user(error)) from error
@@ -91,7 +99,9 @@ class Failures:
         return f"{self._app}/{place}{where}: {reason}"
 
 
-def _dead_letter(error: Exception, step: Node | None, message: Any, row: Sequence[Any]) -> OutRow:
+def _dead_letter(
+    error: Exception, step: Node | None, message: Any, row: Sequence[Any], serde: Serde[Any] | None
+) -> OutRow:
     fields = {
         "exception": type(error).__qualname__,
         "message": str(error),
@@ -99,7 +109,7 @@ def _dead_letter(error: Exception, step: Node | None, message: Any, row: Sequenc
         "step": "" if step is None else step.name,
     }
     if message is None:
-        key, value, timestamp_ms, headers = row[0], _encoded(row[1]), row[2], []
+        key, value, timestamp_ms, headers = row[0], _encoded(row[1], serde), row[2], []
     else:
         key, value, timestamp_ms = message.key(), message.value(), message.timestamp()[1]
         headers = list(message.headers() or [])
@@ -111,12 +121,15 @@ def _dead_letter(error: Exception, step: Node | None, message: Any, row: Sequenc
     return key, value, time.time_ns() // 1_000_000, headers, None
 
 
-def _encoded(value: Any) -> bytes | None:
-    """A value of any type as the default serdes write it; its `repr` if they cannot."""
+def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
+    """A value as its serde writes it. It may not be of that type: then as JSON, or its `repr`."""
     if value is None or value is Tombstone:
         return None
     if isinstance(value, bytes):
         return value
+    if serde is not None:
+        with suppress(Exception):
+            return serde.encode(value)
     try:
         if hasattr(value, "model_dump_json"):
             value = value.model_dump_json()

@@ -161,7 +161,7 @@ class Task:
             then = partial(self._follow, stage.node)
             self._stages[stage.node] = build_stage(self, stage, then, runner)
         for stage in sub_topology.stages:
-            self._followers[stage.node] = self._bind(stage.segment)
+            self._followers[stage.node] = self._bind(stage.segment, stage.node)
         self.queries_tables = any(stage.may_suspend for stage in self._async_stages())
         """Whether a step may query any table and wait for the result."""
         self._wall_stages = [
@@ -178,7 +178,7 @@ class Task:
             for stage in sub_topology.stages
         ]
         self._runs = {
-            source.topic.name: self._bind(source.segment, source.topic.name)
+            source.topic.name: self._bind(source.segment, source.node, source.topic.name)
             for source in sub_topology.sources
         }
         self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
@@ -549,14 +549,16 @@ class Task:
         assert isinstance(stage, TableStage), table.name
         return stage
 
-    def _bind(self, segment: Segment | None, topic: str = "") -> Callable[[Sequence[Any]], None]:
+    def _bind(
+        self, segment: Segment | None, origin: Node, topic: str = ""
+    ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment to this task; the result runs it and advances stream time."""
         if segment is None:
             return lambda rows: None
         bound = segment
         arguments = dict(bound.constants)
         arguments["fail"] = lambda error, message, row=None: self.failures.handle(
-            error, bound.step_of(error.__traceback__), message, row
+            error, bound.step_of(error.__traceback__), message, row, origin.value_serde
         )
         arguments["dropped"] = self._count_dropped
         arguments["keyless"] = self._count_keyless
