@@ -75,7 +75,7 @@ def commands(page: Path) -> Iterator[tuple[int, list[str]]]:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_the_commands_on_a_page_exist(page: Path) -> None:
-    """They are read as the command line reads them, and not run."""
+    """They are only parsed here; `e2e/test_guide_commands.py` runs those about stream apps."""
     for line, words in commands(page):
         try:
             command: click.Command = cli

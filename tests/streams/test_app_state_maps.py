@@ -2,24 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, MutableMapping
+import random
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from copy import deepcopy
 from typing import Any
 
-from hypothesis import given
-from hypothesis import strategies as st
+import pytest
 
 import flowlog as fl
+from tests.wire.samples import examples
 
 Action = tuple[str, int, int]
 Lists = MutableMapping[int, list[int]]
 Scan = Callable[[int, int], Iterable[tuple[int, list[int]]]]
 
-NUMBERS = st.integers(-12, 12) | st.sampled_from([-(2**63), 255, 256, 2**63 - 1])
-NAMES = ["set", "fill", "append", "pop", "first", "trim", "clear", "scan", "size", "fail", "bad"]
-CALLS = st.lists(st.tuples(st.sampled_from(NAMES), NUMBERS, NUMBERS), max_size=4)
-RECORDS = st.lists(st.tuples(st.sampled_from(["", "a", "aa"]), CALLS), max_size=6)
-ENDINGS = st.sampled_from([None, None, "now", "flushed", "committed"])
+NUMBERS = [*range(-12, 12), -(2**63), 255, 256, 2**63 - 1]
+NAMES = [
+    *3 * ["set", "append", "pop", "first", "trim", "scan", "size"],
+    "fill",
+    "clear",
+    "fail",
+    "bad",
+]
+
+
+def random_commits(pick: random.Random) -> Iterator[tuple[list[tuple[str, list[Action]]], Any]]:
+    """The records of each commit, and where it crashes. Many, so that changes meet stored rows."""
+
+    def actions() -> list[Action]:
+        count = pick.randint(1, 3)
+        return [
+            (pick.choice(NAMES), pick.choice(NUMBERS), pick.choice(NUMBERS)) for _ in range(count)
+        ]
+
+    for _ in range(30):
+        records = [(pick.choice(["", "a", "aa"]), actions()) for _ in range(pick.randint(1, 12))]
+        yield records, pick.choice([None, None, None, "now", "flushed", "committed"])
 
 
 def act(action: Action, lists: Lists, totals: MutableMapping[str, int], scan: Scan) -> Any:
@@ -51,8 +69,8 @@ def act(action: Action, lists: Lists, totals: MutableMapping[str, int], scan: Sc
             totals["?"] = "text"  # type: ignore[assignment]
 
 
-@given(st.lists(st.tuples(RECORDS, ENDINGS), max_size=5))
-def test_maps_behave_like_sorted_dicts_whatever_fails(commits: list[Any]) -> None:
+@pytest.mark.parametrize("seed", range(examples(4)))
+def test_maps_behave_like_sorted_dicts_whatever_fails(seed: int) -> None:
     app = fl.App("app", on_error="skip")
     calls = app.topic("calls", value=list[Action])
 
@@ -79,7 +97,7 @@ def test_maps_behave_like_sorted_dicts_whatever_fails(commits: list[Any]) -> Non
         wanted.append((key, deepcopy([act(action, lists, totals, scan) for action in actions])))
 
     with app.test() as t:
-        for records, crash in [*commits, ([(key, [("size", 0, 0)]) for key in ("", "a")], None)]:
+        for records, crash in random_commits(random.Random(seed)):
             with t.one_commit():
                 for key, actions in records:
                     t.send(calls, actions, key=key)
