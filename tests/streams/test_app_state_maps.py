@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
+from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY
 from tests.wire.samples import examples
 
 Action = tuple[str, int, int]
@@ -126,9 +127,10 @@ def test_a_timer_gets_the_maps_of_its_key_and_only_changed_entries_are_written()
 
     with app.test() as t:
         for key, word in ("x", "b"), ("y", "c"), ("x", "a"), ("x", "a"):
-            t.send(words, word, key=key, timestamp=0)
-        rows = [one.key for one in t.read_raw("app-collect-seen-changelog")]
-        assert [key[4:] for key in rows if key and b"flowlog" not in key] == [b"xb", b"yc", b"xa"]
-        t.send(words, "d", key="z", timestamp=10)
+            t.send(words, word, key=key, timestamp=5)
+        rows = [(one.key or b"", one.timestamp) for one in t.read_raw("app-collect-seen-changelog")]
+        written = [(key[4:], timestamp) for key, timestamp in rows if key != INPUTS_KEY]
+        assert written == [(b"xb", 5), (b"yc", 5), (b"xa", 5)]
+        t.send(words, "d", key="z", timestamp=15)
         assert [(one.key, one.value) for one in t.read("out")] == [("x", "a b"), ("y", "c")]
     assert not list(app.topology().tables()), "there is nothing to query"

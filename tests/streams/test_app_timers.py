@@ -256,8 +256,10 @@ def test_a_step_may_have_timers_of_both_clocks() -> None:
 
     with app.test() as t:
         t.send("ticks", 1, key="k", timestamp=0)
+        t.send("ticks", 1, key="other", timestamp=3)
         for wait_ms in 9, 1, 35:
             t.advance(wait_ms)
         t.send("ticks", 1, key="k", timestamp=10)
         t.advance(100)
-        assert [record.value for record in t.read("out")] == ["wall", "wall", "stream"]
+        found = [(record.value, record.timestamp) for record in t.read("out")]
+        assert found == [("wall", 3), ("wall", 3), ("stream", 10)]
