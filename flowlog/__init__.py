@@ -39,8 +39,10 @@ if TYPE_CHECKING:
     from flowlog.streams.table import GlobalTable as GlobalTable
     from flowlog.streams.table import Table as Table
     from flowlog.streams.table import WindowedTable as WindowedTable
+    from flowlog.streams.windows.calendar import calendar as calendar
     from flowlog.streams.windows.emit import changes as changes
     from flowlog.streams.windows.emit import every as every
+    from flowlog.streams.windows.kinds import custom_windows as custom_windows
     from flowlog.streams.windows.kinds import hopping as hopping
     from flowlog.streams.windows.kinds import session as session
     from flowlog.streams.windows.kinds import sliding as sliding
@@ -63,9 +65,11 @@ _HOMES = {
     "Windowed": "streams.records",
     "WindowedTable": "streams.table",
     "agg": "streams.aggregates",
+    "calendar": "streams.windows.calendar",
     "changes": "streams.windows.emit",
     "collect": "streams.aggregates",
     "count": "streams.aggregates",
+    "custom_windows": "streams.windows.kinds",
     "distinct": "streams.aggregates",
     "dlq": "streams.on_error",
     "every": "streams.windows.emit",

@@ -431,7 +431,7 @@ def _window_key_serde(inner: Serde[Any], window: WindowKind | None) -> Serde[Any
     return (
         session_serde(inner)
         if isinstance(window, SessionWindow)
-        else windowed_serde(inner, window.size_ms)
+        else windowed_serde(inner, window.end_of)
     )
 
 

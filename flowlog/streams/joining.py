@@ -38,7 +38,7 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
     connect_join,
 )
-from flowlog.streams.windows.kinds import GridWindow, window_text
+from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
 from .decorators import known_value_serde, late_topic, result_serde
 from .stream import StreamFunction, StreamLike, Topic, add_sink
@@ -150,12 +150,12 @@ def _check_windows(left: Node, right: Node, within: Within | None) -> None:
     ):
         return
     is_final = left.emits_on_close and right.emits_on_close
-    if not is_final or window_text(left.window) != window_text(right.window):
+    if not is_final or not have_same_bounds(left.window, right.window):
         raise ConfigError(
             f"the windows of {left.name} and {right.name} would not match one to one",
             hint='give both the same window= and emit="close"',
         )
-    if isinstance(left.window, GridWindow) and min(_bounds(within or 0)) < left.window.size_ms:
+    if not isinstance(left.window, SpanWindow) and min(_bounds(within or 0)) < left.window.size_ms:
         raise ConfigError(
             f"a join of {left.name} and {right.name} must span a whole window, or some would not match",
             hint=f'within="{to_text(left.window.size_ms)}"',

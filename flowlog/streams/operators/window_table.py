@@ -66,7 +66,7 @@ class WindowTable(WindowedFold):
         # Windows of which every key is in the cache: others are not looked for in the store.
         self._complete: set[int] = set()
         self._open = OpenWindows(
-            start for start in self._stored_starts if not window.is_closed(start, stream_time_ms)
+            start for start in self._stored_starts if self._close_ms(start) > stream_time_ms
         )
         self._dirty: list[Entry] = []
         self._expired: list[bytes] = []
@@ -190,8 +190,8 @@ class WindowTable(WindowedFold):
 
     def _add(self, key: bytes, row: Row) -> None:
         """Fold a row into all windows that take it, or into none if the function raises."""
-        _, value, timestamp_ms, message, stream_time_ms = row
-        window, bind = self._window, self._fold.bind
+        _, _, timestamp_ms, _, stream_time_ms = row
+        window = self._window
         start_ms = window.first_start_of(timestamp_ms)
         closed_ms = stream_time_ms - window.wait_ms  # the last start that is closed
         if has_missed := start_ms <= closed_ms:
@@ -204,10 +204,15 @@ class WindowTable(WindowedFold):
         entries = [
             self._entry(key, start) for start in range(start_ms, timestamp_ms + 1, window.every_ms)
         ]
+        self._fold_into(entries, row)
+
+    def _fold_into(self, entries: list[Entry], row: Row) -> None:
+        """Fold a row into all of these windows of its key, or into none if the function raises."""
+        _, value, timestamp_ms, message, stream_time_ms = row
         before = self._snapshot(entries)
         try:
-            if bind is not None:
-                bind(message, key, timestamp_ms)
+            if self._fold.bind is not None:
+                self._fold.bind(message, entries[0].key, timestamp_ms)
             states = [self._next_state(entry.value, value) for entry in entries]
         except Exception as error:
             self._fail(error, row, entries, before)
@@ -228,12 +233,20 @@ class WindowTable(WindowedFold):
 
     def advance(self, stream_time_ms: int) -> list[Update]:
         """Return the updates to emit at this stream time, ordered by window start, then by key."""
-        closed = list(self._open.close(wait_ms=self._window.wait_ms, stream_time_ms=stream_time_ms))
+        closed = self._close(stream_time_ms)
         if self._emit.when is When.CLOSE:
             return [update for start_ms in closed for update in self._final_values(start_ms)]
         if self._emit.when is When.TIME:
             return [self._latest(key) for key in sorted(self._due(closed, stream_time_ms))]
         return self._take_changes()
+
+    def _close(self, stream_time_ms: int) -> list[int]:
+        """The starts of the windows that close now."""
+        return list(self._open.close(wait_ms=self._window.wait_ms, stream_time_ms=stream_time_ms))
+
+    def _close_ms(self, start_ms: int) -> int:
+        """The stream time at which a window closes."""
+        return start_ms + self._window.wait_ms
 
     def _due(self, closed: list[int], stream_time_ms: int) -> set[bytes]:
         """The windows that have waited for long enough, or have closed."""
@@ -254,7 +267,7 @@ class WindowTable(WindowedFold):
     def idle_stream_time_ms(self) -> int | None:
         """The stream time at which all open windows are closed; None if there are none."""
         start_ms = self._open.last_start_ms()
-        return None if start_ms is None else start_ms + self._window.wait_ms
+        return None if start_ms is None else self._close_ms(start_ms)
 
     def flush(self) -> Flushed:
         """Encode what changed since the last flush; updates are for `emit="update"` only."""
@@ -293,7 +306,7 @@ class WindowTable(WindowedFold):
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: evict closed and excess windows."""
         self._stored_starts.update(self._windows)
-        for start_ms in [s for s in self._windows if self._window.is_closed(s, stream_time_ms)]:
+        for start_ms in [s for s in self._windows if self._close_ms(s) <= stream_time_ms]:
             self._forget(start_ms)
         if sum(map(len, self._windows.values())) > self.cache_entries:
             for start_ms in list(self._windows):

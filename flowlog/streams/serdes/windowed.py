@@ -1,7 +1,7 @@
 """Keys of windows: the key's bytes, then the window's times as 8 bytes each, big-endian.
 
-The same bytes as Kafka Streams' TimeWindowedSerializer and SessionWindowedSerializer. The size of a
-window is not encoded, so the caller passes it if known; a session's key includes its end.
+The same bytes as Kafka Streams' TimeWindowedSerializer and SessionWindowedSerializer. The end of a
+window is not encoded, so the caller says how to find it, if it can; a session's key includes its end.
 
     key bytes … | start ms, int64
     key bytes … | end ms, int64 | start ms, int64        sessions
@@ -10,6 +10,7 @@ window is not encoded, so the caller passes it if known; a session's key include
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Any, Final
 
 from flowlog.streams.records import Windowed
@@ -21,8 +22,10 @@ START_BYTES: Final = START.size
 _SPAN: Final = struct.Struct(">qq")
 
 
-def windowed_serde(inner: Serde[Any], size_ms: int | None = None) -> Serde[Windowed[Any]]:
-    """The serde of `Windowed[K]`; without a size, `end` is None on reading."""
+def windowed_serde(
+    inner: Serde[Any], end_of: Callable[[int], int] | None = None
+) -> Serde[Windowed[Any]]:
+    """The serde of `Windowed[K]`; without `end_of`, a function of the start, `end` is None on reading."""
     encode_key, decode_key = inner.encode, inner.decode
     pack, unpack_from = START.pack, START.unpack_from
 
@@ -33,7 +36,7 @@ def windowed_serde(inner: Serde[Any], size_ms: int | None = None) -> Serde[Windo
         if len(data) < START_BYTES:
             raise ValueError(f"a windowed key has at least {START_BYTES} bytes, not {len(data)}")
         (start_ms,) = unpack_from(data, len(data) - START_BYTES)
-        end_ms = None if size_ms is None else start_ms + size_ms
+        end_ms = None if end_of is None else end_of(start_ms)
         return Windowed(decode_key(data[:-START_BYTES]), start_ms, end_ms)
 
     return Serde(f"windowed:{inner.name}", Windowed[inner.type], encode, decode, is_immutable=True)  # type: ignore[name-defined]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import fields
 from typing import Any
+
+from flowlog.streams.windows.kinds import WindowKind
 
 from .names import repartition_topic
 from .nodes import (
@@ -169,6 +171,10 @@ def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> di
         "changelog": topology.changelog_of(node),
         "key": node.state_key_serde.name,
         "value": node.result_serde.name,
-        "window": None if window is None else asdict(window),
+        "window": None if window is None else _window(window),
         "sub_topology": sub_topology.number,
     }
+
+
+def _window(window: WindowKind) -> dict[str, Any]:
+    return {one.name: getattr(window, one.name) for one in fields(window) if one.name != "bounds"}

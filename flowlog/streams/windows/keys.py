@@ -1,6 +1,6 @@
 """The keys of windows, in the store and in the changelog.
 
-Windows of a fixed grid (tumbling, hopping), by start:
+Windows that do not depend on the records (tumbling, hopping, custom), by start:
 
     in the store:        start ms, int64 | key …                      a window's keys lie together
     in the changelog:    key … | start ms, int64 | sequence, int32    as Kafka Streams writes it
@@ -11,8 +11,9 @@ Windows whose bounds depend on the records (session, sliding), by end:
     in the changelog:    key … | end ms, int64 | start ms, int64      as Kafka Streams' sessions
 
 Times are not negative, so the first two bits of a store's key are free. They distinguish visible
-windows (00) from an operator's internal entries: a window kept only to build others from (01), and
-a window whose latest change has not been emitted yet (1x). Keys sort in this order.
+windows (00) from an operator's internal entries: a window kept only to build others from, or the
+end of a custom window (01), and a window whose latest change has not been emitted yet (1x). Keys
+sort in this order.
 """
 
 from __future__ import annotations

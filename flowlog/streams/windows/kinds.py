@@ -1,22 +1,24 @@
-"""Tumbling, hopping, sliding and session windows. Arithmetic on integers only.
+"""Tumbling, hopping, custom, sliding and session windows. Arithmetic on integers only.
 
 Tumbling windows lie side by side, aligned to 1970. A hopping window is [start, start + size), and
-another starts every so often: a record belongs to several. Sliding windows and sessions are made by
-the records; both their ends are inclusive.
+another starts every so often: a record belongs to several. Custom windows lie side by side too, where
+a function says. Sliding windows and sessions are made by the records; both their ends are inclusive.
 
 A window takes records while
 
     tumbling   end + grace > stream time
     hopping    the same
+    custom     the same
     sliding    end + grace >= stream time
     session    end + gap + grace >= stream time
 
 and is closed from then on. Retention is how long a window can be queried, in stream time: from
-the start of a tumbling or hopping window, from the end of the others.
+the start of a tumbling, hopping or custom window, from the end of the others.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -59,6 +61,10 @@ class TumblingWindow:
     def start_of(self, timestamp_ms: int) -> int:
         """The start of the window that the timestamp belongs to."""
         return timestamp_ms - timestamp_ms % self.size_ms
+
+    def end_of(self, start_ms: int) -> int:
+        """The end of the window with this start."""
+        return start_ms + self.size_ms
 
     def is_closed(self, start_ms: int, stream_time_ms: int) -> bool:
         """Whether the window takes no more records."""
@@ -120,9 +126,68 @@ class HoppingWindow:
         every_ms = self.every_ms
         return max(0, timestamp_ms - self.size_ms + every_ms) // every_ms * every_ms
 
+    def end_of(self, start_ms: int) -> int:
+        """The end of the window with this start."""
+        return start_ms + self.size_ms
+
     def is_closed(self, start_ms: int, stream_time_ms: int) -> bool:
         """Whether the window takes no more records."""
         return start_ms + self.wait_ms <= stream_time_ms
+
+
+Bounds = Callable[[int], tuple[int, int]]
+"""From a timestamp to the start and the exclusive end of its window, all in ms since 1970."""
+
+
+@dataclass(frozen=True, slots=True)
+class CustomWindow:
+    """Windows that a function gives; `size_ms` is that of the longest, `text` see `window_text`."""
+
+    bounds: Bounds
+    text: str
+    size_ms: int
+    grace_ms: int
+    retention_ms: int
+
+    @property
+    def wait_ms(self) -> int:
+        """From a window's start to its close, at most."""
+        return self.size_ms + self.grace_ms
+
+    def end_of(self, start_ms: int) -> int:
+        """The end of the window with this start. Raises ValueError if there is none."""
+        found_ms, end_ms = self._bounds_of(start_ms)
+        if found_ms != start_ms:
+            raise ValueError(f"no window of {self.text} starts at {start_ms}")
+        return end_ms
+
+    def checked_bounds(self, timestamp_ms: int) -> tuple[int, int]:
+        """The timestamp's window, if the function gives the same for its first and last moment.
+
+        Raises:
+            ValueError: the function contradicts itself. It may also raise anything of its own.
+        """
+        start_ms, end_ms = self._bounds_of(timestamp_ms)
+        for other_ms in start_ms, end_ms - 1:
+            if (other := self._bounds_of(other_ms)) != (start_ms, end_ms):
+                raise ValueError(
+                    f"the window of {timestamp_ms} is [{start_ms}, {end_ms}), but that of"
+                    f" {other_ms} is [{other[0]}, {other[1]}): each time must be in only one"
+                )
+        return start_ms, end_ms
+
+    def _bounds_of(self, timestamp_ms: int) -> tuple[int, int]:
+        """A window that starts before 1970 is cut off there: keys have no negative times."""
+        match found := self.bounds(timestamp_ms):
+            case int(start_ms), int(end_ms):
+                said = f"the window of {timestamp_ms} is [{start_ms}, {end_ms})"
+            case _:
+                raise ValueError(f"the window of {timestamp_ms} is {found!r}, not two ints in ms")
+        if not start_ms <= timestamp_ms < end_ms:
+            raise ValueError(f"{said}, which does not contain it; the end is exclusive")
+        if end_ms - start_ms > self.size_ms:
+            raise ValueError(f"{said}, which is longer than longest={to_text(self.size_ms)!r}")
+        return max(0, start_ms), end_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +205,10 @@ class SlidingWindow:
     def wait_ms(self) -> int:
         """From a window's end until it takes no more records, at stream times above that."""
         return self.grace_ms
+
+    def end_of(self, start_ms: int) -> int:
+        """The end of the window with this start."""
+        return start_ms + self.size_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +231,7 @@ class SessionWindow:
 
 GridWindow = TumblingWindow | HoppingWindow
 SpanWindow = SlidingWindow | SessionWindow
-WindowKind = GridWindow | SpanWindow
+WindowKind = GridWindow | CustomWindow | SpanWindow
 
 
 def hopping(
@@ -182,6 +251,32 @@ def hopping(
     size_ms, grace_ms = to_ms(size), to_ms(grace)
     kept_ms = _retention(retention, size_ms + grace_ms, "size + grace")
     return HoppingWindow(size_ms, to_ms(every), grace_ms, kept_ms)
+
+
+def custom_windows(
+    bounds: Bounds, *, longest: Duration, grace: Duration = 0, retention: Duration | None = None
+) -> CustomWindow:
+    """Windows of your own that do not overlap, such as shifts or business days.
+
+    Args:
+        bounds: gives `(start_ms, end_ms)` for a timestamp in ms, always the same; the end is
+            exclusive. If it raises or contradicts itself, the record fails; see `on_error`.
+        longest: no window is longer. Windows downstream close later by this much.
+        grace: how long after a window's end, in stream time, records are still accepted.
+        retention: how long from their start windows can be queried; a day unless longest + grace
+            is longer.
+
+    Raises:
+        ConfigError: `bounds` is no function, or durations that cannot be read or do not fit together.
+    """
+    size_ms, grace_ms = to_ms(longest), to_ms(grace)
+    if not callable(bounds) or size_ms == 0:
+        raise ConfigError(
+            "custom windows need a function, and a longest size of more than 0",
+            hint='fl.custom_windows(lambda timestamp_ms: (start_ms, end_ms), longest="12h")',
+        )
+    kept_ms = _retention(retention, size_ms + grace_ms, "the longest window + grace")
+    return CustomWindow(bounds, f"custom({to_text(size_ms)})", size_ms, grace_ms, kept_ms)
 
 
 def sliding(
@@ -234,8 +329,17 @@ def window_text(window: WindowKind | None) -> str:
             return "none"
         case HoppingWindow():
             return f"hopping({to_text(window.size_ms)},{to_text(window.every_ms)})"
+        case CustomWindow():
+            return window.text
         case SlidingWindow():
             return f"sliding({to_text(window.size_ms)})"
         case SessionWindow():
             return f"session({to_text(window.gap_ms)})"
     return f"tumbling({to_text(window.size_ms)})"
+
+
+def have_same_bounds(one: WindowKind, other: WindowKind) -> bool:
+    """Whether a record is in the same windows of both, whatever their grace and retention."""
+    if isinstance(one, CustomWindow) and isinstance(other, CustomWindow):
+        return one.bounds == other.bounds
+    return window_text(one) == window_text(other)

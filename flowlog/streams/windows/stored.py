@@ -26,7 +26,7 @@ TIME_MAX_MS: Final = 2**62 - 1
 
 @dataclass(frozen=True, slots=True)
 class StoredWindow:
-    """A window of a key; `end_ms` is exclusive for tumbling and hopping windows."""
+    """A window of a key; `end_ms` is exclusive, but inclusive for sessions and sliding windows."""
 
     key: bytes
     start_ms: int
@@ -87,7 +87,9 @@ def find_windows(
             part_end = min(end, pack_start(start_ms + 1)) if from_key else end
         for at, stored in store.scan(found[0], part_end):
             start_ms, key = split_store_key(at)
-            yield at, _read(window, key, start_ms, start_ms + window.size_ms, stored, time_ms)
+            end_ms = window.end_of(start_ms)
+            is_wanted = since_ms < end_ms
+            yield at, _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None
         begin = max(part_end, store_key(from_key, start_ms + 1))
 
 
@@ -106,6 +108,6 @@ def _read(
     if isinstance(window, SpanWindow):
         is_closed = end_ms + window.wait_ms < time_ms
     else:
-        is_closed = window.is_closed(start_ms, time_ms)
+        is_closed = end_ms + window.grace_ms <= time_ms
     timestamp_ms, value = unpack_value(stored)
     return StoredWindow(key, start_ms, end_ms, value, timestamp_ms, is_closed)

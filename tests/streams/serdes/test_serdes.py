@@ -105,7 +105,7 @@ def test_a_float_comes_back_exactly(value: float) -> None:
 
 
 def test_a_windowed_key_is_the_key_and_the_start_in_eight_bytes() -> None:
-    serde = windowed_serde(serde_for(str), size_ms=60_000)
+    serde = windowed_serde(serde_for(str), lambda start_ms: start_ms + 60_000)
     encoded = serde.encode(Windowed("/home", 60_000))
     assert encoded == b"/home\x00\x00\x00\x00\x00\x00\xea\x60"
     assert serde.decode(encoded) == Windowed("/home", 60_000, 120_000)

@@ -14,6 +14,7 @@ from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.errors import StateError
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.as_of_join import AsOfJoin
+from flowlog.streams.operators.custom_table import CustomTable
 from flowlog.streams.operators.expiring_table import ExpiringTable
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.foreign_key_join import ForeignKeyResults, Subscriptions
@@ -60,7 +61,13 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.topology.topology import Stage
 from flowlog.streams.windows.emit import Emit, When
-from flowlog.streams.windows.kinds import HoppingWindow, SessionWindow, SlidingWindow, WindowKind
+from flowlog.streams.windows.kinds import (
+    CustomWindow,
+    HoppingWindow,
+    SessionWindow,
+    SlidingWindow,
+    WindowKind,
+)
 
 from .async_steps import AsyncRunner
 from .failures import AFTER_TIMER, PARTLY_LATE, LateWarning, log
@@ -112,6 +119,8 @@ def make_window_table(
         return SessionTable(store, serde, fold, window, **options)
     if isinstance(window, SlidingWindow):
         return SlidingTable(store, serde, fold, window, **options)
+    if isinstance(window, CustomWindow):
+        return CustomTable(store, serde, fold, window, **options)
     is_shared = fold.merges_exactly and emit.when in (When.COMMIT, When.CLOSE)
     if isinstance(window, HoppingWindow) and is_shared:
         return HoppingTable(store, serde, fold, window, **options)
