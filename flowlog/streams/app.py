@@ -18,7 +18,14 @@ from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.topology.compile import Root, compile_topology
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
-from flowlog.streams.topology.nodes import GlobalTableNode, How, Node, SourceNode, TableSourceNode
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    GlobalTableNode,
+    How,
+    Node,
+    SourceNode,
+    TableSourceNode,
+)
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.topology.topics import timestamp_reader
 from flowlog.streams.topology.topology import Topology
@@ -34,6 +41,7 @@ from .decorators import (
     add_aggregation,
     add_count,
     add_latest,
+    add_window_rows,
 )
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .stream import StreamLike, Topic, add_merge, checked_emit
@@ -802,6 +810,12 @@ class App:
     def _to_table(self, source: StreamLike[K, V], name: str) -> Table[K, V]:
         """Implement `source.to_table(...)`."""
         return Table(self, add_latest(self, source, name))
+
+    def _window_rows(
+        self, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
+    ) -> Table[Any, Any]:
+        """Implement `windowed_table.to_table(...)`."""
+        return Table(self, add_window_rows(self, windows, name, row))
 
     def _changed(self) -> None:
         self._topology = None

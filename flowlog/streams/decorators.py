@@ -34,10 +34,17 @@ from flowlog.streams.topology.nodes import (
     StateMapNode,
     StoreNode,
     TableKeyNode,
+    window_of_rows,
 )
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
-from flowlog.streams.windows.kinds import SessionWindow, WindowKind
+from flowlog.streams.windows.kinds import (
+    SessionWindow,
+    SpanWindow,
+    WindowKind,
+    have_same_bounds,
+    window_text,
+)
 
 from .stream import StreamFunction, StreamLike, Topic, add_sink
 from .table import Table, TableFunction, WindowedTableFunction
@@ -322,6 +329,36 @@ def _latest(_state: Any, value: Any) -> Any:
     return Tombstone if value is None else value
 
 
+def add_window_rows(
+    app: App, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
+) -> FoldNode:
+    """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
+    serde = windows.result_serde if row is None else _row_serde(windows, row)
+    node = _fold_node(app, windows, checked_name(name, "table"), TableOptions())
+    node.state_serde = node.value_serde = serde
+    node.function, node.init, node.takes_deletes = _latest, type(None), True
+    node.row_window = windows.window
+    if row is not None:
+
+        def latest(state: Any, value: Any, context: Ctx) -> Any:
+            return _latest(state, None if value is None else row(context.key, value))
+
+        node.function, node.takes_context = latest, True
+    return node
+
+
+def _row_serde(windows: FoldNode, row: Callable[[Any, Any], Any]) -> Serde[Any]:
+    read = read_function(row)
+    check_arguments(read, [("its key", UNSET), given_by(windows)], injectable=())
+    serde = result_serde(read)
+    if serde is None or read.form is not Form.PLAIN or read.key_type is not UNSET:
+        raise ConfigError(
+            f"row={read.name} must be a plain function whose result is annotated",
+            hint="def row(key: fl.Windowed[str], count: int) -> tuple[str, int]",
+        )
+    return serde
+
+
 def known_value_serde(node: Node) -> Serde[Any]:
     """The serde of a step's results, for a step that stores them."""
     if node.value_serde is None:
@@ -369,10 +406,7 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
     """Add a counting table, which the caller may turn into another kind of fold."""
     folds_rows = isinstance(parent, TableKeyNode)
     if folds_rows and options.window is not None:
-        raise ConfigError(
-            f"{name}: table rows can be updated or deleted, and a window cannot undo that",
-            hint="leave out window=, or fold the changes: begin with @app.stream(table)",
-        )
+        _check_window_over_rows(name, parent.parents[0], options.window, options.late)
     key_serde = parent.key_serde or STR
     if options.window is not None and key_serde.name.startswith("windowed"):
         raise ConfigError(
@@ -401,6 +435,26 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
         node.schedule = ScheduleNode(name=f"{name}-held")
     parent.add(node)
     return node
+
+
+def _check_window_over_rows(name: str, table: Node, window: WindowKind, late: object) -> None:
+    """A row must be subtracted from the window that it was added to, so it must be that window."""
+    own = window_of_rows(table)
+    if own is None:
+        raise ConfigError(
+            f"{name}: table rows can be updated or deleted, and a window cannot undo that",
+            hint="leave out window=, or fold the changes: begin with @app.stream(table)",
+        )
+    if isinstance(own, SpanWindow):
+        raise ConfigError(
+            f"{name}: sessions and sliding windows differ from key to key, so a group has none",
+            hint="leave out window=",
+        )
+    if not have_same_bounds(own, window) or late is not None:
+        raise ConfigError(
+            f"{name}: the rows of {table.name} are windows, and can only be grouped by those",
+            hint=f"give it the same window=, {window_text(own)}, and no late=",
+        )
 
 
 def _ttl_ms(name: str, options: TableOptions, *, folds_rows: bool) -> int | None:

@@ -37,6 +37,7 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     TableSourceNode,
     connect_join,
+    window_of_rows,
 )
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
@@ -120,6 +121,7 @@ def join_decorator(
             "on= is for global tables", hint="join by another key: left.by(..., name=...)"
         )
     _check_windows(left._as_node(), right._as_node(), within)
+    _check_window_rows(left._as_node(), right._as_node(), options)
     if within is not None:
         return JoinDecorator(app, left, right, options)
     if options.grace or options.late is not None or options.idle_close is not None:
@@ -153,12 +155,26 @@ def _check_windows(left: Node, right: Node, within: Within | None) -> None:
     if not is_final or not have_same_bounds(left.window, right.window):
         raise ConfigError(
             f"the windows of {left.name} and {right.name} would not match one to one",
-            hint='give both the same window= and emit="close"',
+            hint='give both the same window= and emit="close"; to join open windows, call'
+            ' .to_table(name="...") on both',
         )
     if not isinstance(left.window, SpanWindow) and min(_bounds(within or 0)) < left.window.size_ms:
         raise ConfigError(
             f"a join of {left.name} and {right.name} must span a whole window, or some would not match",
             hint=f'within="{to_text(left.window.size_ms)}"',
+        )
+
+
+def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
+    """Rows that are windows expire without a delete, so their partners must expire with them."""
+    one, other = window_of_rows(left), window_of_rows(right)
+    is_by_key = options.within is None and options.foreign_key is None
+    if (one or other) and not (one == other and is_by_key):
+        raise ConfigError(
+            f"the rows of {(left if one else right).name} are windows: they can only be joined by"
+            " key, with rows of the same windows",
+            hint='give both tables the same window=, grace and retention, and call .to_table(name="...")'
+            " on both; look other things up before the window, or in a global table",
         )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
@@ -56,6 +56,20 @@ class _TableBase(StreamLike[K, V]):
 
     def _reader(self) -> Reader[Any, V]:
         return Reader(self._as_node(), self._app._queries())
+
+    def _set_undo(self, function: Callable[..., Any]) -> None:
+        node = self._as_node()
+        assert isinstance(node, FoldNode), node
+        if not node.folds_rows:
+            raise ConfigError(
+                f"{node.name} folds stream records, which are never retracted: nothing would call"
+                " this",
+                hint="remove it; undo is only for a regrouped table: @app.table(table, by=...)",
+            )
+        read = read_function(function, caller_locals(2))
+        check_returns(read, wants_result=True)
+        node.undo, node.undo_takes_context = function, read.takes_context
+        self._app._changed()
 
 
 class Table(_TableBase[K, V]):
@@ -199,6 +213,27 @@ class Table(_TableBase[K, V]):
 class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
     """A value per key and window. As a stream its keys are `fl.Windowed[K]`."""
 
+    @overload
+    def to_table(self, *, name: str) -> Table[Windowed[K], V]: ...
+    @overload
+    def to_table(
+        self, *, name: str, row: Callable[[Windowed[K], V], R | None]
+    ) -> Table[Windowed[K], R]: ...
+    def to_table(
+        self, *, name: str, row: Callable[[Windowed[K], V], Any] | None = None
+    ) -> Table[Windowed[K], Any]:
+        """A table with a row for each key and window, to filter, map, join or group open windows.
+
+        A row is forgotten after its window's retention, here and in the tables made by `filter`,
+        `map` and joins. That is no delete: nothing is emitted, and no group subtracts the row.
+
+        Args:
+            row: makes the row from key and value, for steps that need the key; None: no row.
+        """
+        node = self._as_node()
+        assert isinstance(node, FoldNode), node
+        return self._app._window_rows(node, name, row)
+
     def group_by(
         self,
         key_of: Callable[[V], K2 | None],
@@ -235,7 +270,8 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         if isinstance(node, FoldNode) and not node.emits_on_close:
             raise TopologyError(
                 f"the windows of {node.name} change until they close: each would count several times",
-                hint='emit="close" emits each window once; for the changes, @app.stream(table)',
+                hint='emit="close" emits each window once; for open windows, .to_table(name="...")'
+                " first; for the changes, @app.stream(table)",
             )
 
     @property
@@ -326,18 +362,7 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
         Raises:
             ConfigError: the fold is over a stream, whose records are never retracted.
         """
-        node = self._as_node()
-        assert isinstance(node, FoldNode), node
-        if not node.folds_rows:
-            raise ConfigError(
-                f"{node.name} folds stream records, which are never retracted: nothing would call"
-                " this",
-                hint="remove it; undo is only for a regrouped table: @app.table(table, by=...)",
-            )
-        read = read_function(function, caller_locals(1))
-        check_returns(read, wants_result=True)
-        node.undo, node.undo_takes_context = function, read.takes_context
-        self._app._changed()
+        self._set_undo(function)
         return function
 
 
@@ -349,6 +374,11 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
         self._fold_node = node
         self.__wrapped__ = function
         self.__doc__ = function.__doc__
+
+    def undo(self, function: Callable[P, T]) -> Callable[P, T]:
+        """See `TableFunction.undo`; for folds of the rows of `WindowedTable.to_table`."""
+        self._set_undo(function)
+        return function
 
     def merge(self, function: Callable[[V, V], V]) -> Callable[[V, V], V]:
         """Decorate the function that merges the states of an earlier and a later session.

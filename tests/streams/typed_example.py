@@ -87,6 +87,15 @@ def _(earlier: Stats, later: Stats) -> Stats:
 by_user = clicks.group_by(lambda c: c.user, name="by-user")
 recent = by_user.count(name="recent", window=fl.hopping("10s", every="5s"), emit=fl.changes())
 assert_type(recent, fl.WindowedTable[int, int])
+days = by_user.count(name="days", window=fl.calendar("day", tz="UTC"))
+assert_type(days.to_table(name="day-rows"), fl.Table[fl.Windowed[int], int])
+
+
+def user_and_count(key: fl.Windowed[int], count: int) -> str | None:
+    return f"{key.key}: {count}"
+
+
+assert_type(days.to_table(name="named", row=user_and_count), fl.Table[fl.Windowed[int], str])
 times = app.table(
     clicks,
     by=lambda c: c.page,

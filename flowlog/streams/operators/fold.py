@@ -28,6 +28,7 @@ class Fold:
         the earlier state and must not keep references to mutable parts of the later one.
     merges_exactly: folding records in parts and merging those gives exactly what folding them one
         by one gives, in whatever order.
+    folds_rows: the values are changes of a table's rows, each a pair of old and new.
     """
 
     name: str
@@ -39,6 +40,7 @@ class Fold:
     merge: Callable[[Any, Any], Any] | None = None
     merges_exactly: bool = False
     result: Result | None = None
+    folds_rows: bool = False
 
     def refuse_none(self) -> None:
         """Report a fold that forgot its `return`.

@@ -96,3 +96,17 @@ class HoppingTable(WindowTable):
                         entry.is_dirty = True
                         self._dirty.append(entry)
         self._parts.clear()
+
+
+class HoppingRowsTable(WindowTable):
+    """Groups rows that are hopping windows: each goes only to the window that starts at its time."""
+
+    def process(self, rows: Iterable[Row]) -> None:
+        """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
+        for row in rows:
+            key, _, start_ms, _, stream_time_ms = row
+            assert key is not None, "a row without a group is not repartitioned"
+            if self._window.is_closed(start_ms, stream_time_ms):
+                self.late.append(row)
+            else:
+                self._fold_into([self._entry(key, start_ms)], row)

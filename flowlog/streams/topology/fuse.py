@@ -20,6 +20,8 @@ from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone, ref
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.windowed import START_BYTES
+from flowlog.streams.windows.kinds import HoppingWindow
 
 from .code_writer import CodeWriter, Cursor
 from .delays import output_delay_ms
@@ -409,6 +411,9 @@ class Fuser(CodeWriter):
         outside = self._indent
         key, change = self._name_for("key"), self._name_for("change")
         function = self._constant("regroup", regrouper(node))
+        if _is_grouped_by_hops(node):  # The timestamp lies in several windows: say which is meant.
+            cursor = replace(cursor, time=self._name_for("time"))
+            self._line(f"{cursor.time} = int.from_bytes(key[-{START_BYTES}:])")
         self._open(f"for {key}, {change} in {function}(raw, old):")
         cursor = replace(
             cursor,
@@ -651,6 +656,13 @@ def _check_needs_no_deletes(writer: Node) -> None:
                 hint="send a value that stands for a delete, and fold with a function whose value"
                 " cannot be None. It may return fl.Tombstone",
             )
+
+
+def _is_grouped_by_hops(node: TableKeyNode) -> bool:
+    return any(
+        isinstance(child, FoldNode) and isinstance(child.window, HoppingWindow)
+        for child in node.children
+    )
 
 
 def _only_counts(node: Node) -> bool:

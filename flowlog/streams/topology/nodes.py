@@ -200,6 +200,7 @@ class FoldNode(StoreNode):
     idle_close_ms: close all windows after so long without records; None: never.
     ttl_ms: keys expire after this long without a change; None: never.
     folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
+    row_window: its rows are the windows of its parent, and expire with them.
     """
 
     input_value_serde: Serde[Any] | None
@@ -216,6 +217,7 @@ class FoldNode(StoreNode):
     folds_rows: bool = False
     undo: Callable[..., Any] | None = None
     undo_takes_context: bool = False
+    row_window: WindowKind | None = None
 
     @property
     def is_count(self) -> bool:
@@ -383,6 +385,13 @@ def expiring_tables(table: Node) -> list[FoldNode]:
     if isinstance(table, TableJoinNode):
         return [found for side in table.tables for found in expiring_tables(side)]
     return [table] if isinstance(table, FoldNode) and table.ttl_ms is not None else []
+
+
+def window_of_rows(table: Node) -> WindowKind | None:
+    """The kind of windows, if the table's rows are windows: see `WindowedTable.to_table`."""
+    if isinstance(table, TableJoinNode):
+        return window_of_rows(table.tables[0])
+    return table.row_window if isinstance(table, FoldNode) else None
 
 
 def tables_read(node: Node) -> tuple[StoreNode, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flowlog.streams.records import UNSET
+from flowlog.streams.windows.kinds import WindowKind
 
 from .nodes import (
     FoldNode,
@@ -30,6 +31,16 @@ def changes_key(node: Node) -> bool:
     return isinstance(node, KeyNode | TableKeyNode | SubscribeNode) or (
         isinstance(node, FunctionNode) and node.function.key_type is not UNSET
     )
+
+
+def window_in_keys(node: Node) -> WindowKind | None:
+    """The windows that a step's input has in its keys, although it is partitioned without them."""
+    for parent in node.parents:
+        if isinstance(parent, FoldNode) and parent.window is not None:
+            return parent.window
+        if not changes_key(parent) and (window := window_in_keys(parent)):
+            return window
+    return None
 
 
 def least_grace_ms(node: Node) -> int | None:

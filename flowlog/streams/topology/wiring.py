@@ -79,7 +79,7 @@ def _facts(stage: Stage) -> Iterator[str]:
             yield from (f'fk="{field}"' for field in fields if field)
             yield f'{node.table.name}, how="{"inner" if node.is_inner else "left"}"'
     if isinstance(node, StoreNode):
-        yield from (f"rows of {table.name}" for table in _regrouped_tables(node))
+        yield from (f"rows of {table.name}" for table in _tables_of_rows(node))
 
 
 def _key_origins(node: Node) -> Iterator[str]:
@@ -137,10 +137,13 @@ def derived_from(node: Node) -> Iterator[StoreNode]:
         yield from tables_read(node)
     if isinstance(node, AsOfJoinNode):
         yield from (table for table in node.parents if isinstance(table, TableSourceNode))
-    yield from _regrouped_tables(node)
+    yield from _tables_of_rows(node)
 
 
-def _regrouped_tables(node: Node) -> Iterator[StoreNode]:
+def _tables_of_rows(node: Node) -> Iterator[StoreNode]:
+    """The tables whose rows the step regroups or copies."""
+    if isinstance(node, FoldNode) and node.row_window is not None:
+        yield from (table for table in node.parents if isinstance(table, StoreNode))
     for parent in node.parents:
         if isinstance(parent, TableKeyNode | SubscribeNode):
             yield from (table for table in parent.parents if isinstance(table, StoreNode))

@@ -20,7 +20,10 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.rekeying import window_in_keys
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
+from flowlog.streams.windows.kinds import SessionWindow
 
 from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows
@@ -213,7 +216,7 @@ class LocalTables:
             is_own = any(source.is_repartition for source in sub_topology.sources)
             places = self._places[table] = KeyPlaces(count, is_own=is_own)
         places.learn(partial(self._some_keys, sub_topology, node))
-        return places.find(key)
+        return places.find(_partitioning_key(node, key))
 
     def _some_keys(self, sub_topology: SubTopology, node: StoreNode) -> Iterator[tuple[int, bytes]]:
         """Sample keys from each local partition; a key with several windows may repeat."""
@@ -221,7 +224,15 @@ class LocalTables:
             if task.sub_topology is sub_topology:
                 with suppress(StoreClosedError):
                     for key in islice(keys_of(task.stores[node.name], node), SAMPLE):
-                        yield task.partition, key
+                        yield task.partition, _partitioning_key(node, key)
+
+
+def _partitioning_key(node: StoreNode, key: bytes) -> bytes:
+    """The part of a key that chose its partition: a window's results stay where its records were."""
+    window = window_in_keys(node)
+    if window is None:
+        return key
+    return key[: -SPAN_BYTES if isinstance(window, SessionWindow) else -START_BYTES]
 
 
 class Read(Protocol):

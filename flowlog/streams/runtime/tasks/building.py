@@ -18,7 +18,7 @@ from flowlog.streams.operators.custom_table import CustomTable
 from flowlog.streams.operators.expiring_table import ExpiringTable
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.foreign_key_join import ForeignKeyResults, Subscriptions
-from flowlog.streams.operators.hopping_table import HoppingTable
+from flowlog.streams.operators.hopping_table import HoppingRowsTable, HoppingTable
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import OnFailure, Row
@@ -32,6 +32,7 @@ from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.operators.table_join import TableJoin
 from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTimers
+from flowlog.streams.operators.window_rows import ExpiredRows
 from flowlog.streams.operators.window_table import WindowTable
 from flowlog.streams.operators.windowed import CACHE_ENTRIES
 from flowlog.streams.records import Tombstone
@@ -57,6 +58,7 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     TableKeyNode,
     UserStateNode,
+    window_of_rows,
 )
 from flowlog.streams.topology.table_rows import repeatable
 from flowlog.streams.topology.topology import Stage
@@ -83,6 +85,7 @@ from .stages import (
     SubscriptionsStage,
     TableStage,
     TaskStage,
+    WindowRowsStage,
     WindowStage,
     delayed_ms,
 )
@@ -121,6 +124,8 @@ def make_window_table(
         return SlidingTable(store, serde, fold, window, **options)
     if isinstance(window, CustomWindow):
         return CustomTable(store, serde, fold, window, **options)
+    if isinstance(window, HoppingWindow) and fold.folds_rows:
+        return HoppingRowsTable(store, serde, fold, window, **options)
     is_shared = fold.merges_exactly and emit.when in (When.COMMIT, When.CLOSE)
     if isinstance(window, HoppingWindow) and is_shared:
         return HoppingTable(store, serde, fold, window, **options)
@@ -295,7 +300,22 @@ def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
         on_failure=_on_failure(task, node),
         cache_entries=task.cache_entries,
     )
-    return TableStage(join, then, sides=2)
+    return _table_stage(task, node, join, then, sides=2)
+
+
+def _table_stage(
+    task: Task, node: StoreNode, table: Any, then: Continue, *, sides: int = 1
+) -> TableStage:
+    if (window := window_of_rows(node)) is None:
+        return TableStage(table, then, sides=sides)
+    # The longest in the task: a row must stay while its partner in a join may change.
+    delay_ms = max(
+        (stage.delay_ms or 0) + stage.node.emit.every_ms
+        for stage in task.sub_topology.stages
+        if isinstance(stage.node, FoldNode)
+    )
+    expired = ExpiredRows(task.stores[node.name], window, delay_ms=delay_ms)
+    return WindowRowsStage(table, then, expired, sides=sides)
 
 
 def _history(task: Task, node: HistoryNode, then: Continue) -> TaskStage:
@@ -374,7 +394,7 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
             stage = ExpiringStage(ExpiringTable(store, state_serde, fold, **options), then)
         else:
             kind = CountTable if node.is_count else KeyedTable
-            stage = TableStage(kind(store, state_serde, fold, **options), then)
+            stage = _table_stage(task, node, kind(store, state_serde, fold, **options), then)
         if node.schedule is not None:
             schedule = task.side_stores[node.schedule]
             stage.rate_limit = RateLimit(schedule, node.result_serde, node.emit.every_ms, now_ms)
@@ -408,7 +428,9 @@ def _fold(task: Task, node: FoldNode) -> Fold:
         context = Ctx(node.state_key_serde, task.send)
         bind = context.bind if node.takes_context or node.undo_takes_context else None
         fold = _row_fold(node, context)
-        return Fold(node.name, fold, init, needs_guard=guard, bind=bind, result=result)
+        return Fold(
+            node.name, fold, init, needs_guard=guard, bind=bind, result=result, folds_rows=True
+        )
     if ready is not None:
         return Fold(
             node.name,

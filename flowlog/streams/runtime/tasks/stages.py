@@ -13,6 +13,7 @@ from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, OnFailure, Row
 from flowlog.streams.operators.timers import StreamTimers, WallClockTimers
+from flowlog.streams.operators.window_rows import ExpiredRows
 from flowlog.streams.serdes.round_trip import CHECKED_BYTES_MAX
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.serdes.typed_json import type_name
@@ -161,6 +162,27 @@ class ExpiringStage(TableStage):
     def value_at(self, key: bytes | None, stream_time_ms: int) -> Any:
         """The key's value as of a stream time; None if it has none."""
         return None if key is None else self.table.value_at(key, stream_time_ms)[0]
+
+
+class WindowRowsStage(TableStage):
+    """A table whose rows are windows. It deletes the expired ones without emitting that."""
+
+    def __init__(self, table: Any, then: Continue, expired: ExpiredRows, *, sides: int = 1) -> None:
+        super().__init__(table, then, sides=sides)
+        self._expired = expired
+        self._expired_keys: list[bytes] = []
+
+    def flush(self, node: Node) -> Flushed:
+        flushed = super().flush(node)
+        for key in self._expired_keys:  # They may stay in the cache: nothing asks for them again.
+            flushed.changes.append((key, None))
+            flushed.changelog.append((key, None, self._stream_time_ms))
+        self._expired_keys = []
+        return flushed
+
+    def written(self, stream_time_ms: int) -> None:
+        super().written(stream_time_ms)
+        self._expired_keys = self._expired.find(stream_time_ms)
 
 
 class ForeignKeyJoinStage(TableStage):
