@@ -54,6 +54,7 @@ def rebuild_command(
     one takes over output and queries, the old workers stop, and their state is deleted.
     """
     from flowlog.streams.runtime.versions.rebuild import Rebuild
+    from flowlog.streams.topology.nodes import StatefulNode
 
     parse_http(http)
     if ":" not in app and not app.endswith(".py"):
@@ -78,7 +79,7 @@ def rebuild_command(
             " records that are there before the switch"
         )
     for _, step in loaded.topology().stores():
-        if step.schedule is not None:
+        if isinstance(step, StatefulNode) and step.timers:
             chosen.note(
                 f"{step.name} has timers: if their times have changed, those pending at the switch"
                 " are written twice or never. Reset the app in that case"

@@ -161,12 +161,17 @@ def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
 ) -> None:
     ask("groups", "delete", ran.name, "--yes")
     problems = json.loads(ask("app", "describe", ran.file, "-o", "json"))["problems"]
-    assert [row["code"] for row in problems] == ["OFFSETS_MOVED", "OFFSETS_MOVED"]
+    assert [row["code"] for row in problems] == 3 * ["OFFSETS_MOVED"]
     plan = json.loads(ask("app", "reset", ran.name, "--yes", "-o", "json"))
     deleted = {row["name"] for row in plan if row["action"] == "delete"}
     assert deleted == {
         f"{ran.name}-{topic}"
-        for topic in ("spent-changelog", "sizes-changelog", "by-size-repartition")
+        for topic in (
+            "spent-changelog",
+            "sizes-changelog",
+            "by-size-repartition",
+            f"{ran.name}-prices-changelog",
+        )
     }
     with ran.worker() as module:
         wait_until(holds(module.spent, "ada", 300), what="folded anew")
@@ -240,7 +245,7 @@ def test_without_a_confirmation_only_the_plan_is_shown(ran: Shop, run: Run, ask:
     assert code == 1
     assert f"{ran.name}-spent-changelog" in out
     assert err.splitlines()[1].startswith("error[CONFIRMATION_NEEDED]")
-    assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 3
+    assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 4
 
 
 def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
@@ -449,7 +454,7 @@ def test_a_reset_by_name_leaves_an_app_alone_whose_name_begins_the_same(
         pass
     ask("app", "reset", ran.name, "--yes")
     document = json.loads(ask("app", "describe", other.file, "-o", "json"))
-    assert (len(document["inputs"]), len(document["topics"]), document["problems"]) == (3, 3, [])
+    assert (len(document["inputs"]), len(document["topics"]), document["problems"]) == (3, 4, [])
 
 
 def test_a_worker_stops_when_its_tables_do_not_fit_a_topic_that_has_grown(

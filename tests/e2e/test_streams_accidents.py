@@ -117,7 +117,7 @@ def test_topics_of_tables_keep_every_key(
         return next(one.value for one in settings if one.name == "cleanup.policy")
 
     assert (policy("customers"), policy("orders")) == ("compact", "delete")
-    [warning] = [one.message for one in caplog.records if "loses rows" in one.message]
+    [warning] = [one.message for one in caplog.records if "would lack rows" in one.message]
     assert f"flowlog topics alter {name}-countries -s cleanup.policy=compact" in warning
 
 

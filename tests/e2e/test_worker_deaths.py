@@ -9,13 +9,14 @@ from uuid import uuid4
 
 import pytest
 
+import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.running_worker import producing, read_committed
+from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -136,3 +137,35 @@ def test_at_least_once_loses_nothing_when_its_worker_is_killed(
         assert app.add(10_000) in (11_111, 12_111)
     copied = [int(message.value()) for message in read_committed(bootstrap, f"{app.name}-out")]
     assert copied == [1, 10, 100, 1_000, 1_000, 10_000]
+
+
+@pytest.mark.parametrize("keeps_deletes", [True, False])
+def test_a_table_whose_topic_is_compacted_while_the_app_is_down(
+    bootstrap: str, tmp_path: Path, keeps_deletes: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its old rows are still subtracted. Deletes that have expired are reported."""
+    name = f"app-{uuid4().hex[:8]}"
+    app, topic = fl.App(name), f"{name}-orders"
+    config = {"segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    config |= {} if keeps_deletes else {"delete.retention.ms": "1"}
+    orders = app.table(app.topic(topic, value=str, partitions=1, config=config))
+    orders.group_by(str.lower, name="by-customer", key=str).count(name="counts")
+
+    def send(rows: dict[str, str | None]) -> None:
+        with producing(bootstrap) as producer:
+            for key, customer in rows.items():
+                producer.produce(topic, customer, key)
+
+    def is_compacted() -> bool:
+        send({"other": None})  # The newest segment is never compacted.
+        return b"ada" not in [message.value() for message in read_committed(bootstrap, topic)]
+
+    with RunningWorker(app, bootstrap, tmp_path / "first") as running:
+        send({"1": "ada", "2": "ada"})
+        running.wait_until(lambda: running.table("counts") == {"ada": 2}, "counted")
+    send({"1": "bob", "2": "bob"})
+    wait_until(is_compacted, what="compacted")
+    with RunningWorker(app, bootstrap, tmp_path / "second") as running:
+        running.wait_until(lambda: "bob" in running.table("counts"), "counted again")
+        assert running.table("counts") == {"ada": 0, "bob": 2}
+    assert ("may keep rows that were deleted" in caplog.text) != keeps_deletes

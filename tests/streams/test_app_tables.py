@@ -233,7 +233,6 @@ def test_a_topic_is_a_table_of_its_latest_values() -> None:
         t.crash()
         t.restart(wipe_state=True)
         assert dict(t.table(users).items()) == {"1": User("ada l")}
-    assert app.topology().internal_topics == (), "the topic itself restores the table"
 
 
 def test_a_table_feeds_a_table() -> None:

@@ -14,7 +14,11 @@ from .rows import Row
 
 
 class SourceTable:
-    """One partition of a source table. The topic is its own changelog: nothing is written to it."""
+    """One partition of a source table.
+
+    It has a changelog like any other table. Its topic cannot serve as one: compaction removes a row
+    there as soon as a newer one exists, even if the app has not read that yet.
+    """
 
     def __init__(
         self,
@@ -78,6 +82,7 @@ class SourceTable:
         for key, (value, timestamp_ms) in self._latest.items():
             stored = None if value is None else pack_value(timestamp_ms, value)
             flushed.changes.append((key, stored))
+            flushed.changelog.append((key, value, timestamp_ms))
             update = Tombstone if value is None else value
             before = (
                 (self._looked_up.get(key) or self._look_up(key))[0] if self._keeps_old else None

@@ -26,7 +26,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import (
     SubTopology,
     TaskId,
@@ -335,12 +335,9 @@ class Sandbox:
         self, node: StoreNode, store: Store, partition: int, position: TaskPosition
     ) -> None:
         changelog = self._logs[self._topology.changelog_of(node)][partition]
-        end = len(changelog)
-        if isinstance(node, TableSourceNode):
-            end = self._committed.offsets.get((node.topic.name, partition), 0)
         restoring = Restoring(node, store, position.stream_time_ms)
-        restoring.apply(changelog[store.position().changelog_offset : end])
-        restoring.finish(end)
+        restoring.apply(changelog[store.position().changelog_offset :])
+        restoring.finish(len(changelog), self._now_ms)
 
     def _give_messages(self, task: Task) -> None:
         for source in task.sub_topology.sources:

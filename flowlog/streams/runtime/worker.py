@@ -233,6 +233,7 @@ class Worker:
             cluster_option=self._settings.option,
             memory=self._memory,
         )
+        self._tasks.is_taken_over = self._has_commit
         self._reader = GroupReader(
             self._settings,
             self._protocol,
@@ -569,7 +570,9 @@ class Worker:
                 topic,
                 task.partition,
                 offset,
-                encode_position(replace(position, topic_id=self._topics.ids.get(topic, ""))),
+                encode_position(
+                    replace(position, topic_id=self._topics.ids.get(topic, ""), at_ms=self.now_ms())
+                ),
             )
             for topic, offset in task.next_offsets.items()
         ]
@@ -728,6 +731,13 @@ class Worker:
     def _on_lost(self) -> None:
         log.warning("%s: lost its partitions", self._topology.app)
         self._drop_work()
+
+    def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:
+        try:
+            found = self._reader.committed([(topic, task_id.partition) for topic in topics])
+        except ClientError:
+            return False
+        return any(decode_position(part.metadata) for part in found)
 
     def _resume(self, task: Task) -> None:
         self._has_new_tasks = True

@@ -19,12 +19,14 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     changelog_id: the id of the changelog's topic. A topic of the same name in another cluster, or
         one that was recreated, has another. "" where it is not known.
     inputs: by source topic, its id and the next offset whose record is not in the state.
+    current_ms: by the wall clock, when the store last had all of its changelog.
     """
 
     changelog_offset: int = 0
     stream_time_ms: int = -1
     changelog_id: str = ""
     inputs: dict[str, tuple[str, int]] = {}
+    current_ms: int = 0
 
 
 class Store(Protocol):

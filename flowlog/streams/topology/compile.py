@@ -52,7 +52,15 @@ from .nodes import (
 )
 from .rekeying import changes_key, find_repartitions, grace_behind_ms, leads_to_state
 from .topics import Topic
-from .topology import InternalTopic, Repartition, Source, Stage, SubTopology, Topology
+from .topology import (
+    DELETES_KEPT_MS,
+    InternalTopic,
+    Repartition,
+    Source,
+    Stage,
+    SubTopology,
+    Topology,
+)
 
 Root = SourceNode | TableSourceNode
 Repartitions = Mapping[Node, Topic[Any, Any]]
@@ -62,6 +70,11 @@ _ANY_TIME: Final = {
     "message.timestamp.after.max.ms": str(2**63 - 1),
 }
 """Config for topics whose timestamps are event times, which may lie in the future."""
+_CHANGELOG: Final = {
+    "cleanup.policy": "compact",
+    "delete.retention.ms": str(DELETES_KEPT_MS),
+    **_ANY_TIME,
+}
 
 
 def compile_topology(
@@ -467,14 +480,7 @@ def _changelogs(app: str, sub_topologies: Sequence[SubTopology]) -> Iterator[Int
     for sub_topology in sub_topologies:
         like = tuple(source.topic.name for source in sub_topology.sources)
         for node in sub_topology.stores:
-            if not isinstance(node, TableSourceNode):
-                yield InternalTopic(
-                    changelog_topic(app, node.name), "changelog", _changelog_config(), like
-                )
-
-
-def _changelog_config() -> dict[str, str]:
-    return {"cleanup.policy": "compact", **_ANY_TIME}
+            yield InternalTopic(changelog_topic(app, node.name), "changelog", _CHANGELOG, like)
 
 
 def _external(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
@@ -14,6 +14,9 @@ from .names import changelog_topic
 from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
 from .topics import Topic
+
+DELETES_KEPT_MS: Final = 86_400_000
+"""How long a changelog keeps a delete, at least."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -279,8 +282,6 @@ class Topology:
 
     def changelog_of(self, node: StoreNode) -> str:
         """The topic that a table is restored from."""
-        if isinstance(node, TableSourceNode):
-            return node.topic.name
         return changelog_topic(self.app, node.name)
 
 

@@ -105,7 +105,7 @@ def members_of(cluster: Cluster, app: str) -> tuple[GroupMember, ...]:
 
 
 def _named(app: str, positions: Collection[TaskPosition]) -> set[str]:
-    """The internal topics named in commits, including nonexistent changelogs of source tables."""
+    """The internal topics named in commits."""
     changelogs = {changelog_topic(app, name) for one in positions for name in one.stores}
     return changelogs | {topic for one in positions for topic in one.sent}
 

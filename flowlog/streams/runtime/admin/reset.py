@@ -25,7 +25,6 @@ from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.wiring import derived_from
 
 from .inventory import Inventory, members_of
 
@@ -82,7 +81,7 @@ def plan_reset(
     sources = sorted((committed & inventory.partition_counts.keys()) - own)
     offsets: Mapping[Partition, int] = {}
     if begin.anchor is not Anchor.START:
-        moved = sorted(set(sources) - _read_in_full(topology))
+        moved = sorted(set(sources) - _table_topics(topology))
         wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
         offsets = resolve(cluster, begin, wanted)
     app = inventory.app
@@ -117,14 +116,10 @@ def _own_inputs(inventory: Inventory, topology: Topology | None) -> set[str]:
     return (committed | topology.own_inputs()) & topology.stream_topics()
 
 
-def _read_in_full(topology: Topology | None) -> set[str]:
-    """The topics of tables that others are derived from: those need every row, however old."""
-    return {
-        table.topic.name
-        for _, node in (topology.stores() if topology else ())
-        for table in derived_from(node)
-        if isinstance(table, TableSourceNode)
-    }
+def _table_topics(topology: Topology | None) -> set[str]:
+    """The topics that are read as tables: those need every row, however old."""
+    stores = topology.stores() if topology else ()
+    return {node.topic.name for _, node in stores if isinstance(node, TableSourceNode)}
 
 
 def shortened(cluster: Cluster, topics: Collection[str]) -> list[str]:

@@ -9,11 +9,14 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from math import inf
 from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
+from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.consuming import RecordReader
+from flowlog.client.errors import ClientError
 from flowlog.client.offsets import (
     Partition,
     end_offsets,
@@ -34,10 +37,15 @@ from flowlog.streams.topology.nodes import (
     source_topics,
 )
 from flowlog.streams.topology.state_forms import form_change, state_form
-from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
+from flowlog.streams.topology.topology import (
+    DELETES_KEPT_MS,
+    SubTopology,
+    Topology,
+    internal_partition_counts,
+)
 from flowlog.streams.topology.wiring import code_checksums, derived_from, is_other_code, wiring
 
-from .inventory import Inventory, kind_of, take_inventory
+from .inventory import Inventory, kind_of, members_of, take_inventory
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -64,6 +72,7 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
             cluster.settings.option,
         )
     _report_deleted_input(cluster, topology, inventory)
+    _report_expired_deletes(cluster, topology, inventory)
     if inventory.unused_topics:
         names = " ".join(inventory.unused_topics)
         log.warning(
@@ -129,6 +138,43 @@ def _report_deleted_input(cluster: Cluster, topology: Topology, inventory: Inven
             )
 
 
+def _report_expired_deletes(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+    """Log the tables whose topics may have dropped deletes while the app was down."""
+    last_ms = max((position.at_ms for position in inventory.positions.values()), default=0)
+    down_ms = time.time_ns() // 1_000_000 - last_ms
+    tables = {node.name for _, node in topology.stores() if isinstance(node, TableSourceNode)}
+    for topic in sorted(tables & inventory.tables & inventory.partition_counts.keys()):
+        if not last_ms or down_ms < _deletes_kept_ms(cluster, topic):
+            continue
+        ends = end_offsets(cluster, partitions_of(cluster, topic))
+        read = {
+            Partition(topic, entry.partition): entry.offset
+            for entry in committed_entries(cluster, topology.app)
+            if entry.topic == topic
+        }
+        has_changed = any(end > read.get(part, 0) + 1 for part, end in ends.items())  # 1: a marker
+        if has_changed and not members_of(cluster, topology.app):
+            log.error(
+                "%s: the app was down for longer than %s keeps deletes (delete.retention.ms), so its"
+                " table may keep rows that were deleted meanwhile. To recompute all tables: flowlog"
+                " app reset %s%s",
+                topology.app,
+                topic,
+                topology.app,
+                cluster.settings.option,
+            )
+
+
+def _deletes_kept_ms(cluster: Cluster, topic: str) -> float:
+    try:
+        found = describe_settings(cluster, ResourceKind.TOPIC, topic)
+    except ClientError:  # Not everybody may read settings.
+        return DELETES_KEPT_MS
+    settings = {setting.name: setting.value or "" for setting in found}
+    is_compacted = "compact" in settings.get("cleanup.policy", "")
+    return int(settings.get("delete.retention.ms") or DELETES_KEPT_MS) if is_compacted else inf
+
+
 def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
     """The repartition topics whose step was removed from the app, and is now back."""
     consumed = {topic for topic, _ in inventory.positions}
@@ -147,7 +193,7 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
             code="NAME_TAKEN",
             hint="internal topics are named after app and step: rename the step with name=",
         )
-    own = {node.name for _, node in topology.stores() if _has_state(node)}
+    own = {node.name for _, node in topology.stores()}
     renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
     if renamed is not None:
         yield renamed
@@ -193,6 +239,9 @@ def _renamed(
 ) -> StateError | None:
     """Detect a rename: a table is new while a removed table's changelog still exists."""
     new = [name for name in sorted(own) if changelog_topic(topology.app, name) not in topics]
+    new = [
+        name for name in new if name not in topology.source_topics()
+    ]  # These have no other name.
     left = [
         name
         for name in sorted(known)
@@ -265,7 +314,6 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
         needed = {
             topology.changelog_of(node): f"the state of table {node.name}"
             for node in sub_topology.stores
-            if not isinstance(node, TableSourceNode)
         }
         needed |= {written.topic.name: "the records in flight" for written in sub_topology.writes}
         for name in inventory.topics_of_commits(sources):
@@ -280,10 +328,7 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Errors for new tables that are derived from old ones: they would only see later changes."""
-    consumed = {topic for topic, _ in inventory.positions}
-    known = inventory.tables | {
-        node.name for _, node in topology.stores() if topology.changelog_of(node) in consumed
-    }
+    known = inventory.tables
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
             continue
@@ -296,6 +341,13 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 try_command=f"flowlog app reset {topology.app}",
             )
     for node, topic in _new_on_consumed_topics(topology, inventory):
+        if isinstance(node, TableSourceNode):
+            yield StateError(
+                f"table {topic} is new, and would lack the records that the app has read as a stream",
+                code="TABLE_ADDED",
+                hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
+                try_command=f"flowlog app reset {topology.app}",
+            )
         if type(node) is StreamJoinNode and node.how != "inner":
             yield StateError(
                 f"{node.name} is new, and would report records as unmatched because the app has"
@@ -359,7 +411,7 @@ def moved_offsets(
         topics = [source.topic.name for source in sub_topology.sources]
         for node in sub_topology.stores:
             changelog = topology.changelog_of(node)
-            if isinstance(node, TableSourceNode) or changelog not in inventory.partition_counts:
+            if changelog not in inventory.partition_counts:
                 continue
             if not committed.isdisjoint(topics):
                 continue
@@ -380,7 +432,7 @@ def _foreign_offsets(
     offsets = inventory.foreign_offsets
     if not offsets:
         return
-    changelogs = {topology.changelog_of(node) for _, node in topology.stores() if _has_state(node)}
+    changelogs = {topology.changelog_of(node) for _, node in topology.stores()}
     known = changelogs & inventory.partition_counts.keys()
     ranges = offset_ranges(cluster, [p for topic in known for p in partitions_of(cluster, topic)])
     filled = {part.topic for part, found in ranges.items() if found.end > found.start}
@@ -403,8 +455,8 @@ def counted_again(
         filled: the changelogs that are not empty.
     """
     for sub_topology in topology.sub_topologies:
-        if any(map(_has_state, sub_topology.stores)):
-            continue
+        if not all(isinstance(node, TableSourceNode) for node in sub_topology.stores):
+            continue  # A topic's table records offsets only when that topic has changed.
         tables = [
             node.name
             for node in _state_behind(topology, sub_topology)
@@ -421,11 +473,6 @@ def counted_again(
                 )
 
 
-def _has_state(node: StoreNode) -> bool:
-    """Whether the store has state that cannot be reread from a source topic."""
-    return not isinstance(node, TableSourceNode)
-
-
 def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]:
     """The stateful tables downstream of a sub-topology."""
     left, seen = [start], set[int]()
@@ -433,7 +480,7 @@ def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]
         sub_topology = left.pop()
         if sub_topology.number not in seen:
             seen.add(sub_topology.number)
-            yield from filter(_has_state, sub_topology.stores)
+            yield from sub_topology.stores
             left += (
                 topology.sub_topology_of(written.topic.name) for written in sub_topology.writes
             )

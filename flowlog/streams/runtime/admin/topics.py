@@ -25,6 +25,8 @@ log: Final = logging.getLogger("flowlog.streams.topics")
 APPEAR_WAIT_S: Final = 30.0
 WATCH_S: Final = 5.0
 RECHECK_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is asked again
+_TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": str(7 * 86_400_000)}
+"""An app may be down for a week before it misses deletes, as it would miss a stream's records."""
 _NEWER: Final = "message.timestamp.after.max.ms"
 """Brokers before Kafka 3.6 neither support nor need this setting."""
 
@@ -46,7 +48,7 @@ def prepare_topics(
     for topic in topology.external_topics:
         if topic.name not in existing:
             is_table = topic.name in tables - streams
-            config = {"cleanup.policy": "compact"} if is_table else {}
+            config = _TABLE_CONFIG if is_table else {}
             count = topic.partitions or partitions or -1
             _create(cluster, topic.name, count, {**config, **topic.config})
     for name in dead_letter_topics(topology):
@@ -85,7 +87,7 @@ def _warn_of_retention(cluster: Cluster, topic: str) -> None:
     kept_ms = settings.get("retention.ms", "-1")
     if "delete" in settings.get("cleanup.policy", "") and kept_ms != "-1":
         log.warning(
-            "table %s loses rows that are older than retention.ms=%s; to keep the newest of each key: "
+            "table %s would lack rows older than retention.ms=%s after a reset; to keep the newest of each key: "
             "flowlog topics alter %s -s cleanup.policy=compact%s",
             topic,
             kept_ms,

@@ -22,6 +22,7 @@ from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
 
 from .group_protocol import GroupProtocol
+from .positions import decode_position
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -277,6 +278,9 @@ class GroupReader:
             self._note_member_id()
             new = {(p.topic, p.partition): p for p in partitions}
             committed = {(p.topic, p.partition): p for p in self._wait_for_committed(new)}
+            for entry in committed.values():  # A table needs all rows, whatever a tool has set.
+                if entry.topic in self._tables and decode_position(entry.metadata) is None:
+                    entry.offset = OFFSET_UNKNOWN
             assigned = [
                 Assigned(p.topic, p.partition, p.offset, p.metadata) for p in committed.values()
             ]

@@ -46,6 +46,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     own_inputs: the topics that it writes and that the app also reads as streams.
     loading: the tables that have not been read to their end since the app's first start.
     commit_number: increases with each of the task's commits.
+    at_ms: when it was committed, by the wall clock.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
     producer: the worker's transactional id; "" once it has released the task.
     member: the worker's member id; "" once it has released the task.
@@ -67,6 +68,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     commit_number: int = msgspec.field(default=0, name="n")
+    at_ms: int = msgspec.field(default=0, name="a")
     owner: str = msgspec.field(default="", name="h")
     producer: str = msgspec.field(default="", name="p")
     member: str = msgspec.field(default="", name="m")

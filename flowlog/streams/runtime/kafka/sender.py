@@ -313,12 +313,10 @@ class KafkaSender:
 
         try:
             return call(timeout_s)
-        except (
-            KafkaException,
-            SystemError,
-        ) as error:  # SystemError: a second error while reporting the first
+        except (KafkaException, SystemError) as error:
             self._is_broken = True
-            raise CommitRefusedError(f"the producer has failed: {error}") from None
+            cause = error.__cause__ or error  # A SystemError wraps the one that it was reporting.
+            raise CommitRefusedError(f"the producer has failed: {cause}") from None
 
     def _drop_queued(self) -> None:
         self._producer.purge()

@@ -6,6 +6,7 @@ detects a rewind of the group's offsets, which would count records twice.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -14,8 +15,12 @@ import msgspec
 from flowlog.streams.state.entry import pack_timestamp
 from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.topology.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.topology import DELETES_KEPT_MS
 from flowlog.streams.windows.stored import restored_key
 
+log: Final = logging.getLogger("flowlog.streams.restore")
+
+STALE_AFTER_MS: Final = DELETES_KEPT_MS // 2
 INPUTS_KEY: Final = b"\x00flowlog.inputs\x00"
 
 Inputs = dict[str, tuple[str, int]]
@@ -23,6 +28,26 @@ Inputs = dict[str, tuple[str, int]]
 
 encode_inputs = msgspec.msgpack.Encoder().encode
 decode_inputs = msgspec.msgpack.Decoder(Inputs).decode
+
+
+def start_over(store: Store, now_ms: int) -> None:
+    """Empty a store, so that it is restored from the start of its changelog."""
+    before = store.position()
+    if before.changelog_offset or before.inputs:
+        store.clear()
+    store.write((), StorePosition(changelog_id=before.changelog_id, current_ms=now_ms))
+
+
+def start_over_if_stale(store: Store, name: str, now_ms: int) -> None:
+    """Call this for a store that is behind its changelog.
+
+    Compaction removes a delete after a while. A store that has missed it would keep the key for ever.
+    """
+    position = store.position()
+    if now_ms - position.current_ms > STALE_AFTER_MS:
+        if position.changelog_offset:
+            log.info("the local state of %s is too old to update: restoring it from scratch", name)
+        start_over(store, now_ms)
 
 
 class Restoring:
@@ -57,11 +82,11 @@ class Restoring:
         self.applied_count += len(changes)
         self._store.write(changes, self._position(messages[-1].offset() + 1))
 
-    def finish(self, end_offset: int) -> None:
-        """All records below `end_offset` have been applied."""
-        position = self._position(end_offset)
-        if position != self._store.position():
-            self._store.write((), position)
+    def finish(self, end_offset: int, now_ms: int) -> None:
+        """All records have been applied, and the changelog ends at `end_offset`."""
+        self._store.write(
+            (), msgspec.structs.replace(self._position(end_offset), current_ms=now_ms)
+        )
 
     def _position(self, next_offset: int) -> StorePosition:
         return msgspec.structs.replace(

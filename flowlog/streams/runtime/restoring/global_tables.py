@@ -174,5 +174,8 @@ class GlobalReader:
             if found is None and before is not None:
                 log.warning("global table %s is empty: its topic was deleted", table.name)
             elif found != before:
-                log.warning("reloading global table %s: its topic was recreated", table.name)
+                log.warning(
+                    "reloading global table %s: its topic was recreated or has more partitions",
+                    table.name,
+                )
         return True

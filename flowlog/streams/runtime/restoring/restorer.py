@@ -15,11 +15,11 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError
 from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
 
-from .changelog import Restoring
+from .changelog import Restoring, start_over, start_over_if_stale
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 
@@ -50,15 +50,11 @@ def is_transient(error: ClientError) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class StoreToRestore:
-    """A store and its changelog partition.
-
-    end_offset: exclusive; None: all that is committed.
-    """
+    """A store and its changelog partition."""
 
     node: StoreNode
     store: Store
     changelog: Partition
-    end_offset: int | None
 
 
 @dataclass(slots=True, eq=False)
@@ -203,16 +199,14 @@ class _Running:
         self.job = job
         self._item = item
         self._end = log_range.end
-        if item.end_offset is not None:
-            self._end = min(item.end_offset, log_range.end)
-        self._at = item.store.position().changelog_offset
-        if self._at > log_range.end:
+        self._started_ms = time.time_ns() // 1_000_000
+        missing_count = log_range.end - item.store.position().changelog_offset
+        if missing_count < 0:
             log.warning("%s ends before its store's offset: rebuilding the store", item.changelog)
-            changelog_id = item.store.position().changelog_id
-            item.store.clear()
-            item.store.write((), StorePosition(changelog_id=changelog_id))
-            self._at = 0
-        self._at = max(self._at, log_range.start)
+            start_over(item.store, self._started_ms)
+        elif missing_count > 1:  # A commit writes at least two rows, so one is its marker.
+            start_over_if_stale(item.store, item.node.name, self._started_ms)
+        self._at = max(item.store.position().changelog_offset, log_range.start)
         self.start_offset = self._at
         self._restoring = Restoring(item.node, item.store, job.stream_time_ms)
         self._may_load = self.remaining >= MANY_RECORDS
@@ -245,7 +239,7 @@ class _Running:
 
     def finish(self) -> None:
         """Note the store as complete."""
-        self._restoring.finish(self._end)
+        self._restoring.finish(self._end, self._started_ms)
         self._item.store.end_load()
 
     def _note_events(self, events: Sequence[Any]) -> None:

@@ -27,10 +27,10 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import committed_positions
 from flowlog.streams.runtime.tasks.task_set import TopicPart
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
 
-from .changelog import Restoring
+from .changelog import Restoring, start_over_if_stale
 from .restorer import RESTORE_SETTINGS
 
 log: Final = logging.getLogger("flowlog.streams.standby")
@@ -203,7 +203,6 @@ class Standbys:
             for task in tasks
             if not self._is_running(task)
             for node in self._topology.sub_topologies[task.sub_topology].stores
-            if not isinstance(node, TableSourceNode)
         }
         with self._lock:
             before = set(self._by_changelog)
@@ -227,6 +226,7 @@ class Standbys:
             # For example, two workers share a folder: the active store is already there.
             log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
+        start_over_if_stale(store, node.name, time.time_ns() // 1_000_000)
         restoring = Restoring(node, store, store.position().stream_time_ms)
         offset = store.position().changelog_offset
         self._standbys[node.name, partition] = _Standby(store, restoring, offset)
@@ -273,4 +273,4 @@ class Standbys:
                 if key is not None:
                     self._standbys[key].next_offset = end
                     self._standbys[key].is_complete = True
-                    self._standbys[key].restoring.finish(end)
+                    self._standbys[key].restoring.finish(end, time.time_ns() // 1_000_000)

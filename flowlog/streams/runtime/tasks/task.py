@@ -389,7 +389,9 @@ class Task:
     def note_changelog_end(self, store: str, end_offset: int) -> None:
         """Right after a commit: the store has all of its changelog below this offset."""
         self._written_changelogs.discard(store)
-        position = structs.replace(self.stores[store].position(), changelog_offset=end_offset)
+        position = structs.replace(
+            self.stores[store].position(), changelog_offset=end_offset, current_ms=self.wall_clock()
+        )
         self.stores[store].write((), position)
 
     def changelog_of(self, store: str) -> str:
@@ -428,12 +430,8 @@ class Task:
             flushed = self._flushed.pop(node.name, Flushed())
             store = self.stores[node.name]
             before = store.position()
-            offset = before.changelog_offset
-            if isinstance(node, TableSourceNode):
-                offset = self.next_offsets.get(node.topic.name, offset)
             position = structs.replace(
                 before,
-                changelog_offset=offset,
                 stream_time_ms=stage.now_ms
                 if isinstance(stage, TimedStage)
                 else self.stream_time_ms,

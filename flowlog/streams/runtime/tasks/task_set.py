@@ -113,6 +113,10 @@ class TaskSet:
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
         self.take_copy: TakeCopy = lambda node, partition: None
+        self.is_taken_over: Callable[[TaskId, Collection[str]], bool] = lambda task_id, topics: (
+            False
+        )
+        """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
         self._memory = memory or StateMemory()
         self._topology = topology
@@ -265,7 +269,13 @@ class TaskSet:
             if job.error is not None:
                 raise job.error
             self.restored_count += job.restored_count
-            ready.append(self._run(job.task_id, restoring.start))
+            try:
+                ready.append(self._run(job.task_id, restoring.start))
+            except StateError:
+                if not self.is_taken_over(job.task_id, restoring.start.moved):
+                    raise
+                log.warning("another worker has taken over task %s meanwhile", job.task_id)
+                continue  # Its offsets are older than its stores. The next poll revokes it.
             del self._restoring[job.task_id]
         return ready
 
@@ -282,9 +292,8 @@ class TaskSet:
         positions = self._positions(parts)
         position = _position_of(sub_topology, positions)
         stores = {
-            node.name: self._open_source(node, task_id.partition, offsets.get(node.topic.name, 0))
-            if isinstance(node, TableSourceNode)
-            else self.take_copy(node, task_id.partition) or self.open_store(node, task_id.partition)
+            node.name: self.take_copy(node, task_id.partition)
+            or self.open_store(node, task_id.partition)
             for node in sub_topology.stores
         }
         topics = tuple(part.topic for part in parts)
@@ -305,7 +314,6 @@ class TaskSet:
                 node,
                 stores[node.name],
                 Partition(self._topology.changelog_of(node), task_id.partition),
-                offsets.get(node.topic.name, 0) if isinstance(node, TableSourceNode) else None,
             )
             for node in sub_topology.stores
         ]
@@ -345,27 +353,15 @@ class TaskSet:
             store.write((), structs.replace(store.position(), changelog_id=changelog_id))
         return store
 
-    def _open_source(self, node: TableSourceNode, partition: int, offset: int) -> Store:
-        """Like `open_store`, but also clear the store if it is ahead of a rewound group offset."""
-        store = self.open_store(node, partition)
-        position = store.position()
-        if position.changelog_offset > offset:
-            log.warning(
-                "table %s, partition %d: reloading up to offset %d", node.name, partition, offset
-            )
-            store.clear()
-            store.write((), StorePosition(changelog_id=position.changelog_id))
-        return store
-
     def _run(self, task_id: TaskId, start: Start) -> Task:
         """Check that offsets and state belong together, and run the task."""
         for node in self._topology.sub_topologies[task_id.sub_topology].stores:
-            if isinstance(node, TableSourceNode):
-                continue
             store = start.stores[node.name]
             read = store.position().inputs
             moved = {topic: read[topic] for topic in start.moved if topic in read}
             self._check_offsets(node.name, moved, start.offsets)
+            if isinstance(node, TableSourceNode) and node.name in moved:
+                self._check_same_topic(node.name, moved[node.name])
             if read and start.position is not None and node.name not in start.tables:
                 log.warning(
                     "table %s, partition %d: records consumed by a version of the app without"
@@ -449,7 +445,7 @@ class TaskSet:
             if offset is not None and offset >= read_to:
                 continue
             reason = (
-                "the group has no offsets: they expired or were deleted"
+                "the group has no offsets: they expired, or were deleted or overwritten"
                 if offset is None
                 else f"the group was set back to offset {offset} of {topic}"
             )
@@ -457,6 +453,17 @@ class TaskSet:
                 app,
                 f"table {table} includes the records of {topic} up to offset {read_to}, but"
                 f" {reason}",
+            )
+
+    def _check_same_topic(self, topic: str, read: tuple[str, int]) -> None:
+        """Raises StateError if a topic's table has the rows of an earlier topic of that name."""
+        topic_id, read_to = read
+        if read_to and topic_id != self._topic_ids.get(topic, ""):
+            raise StateError(
+                f"topic {topic} was deleted and recreated, but its table still has the old rows",
+                code="TOPIC_REPLACED",
+                hint="recompute the app's tables",
+                try_command=f"flowlog app reset {self._topology.app}{self._cluster_option}",
             )
 
     def _make(self, task_id: TaskId, start: Start) -> Task:

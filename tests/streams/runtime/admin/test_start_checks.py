@@ -150,9 +150,10 @@ def folding(state: Any = int, key: Any = str, window: Any = None) -> Topology:
 def refused(before: Topology, now: Topology, **changes: Any) -> list[str]:
     """What is said when a version of the app follows another."""
     [node] = [node for _, node in before.stores() if node.name == "a"]
-    committed = TaskPosition(stores=("a",), forms=(state_form(node),))
+    others = [one.name for _, one in before.stores() if one is not node]
+    committed = TaskPosition(stores=("a", *others), forms=(state_form(node),))
     committed = msgspec.structs.replace(committed, **changes)
-    topics = {"lines": 1, "app-a-changelog": 1}
+    topics = {"lines": 1, **{f"app-{name}-changelog": 1 for name in ("a", *others)}}
     errors = problems(now, Inventory("app", {("lines", 0): committed}, topics, (), ()))
     return [f"{error.code} {error}" for error in errors]
 
@@ -418,7 +419,7 @@ def shop(change: str = "") -> fl.App:
         ("filter", "many has changed"),
         ("inner", "paid is new"),
         ("left", "JOIN_ADDED"),
-        ("table", "STEP_CHANGED"),
+        ("table", "TABLE_ADDED STEP_CHANGED"),
     ],
 )
 def test_a_change_that_differs_from_a_fresh_start_is_reported(change: str, expected: str) -> None:
@@ -426,4 +427,5 @@ def test_a_change_that_differs_from_a_fresh_start_is_reported(change: str, expec
     reports = [error.code for error in problems(topology, inventory)] or [
         *doubts(topology, inventory)
     ]
-    assert [report[: len(expected)] for report in reports] == [expected] * bool(expected)
+    assert " ".join(reports).startswith(expected)
+    assert len(reports) == bool(expected) + (change == "table")

@@ -151,7 +151,7 @@ def test_a_table_is_loaded_once_its_end_is_committed() -> None:
     task.add("names", [sandbox.write("names", (b"k", b'"a"', 5, None, None))])
     task.process()
     sandbox.commit()
-    assert (task.is_loaded, task.stores["names"].position().changelog_offset) == (False, 1)
+    assert (task.is_loaded, task.stores["names"].get(b"k") is None) == (False, False)
     sandbox.crash()
     sandbox.start()
     [task] = sandbox.running().values()

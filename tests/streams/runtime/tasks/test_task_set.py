@@ -298,16 +298,28 @@ def test_a_task_does_not_run_on_unusable_state(state: bytes, error: Exception | 
     assert not tasks.running
 
 
-@pytest.mark.parametrize("offset", [-1, 0, 1])
-def test_a_source_table_is_reloaded_if_the_group_was_rewound(offset: int) -> None:
+@pytest.mark.parametrize(
+    ("topic_id", "code"), [("new", "OFFSETS_MOVED"), ("old", "TOPIC_REPLACED")]
+)
+def test_a_topic_is_not_read_again_into_the_rows_of_its_table(topic_id: str, code: str) -> None:
     app, store = fl.App("app"), MemoryStore()
     app.table("lines", value=str).to("out")
-    store.write([(b"ada", pack_value(0, b"1"))], StorePosition(1, changelog_id="new"))
+    store.write([(b"ada", pack_value(0, b"1"))], StorePosition(1, inputs={"lines": (topic_id, 1)}))
     tasks = tasks_of(app, EndingRestorer(), store)
-    tasks.assign([Assigned("lines", 0, offset, None)])
-    [task] = tasks.take_restored()
-    assert store.position() == StorePosition(max(0, offset), changelog_id="new")
-    assert (store.get(b"ada") is not None) == task.is_loaded == (offset == 1)
+    tasks.assign([Assigned("lines", 0, -1, None)])
+    with pytest.raises(StateError) as raised:
+        tasks.take_restored()
+    assert raised.value.code == code
+
+
+def test_a_worker_that_was_paused_does_not_take_newer_state_for_lost_offsets() -> None:
+    store = MemoryStore()
+    tasks = tasks_of(counting_lines(), EndingRestorer(), store)
+    tasks.assign([Assigned("lines", 0, -1, None)])
+    store.write([], StorePosition(9, inputs={"lines": ("new", 150)}))  # another worker's
+    tasks.is_taken_over = lambda task_id, topics: (task_id, topics) == (TaskId(0, 0), {"lines"})
+    assert (tasks.take_restored(), tasks.running) == ([], {})
+    tasks.drop()
 
 
 @pytest.mark.parametrize(("partition", "offset"), [(0, 5), (0, 6), (1, 5)])
