@@ -27,7 +27,7 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
 )
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
-from flowlog.streams.topology.topics import timestamp_reader
+from flowlog.streams.topology.topics import checked_partitioner, timestamp_reader
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
@@ -122,6 +122,7 @@ class App:
         ts: str | Callable[[V], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Callable[[str, V, int], int] | None = None,
     ) -> Topic[str, V]: ...
     @overload
     def topic(
@@ -133,6 +134,7 @@ class App:
         ts: str | Callable[[V], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Callable[[K, V, int], int] | None = None,
     ) -> Topic[K, V]: ...
     # Type checkers do not accept `Paid | Refunded` as a `type`: annotate the variable.
     @overload
@@ -144,6 +146,7 @@ class App:
         ts: str | Callable[[Any], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Callable[[str, Any, int], int] | None = None,
     ) -> Topic[str, Any]: ...
     @overload
     def topic(
@@ -155,6 +158,7 @@ class App:
         ts: str | Callable[[Any], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Callable[[K, Any, int], int] | None = None,
     ) -> Topic[K, Any]: ...
     def topic(
         self,
@@ -165,6 +169,7 @@ class App:
         ts: str | Callable[[Any], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Callable[[Any, Any, int], int] | None = None,
     ) -> Topic[Any, Any]:
         """Declare a topic; it is created when a worker starts, unless it exists.
 
@@ -175,6 +180,8 @@ class App:
                 1970 or a datetime); the record's own timestamp unless given.
             partitions: the partition count, if the topic is created.
             config: settings in Kafka's spelling, if the topic is created.
+            partitioner: chooses the partition of each record that the app writes there, from its
+                key, its value and the partition count. A missing key or value is None.
 
         Raises:
             ConfigError: an invalid topic name, a type without a serde, a field that
@@ -193,6 +200,7 @@ class App:
             timestamp_of=timestamp_reader(ts, value),
             partitions=partitions,
             config=config,
+            partitioner=checked_partitioner(partitioner),
         )
         self._topics[name] = topic
         self._changed()

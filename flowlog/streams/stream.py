@@ -48,7 +48,7 @@ from flowlog.streams.topology.nodes import (
     TableKeyNode,
 )
 from flowlog.streams.topology.table_rows import change_serde
-from flowlog.streams.topology.topics import TimestampOf
+from flowlog.streams.topology.topics import Partitioner, TimestampOf
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
 from flowlog.streams.windows.kinds import WindowKind
@@ -282,6 +282,7 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
         timestamp_of: TimestampOf | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Partitioner | None = None,
     ) -> None:
         super().__init__(
             checked_name(name, "topic"),
@@ -290,6 +291,7 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
             timestamp_of=timestamp_of,
             partitions=partitions,
             config=config,
+            partitioner=partitioner,
         )
         self._app = app
 

@@ -20,6 +20,7 @@ from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.sandbox import Message, Sandbox
+from flowlog.streams.runtime.tasks.outputs import BY_KEY
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.topics import Topic
@@ -120,6 +121,8 @@ class TopologyTestDriver:
         """Like `send`, with key and value as bytes."""
         at_ms = self.now_ms if timestamp is None else timestamp
         name = topic if isinstance(topic, str) else topic.name
+        if partition is None:
+            partition = self._partition_for(name, key, value)
         self._last = self._sandbox.write(name, (key, value, at_ms, headers, None), partition)
         self._work()
 
@@ -256,6 +259,12 @@ class TopologyTestDriver:
         if name not in topics:
             raise ConfigError(f"the app has no topic {name!r}", hint=f"one of {', '.join(topics)}")
         return topics[name]
+
+    def _partition_for(self, name: str, key: bytes | None, value: bytes | None) -> int:
+        for topic in self._sandbox.topology.external_topics:
+            if topic.name == name and topic.partitioner is not None:
+                return topic.choose_partition(key, value, len(self._sandbox.topic(name)))
+        return BY_KEY
 
     def _work(self) -> None:
         if self._sandbox.is_running and not self._waits:

@@ -19,13 +19,13 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import tasks_behind
 from flowlog.streams.runtime.tasks.copartitioning import PlacementCheck
-from flowlog.streams.runtime.tasks.failures import dlq_topic
 from flowlog.streams.runtime.tasks.idleness import Idleness
-from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import (
     SubTopology,
@@ -91,7 +91,7 @@ class Sandbox:
         self._default_partitions = partitions
         self._now_ms = now_ms
         self._logs: dict[str, list[list[Message]]] = {}
-        self._uncommitted: list[tuple[str, int | None, OutRow]] = []
+        self._uncommitted: list[tuple[str, int, OutRow]] = []
         self._committed = _Committed()
         self._stores: dict[tuple[str, int], MemoryStore] = {}
         self._tasks: dict[TaskId, Task] = {}
@@ -229,10 +229,10 @@ class Sandbox:
             task.close_idle_windows(tables)
             task.outputs.drain(self)
 
-    def write(self, topic: str, row: OutRow, partition: int | None = None) -> Message:
+    def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> Message:
         """Append a record."""
         logs = self.topic(topic)
-        if partition is None:
+        if partition == BY_KEY:
             partition = self._choose(row[0], len(logs))
         message = Message(topic, partition, len(logs[partition]), row)
         logs[partition].append(message)
@@ -255,7 +255,9 @@ class Sandbox:
 
     # Sender
 
-    def send(self, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
         if topic not in self._logs:
             self._create(topic, self._default_partitions)
         refused = []
@@ -264,7 +266,7 @@ class Sandbox:
             if size_bytes > RECORD_BYTES_MAX:
                 refused.append((RecordTooLargeError(topic, size_bytes), row))
             else:
-                self._uncommitted.append((topic, None, row))
+                self._uncommitted.append((topic, partition, row))
         return refused
 
     def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:

@@ -11,7 +11,7 @@ from dataclasses import is_dataclass
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.on_error import OnError
+from flowlog.streams.on_error import Dlq, OnError
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.windows.kinds import SessionWindow
@@ -28,7 +28,7 @@ from .delays import (
 )
 from .fuse import Fuser
 from .loops import check_loops, late_joins, warn_of_order
-from .names import changelog_topic, repartition_topic
+from .names import changelog_topic, dlq_topic, repartition_topic
 from .nodes import (
     FilterNode,
     FoldNode,
@@ -96,6 +96,9 @@ def compile_topology(
     _check_merges(nodes)
     _check_state_fields(list(_with_side_stores(nodes)))
     _check_own_topics(nodes)
+    policies = [on_error, *(node.on_error for node in nodes)]
+    dead_letters = {one.topic or dlq_topic(app) for one in policies if isinstance(one, Dlq)}
+    _check_partitioners([*nodes, *global_tables], declared, dead_letters)
     repartitions = {node: _repartition(app, node) for node in find_repartitions(nodes)}
     readers = {_reader(topic, node): node for node, topic in repartitions.items()}
     parts = _connected([*roots, *readers], repartitions)
@@ -268,6 +271,31 @@ def _check_own_topics(nodes: Sequence[Node]) -> None:
             if len(topics) > 1 or len(sinks) > 1 or _mixes_partitions(sinks[0]):
                 step = writers[topic].name
                 warn_of_order(node, f"the app writes {topic} itself. Read the step {step} instead")
+
+
+def _check_partitioners(
+    nodes: Sequence[Node], declared: Sequence[Topic[Any, Any]], dead_letters: set[str]
+) -> None:
+    """Check that topics with a partitioner are read without state, and get no dead letters."""
+    for node in nodes:
+        if not isinstance(node, Root | GlobalTableNode) or node.topic.partitioner is None:
+            continue
+        if isinstance(node, GlobalTableNode) or leads_to_state(node):
+            raise TopologyError(
+                f"the app keeps state by the keys of {node.topic.name}, whose partitioner may put"
+                " one key into several partitions",
+                code="CUSTOM_PARTITIONER",
+                hint='read it as a stream, through by= or .repartition(name="..."); for a table,'
+                " fold that stream with @app.table",
+            )
+    for topic in declared:
+        if topic.partitioner is not None and topic.name in dead_letters:
+            raise TopologyError(
+                f"{topic.name} has a partitioner, but gets dead letters, which it may not be able"
+                " to decode",
+                code="CUSTOM_PARTITIONER",
+                hint="leave the partitioner out, or give fl.dlq() another topic",
+            )
 
 
 def _mixes_partitions(node: Node) -> bool:

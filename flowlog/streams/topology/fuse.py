@@ -226,6 +226,7 @@ class Fuser(CodeWriter):
             self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
         match child:
             case SinkNode():
+                self._step = _answers_for(child)
                 self._sink(child.topic, cursor)
             case FoldNode() | SubscriptionsNode() | ForeignKeyJoinNode():
                 self._fold(child, cursor)
@@ -258,7 +259,10 @@ class Fuser(CodeWriter):
         sinks = [child for child in children if isinstance(child, SinkNode)]
         for sink in sinks:
             row = "key, None, message.timestamp()[1], message.headers(), message"
-            self._line(f"{self._append_to(sink.topic)}(({row}))")
+            self._step = _answers_for(sink)
+            with self._on_exception(self._fail if sink.topic.partitioner else None):
+                self._line(f"{self._append_to(sink.topic)}(({row}))")
+        self._step = source
         if len(sinks) + len(takers) < len(children):
             self._line("dropped(message)")
         if not takers:
@@ -628,6 +632,11 @@ class Fuser(CodeWriter):
             self._open(f"if {condition}time > {clock}:")
             self._line(f"{clock} = time")
             self._close()
+
+
+def _answers_for(sink: SinkNode) -> Node:
+    """The step whose error policy applies to a sink: for a partitioner, the one that writes."""
+    return sink if sink.topic.partitioner is None else sink.parents[0]
 
 
 def _past_merges(node: Node) -> Iterator[Node]:

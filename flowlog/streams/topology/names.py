@@ -47,6 +47,11 @@ def changelog_topic(app: str, store: str) -> str:
     return f"{app}-{store}-changelog"
 
 
+def dlq_topic(app: str) -> str:
+    """An app's dead-letter topic, shared by all of its versions."""
+    return f"{name_and_version(app)[0]}-dlq"
+
+
 def application_id(app: str, version: int) -> str:
     """What the group, the topics and the state of an app's version are named after.
 

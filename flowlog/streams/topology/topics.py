@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import typing
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import datetime
+from numbers import Integral
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar
 
@@ -17,6 +20,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 TimestampOf = Callable[[Any], int]
+Partitioner = Callable[[Any, Any, int], int]
 
 _NO_FIELDS: Final = (str, bytes, int, float, list, tuple)
 
@@ -26,7 +30,7 @@ class Topic(Generic[K, V]):
 
     `key_serde` is None if the app did not declare a key type: keys are then passed through, and
     shown as the app writes them or as text. `timestamp_of` is None if the record's own timestamp is
-    used.
+    used. `partitioner` is None if the key's hash chooses the partition.
     """
 
     def __init__(
@@ -38,6 +42,7 @@ class Topic(Generic[K, V]):
         timestamp_of: TimestampOf | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
+        partitioner: Partitioner | None = None,
     ) -> None:
         self.name = name
         self.key_serde = key_serde
@@ -45,6 +50,7 @@ class Topic(Generic[K, V]):
         self.timestamp_of = timestamp_of
         self.partitions = partitions
         self.config = dict(config or {})
+        self.partitioner = partitioner
         self.written_key_serde: Serde[Any] | None = None
         """The key serde of the step that writes the topic, if there is one."""
 
@@ -55,6 +61,40 @@ class Topic(Generic[K, V]):
     def key_serde_or_text(self) -> Serde[Any]:
         """The serde that decodes keys for display and for user functions."""
         return self.key_serde or self.written_key_serde or STR
+
+    def choose_partition(self, key: bytes | None, value: bytes | None, partition_count: int) -> int:
+        """Call the partitioner with the record as a reader of the topic would get it.
+
+        Raises:
+            ValueError: its result is not a partition of the topic.
+            Exception: whatever the partitioner raises.
+        """
+        assert self.partitioner is not None, self.name
+        partition: Any = self.partitioner(
+            None if key is None else self.key_serde_or_text.decode(key),
+            None if value is None else self.value_serde.decode(value),
+            partition_count,
+        )
+        if not isinstance(partition, int | Integral) or not 0 <= int(partition) < partition_count:
+            raise ValueError(
+                f"the partitioner of {self.name} returned {partition!r}, not a number from 0 to"
+                f" {partition_count - 1}"
+            )
+        return int(partition)
+
+
+def checked_partitioner(partitioner: Partitioner | None) -> Partitioner | None:
+    """Raises ConfigError unless it can be called with a key, a value and a partition count."""
+    if partitioner is not None:
+        with suppress(ValueError):  # Some built-in functions have no signature.
+            try:
+                inspect.signature(partitioner).bind(None, None, 1)
+            except TypeError:
+                raise ConfigError(
+                    "a partitioner is a function of three values",
+                    hint="as in lambda key, value, partition_count: 0",
+                ) from None
+    return partitioner
 
 
 def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> TimestampOf | None:

@@ -25,9 +25,9 @@ class DyingSender(TransactionalSender):
 
     _has_sales = False
 
-    def send(self, topic: str, rows: Sequence[Any]) -> Sequence[Any]:
+    def send(self, topic: str, rows: Sequence[Any], partition: int = -1) -> Sequence[Any]:
         self._has_sales = self._has_sales or topic == sales.name
-        return super().send(topic, rows)
+        return super().send(topic, rows, partition)
 
     def commit(self, offsets: Sequence[Any], reader: Any, give_up: Any) -> bool:
         if self._has_sales and POINT != "committed":

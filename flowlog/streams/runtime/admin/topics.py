@@ -14,7 +14,7 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import NewTopic, create_topic, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.runtime.tasks.failures import dlq_topic
+from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
@@ -169,6 +169,9 @@ class TopicWatch:
         """
         names = {*topology.source_topics(), *(topic.name for topic in topology.internal_topics)}
         self.ids: Mapping[str, str] = wait_for_ids(cluster, names)
+        partitioned = {topic.name for topic in topology.external_topics if topic.partitioner}
+        self._watched = [*names | partitioned]
+        """A partitioner needs the current partition count of its topic."""
         self._cluster = cluster
         self._app = topology.app
         self._topology = topology
@@ -211,7 +214,7 @@ class TopicWatch:
         from confluent_kafka import TopicCollection
 
         futures: Mapping[str, Future[Any]] = self._cluster.admin.describe_topics(
-            TopicCollection(list(self.ids)), request_timeout=self._cluster.timeout_s
+            TopicCollection(self._watched), request_timeout=self._cluster.timeout_s
         )
         return futures
 
@@ -241,7 +244,7 @@ class TopicWatch:
             self._next_s = time.monotonic() + RECHECK_AFTER_S
 
     def _check_id(self, name: str, topic_id: Any) -> None:
-        if self.ids[name] and str(topic_id) != self.ids[name]:
+        if self.ids.get(name) and str(topic_id) != self.ids[name]:
             raise replaced(self._app, name, self._cluster.settings.option)
 
 

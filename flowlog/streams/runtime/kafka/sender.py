@@ -24,7 +24,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
-from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
 from .group_reader import SILENT_BROKER_MS, GroupReader
@@ -113,7 +113,6 @@ by the worker that takes over its tasks."""
 TRANSACTION_LINGER_MS: Final = 500
 """Nobody reads a record before the commit, which sends what is left. With a short linger,
 librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
-_ANY_PARTITION: Final = -1
 _CALL_S: Final = 5.0
 STUCK_S: Final = 2 * _CALL_S
 START_WAIT_S: Final = 30.0
@@ -141,6 +140,7 @@ _TRANSIENT: Final = {
     "_STATE",
     "_FATAL",
     "_FENCED",
+    "_UNKNOWN_PARTITION",  # A partitioner chose a partition that is newer than the producer.
     "INVALID_PRODUCER_EPOCH",
     "PRODUCER_FENCED",
     "INVALID_PRODUCER_ID_MAPPING",
@@ -195,7 +195,9 @@ class KafkaSender:
 
     # Rows
 
-    def send(self, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
         """Queue rows, blocking while the queue is full. Return the rows the topic cannot take.
 
         Raises:
@@ -211,11 +213,11 @@ class KafkaSender:
             timestamp_ms = timestamp_ms or 1  # 0 would be "now" to librdkafka
             try:
                 if headers:
-                    produce(topic, value, key, _ANY_PARTITION, failed, None, timestamp_ms, headers)
+                    produce(topic, value, key, partition, failed, None, timestamp_ms, headers)
                 else:
-                    produce(topic, value, key, _ANY_PARTITION, failed, None, timestamp_ms)
+                    produce(topic, value, key, partition, failed, None, timestamp_ms)
             except BufferError:
-                self._produce_slowly(topic, value, key, _ANY_PARTITION, timestamp_ms, headers)
+                self._produce_slowly(topic, value, key, partition, timestamp_ms, headers)
             except Exception as error:
                 refused.append((self._reason(error, topic, row), row))
         self._serve(self._producer.poll, 0)
@@ -390,7 +392,7 @@ class KafkaSender:
         if name in _TRANSIENT:
             self._serve(self._producer.poll, 0)
             self._raise_error()
-            self._is_broken = self._is_broken or name in ("_FATAL", "_FENCED")
+            self._is_broken = self._is_broken or name in ("_FATAL", "_FENCED", "_UNKNOWN_PARTITION")
             raise CommitRefusedError(str(problem)) from None
         return error
 

@@ -526,13 +526,16 @@ def _late(
     """Writes late rows to their topic; without one, warns that they are dropped."""
     if node.late_topic is None:
         return LateWarning(node.name, task.partition)
-    append = task.outputs.append_to(node.late_topic.name)
+    append = task.append_to(node.late_topic)
 
     def write(rows: Sequence[Row]) -> None:
         for key, value, timestamp_ms, message, _ in rows:
-            if value is not None and serde is not None:
-                append((key, serde.encode(value), timestamp_ms, None, message))
-            elif message is not None:
-                append((key, message.value(), timestamp_ms, None, message))
+            try:
+                if value is not None and serde is not None:
+                    append((key, serde.encode(value), timestamp_ms, None, message))
+                elif message is not None:
+                    append((key, message.value(), timestamp_ms, None, message))
+            except Exception as error:
+                task.failures.handle(error, node, message, (key, value, timestamp_ms), serde)
 
     return write

@@ -25,7 +25,7 @@ from flowlog.streams.on_error import SKIP, Dlq, OnError
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, SourceNode
 
 from .outputs import Outputs, OutRow
@@ -175,11 +175,6 @@ def _line_of_user(error: Exception) -> str:
     frames = traceback.extract_tb(error.__traceback__)
     own = [f for f in frames if not f.filename.startswith(("<flowlog", OWN_CODE))]
     return f"{Path(own[-1].filename).name}:{own[-1].lineno}" if own else ""
-
-
-def dlq_topic(app: str) -> str:
-    """An app's dead-letter topic, shared by all of its versions."""
-    return f"{name_and_version(app)[0]}-dlq"
 
 
 def _place_of(message: Any) -> str:

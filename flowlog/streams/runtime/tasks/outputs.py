@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from flowlog.streams.records import Headers
 from flowlog.streams.state.entry import ChangelogRow
@@ -14,12 +14,17 @@ OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
 Refused = tuple[Exception, OutRow]
 """A row that cannot be written (too large, for example), and the reason."""
 
+BY_KEY: Final = -1
+"""In place of a partition: it follows from the key. The number is librdkafka's."""
+
 
 class Sender(Protocol):
     """Where rows go: a Kafka producer, or the test driver's topics."""
 
-    def send(self, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
-        """Write rows; the partition follows from the key."""
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
+        """Write rows; return those that the topic cannot take."""
         ...
 
     def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
@@ -34,6 +39,8 @@ class Outputs:
         """`refuse` is called for rows that cannot be written, with their topic."""
         self._refuse = refuse
         self._rows: dict[str, list[OutRow]] = {}
+        self._partitions: dict[str, list[int]] = {}
+        """For topics with a partitioner, the partition of each row."""
         self._pinned: dict[tuple[str, int], list[ChangelogRow]] = {}
         self._signatures: dict[str, bytes] = {}
         self._quiet_since_s: dict[str, float] = {}
@@ -47,10 +54,18 @@ class Outputs:
         """The function that adds a row for the topic; stays valid."""
         return self._rows.setdefault(topic, []).append
 
+    def append_at(self, topic: str, partition: int, row: OutRow) -> None:
+        """Add a row for a topic with a partitioner."""
+        self._rows.setdefault(topic, []).append(row)
+        self._partitions.setdefault(topic, []).append(partition)
+
     def remove(self, topic: str, row: OutRow) -> None:
         """Remove a row that was added since the last `drain`."""
         rows = self._rows[topic]
-        del rows[next(at for at in reversed(range(len(rows))) if rows[at] is row)]
+        at = next(at for at in reversed(range(len(rows))) if rows[at] is row)
+        del rows[at]
+        if topic in self._partitions:
+            del self._partitions[topic][at]
 
     def add_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
         """Rows for one partition, after those that are there already."""
@@ -78,7 +93,7 @@ class Outputs:
                         (key, (value or b"") + signature, at_ms, headers, message)
                         for key, value, at_ms, headers, message in rows
                     ]
-                refused += [(topic, one) for one in sender.send(topic, rows)]
+                refused += [(topic, one) for one in self._send(sender, topic, rows)]
                 rows.clear()
                 self._quiet_since_s.pop(topic, None)
         for (topic, partition), changes in self._pinned.items():
@@ -88,3 +103,11 @@ class Outputs:
             self._refuse(topic, one)
         if refused:
             self.drain(sender)  # the dead letters
+
+    def _send(self, sender: Sender, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
+        if topic not in self._partitions:
+            return sender.send(topic, rows)
+        groups: dict[int, list[OutRow]] = {}
+        for partition, row in zip(self._partitions.pop(topic), rows, strict=True):
+            groups.setdefault(partition, []).append(row)
+        return [one for at, group in groups.items() for one in sender.send(topic, group, at)]

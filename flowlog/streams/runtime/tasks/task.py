@@ -40,6 +40,7 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.state_forms import state_form
 from flowlog.streams.topology.stream_time import SETTLE_S, time_in
+from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 from flowlog.streams.topology.wiring import code_checksums, wiring
 
@@ -50,7 +51,7 @@ from .failures import Failures
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
-from .outputs import Outputs, Refused
+from .outputs import Outputs, OutRow, Refused
 from .stages import (
     AsyncStage,
     DelayedStage,
@@ -119,6 +120,7 @@ class Task:
         self._topology = topology
         self._declared_topics = {topic.name: topic for topic in topology.external_topics}
         self._topic_ids = topic_ids or {}
+        self._partition_counts = partition_counts
         self._global_rows = global_rows
         self.upstream = MarkReader(topology, self.id, partition_counts, position)
         self.inputs = Inputs(
@@ -509,8 +511,20 @@ class Task:
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
         row = (key_bytes, encoded, timestamp_ms, headers, None)
-        self.outputs.append_to(topic.name)(row)
+        if topic.partitioner is None:
+            self.outputs.append_to(topic.name)(row)
+        else:
+            self._append_partitioned(topic, row)
         return lambda: self.outputs.remove(topic.name, row)
+
+    def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
+        """The function that adds a row for the topic. It raises if the topic's partitioner does."""
+        append = self.outputs.append_to(topic.name)
+        return append if topic.partitioner is None else partial(self._append_partitioned, topic)
+
+    def _append_partitioned(self, topic: Topic[Any, Any], row: OutRow) -> None:
+        partition = topic.choose_partition(row[0], row[1], self._partition_counts[topic.name])
+        self.outputs.append_at(topic.name, partition, row)
 
     def _warn_of_own_topic(self, topic: str, step: str) -> None:
         """The compiler refuses `to=` such a topic, but cannot see `ctx.send`."""
@@ -570,7 +584,7 @@ class Task:
             arguments["seen"] = time.seen
             arguments["time_in"] = time_in
         for parameter, written in bound.sinks.items():
-            arguments[parameter] = self.outputs.append_to(written.name)
+            arguments[parameter] = self.append_to(written)
         for parameter, (node, side) in bound.stages.items():
             arguments[parameter] = self._stages[node].inputs[side].append
         for parameter, written in bound.clocks.items():

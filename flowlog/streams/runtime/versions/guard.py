@@ -20,7 +20,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.positions import committed_positions, decode_position
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
-from flowlog.streams.runtime.tasks.outputs import OutRow, Refused, Sender
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sender
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TopicPart
 from flowlog.streams.state.entry import ChangelogRow
@@ -346,9 +346,11 @@ class _GuardedSender:
         self._own_topics = own_topics
         self._may_write = may_write
 
-    def send(self, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
         if topic in self._own_topics or self._may_write(topic):
-            return self._sender.send(topic, rows)
+            return self._sender.send(topic, rows, partition)
         return ()
 
     def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:

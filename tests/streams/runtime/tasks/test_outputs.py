@@ -17,7 +17,7 @@ class Recorder:
     def __init__(self) -> None:
         self.sent: list[Any] = []
 
-    def send(self, topic: str, rows: Sequence[OutRow]) -> Sequence[Refused]:
+    def send(self, topic: str, rows: Sequence[OutRow], partition: int = -1) -> Sequence[Refused]:
         if topic == "full":
             return [(ValueError("too large"), row) for row in rows]
         self.sent.append((topic, list(rows)))
