@@ -203,12 +203,13 @@ def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
 
     A bare name means the live version.
     """
+    from flowlog.streams.runtime.admin.matches import with_current_matches
     from flowlog.streams.runtime.versions.log import VersionLog
     from flowlog.streams.topology.names import application_id
 
     if not _is_code(app):
         return application_id(app, VersionLog(cluster, app).refresh().live), None
-    topology = load_app(app).topology()
+    topology = with_current_matches(cluster, load_app(app).topology())
     return topology.app, topology
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from types import UnionType
@@ -27,7 +28,7 @@ from flowlog.streams.topology.nodes import (
     TableSourceNode,
 )
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
-from flowlog.streams.topology.topics import checked_partitioner, timestamp_reader
+from flowlog.streams.topology.topics import TopicPattern, checked_partitioner, timestamp_reader
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
@@ -44,7 +45,7 @@ from .decorators import (
     add_window_rows,
 )
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
-from .stream import StreamLike, Topic, add_merge, checked_emit
+from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 if TYPE_CHECKING:
@@ -102,6 +103,7 @@ class App:
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
         self._roots: dict[str, Root] = {}
+        self._patterns: dict[str, SourceNode] = {}
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
         self._global_tables: dict[str, GlobalTableNode] = {}
         self._topic_tables: list[TopicTable[Any, Any]] = []
@@ -205,6 +207,66 @@ class App:
         self._topics[name] = topic
         self._changed()
         return topic
+
+    @overload
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        value: type[V],
+        ts: str | Callable[[V], int | datetime] | None = None,
+    ) -> Stream[str, V]: ...
+    @overload
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        key: type[K],
+        value: type[V],
+        ts: str | Callable[[V], int | datetime] | None = None,
+    ) -> Stream[K, V]: ...
+    @overload
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        key: Any = None,
+        value: UnionType,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+    ) -> Stream[Any, Any]: ...
+    def topics_matching(
+        self,
+        pattern: str | re.Pattern[str],
+        *,
+        key: Any = None,
+        value: Any,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+    ) -> Stream[Any, Any]:
+        """The records of all topics whose whole name matches a regular expression.
+
+        Each topic is read from its first record, also if it is created while workers run. Topics
+        that the app writes, and Kafka's own, are left out. Put `by=` or `.repartition()` before any
+        state. The other arguments are as in `topic`.
+
+        Raises:
+            ConfigError: an invalid pattern, or one that is declared twice; else as `topic`.
+        """
+        topic = TopicPattern(
+            pattern,
+            key_serde=None if key is None else key_serde_for(key),
+            value_serde=serde_for(value),
+            timestamp_of=timestamp_reader(ts, value),
+            partitions=self.partitions,
+        )
+        if topic.name in self._patterns:
+            raise ConfigError(
+                f"pattern {topic.name} is declared twice",
+                hint="call app.topics_matching() once, and use the result in both places",
+            )
+        node = self._patterns[topic.name] = SourceNode(
+            name=topic.name, key_serde=topic.key_serde, value_serde=topic.value_serde, topic=topic
+        )
+        return Stream(self, node)
 
     @property
     def topics(self) -> Mapping[str, Topic[Any, Any]]:
@@ -714,7 +776,7 @@ class App:
                 self._table_of(table._topic)
             self._topology = compile_topology(
                 application_id(self.name, self.version),
-                list(self._roots.values()),
+                [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
                 on_error=self.on_error,
                 declared=list(self._topics.values()),
                 global_tables=list(self._global_tables.values()),

@@ -23,6 +23,7 @@ from flowlog.streams.runtime.sandbox import Message, Sandbox
 from flowlog.streams.runtime.tasks.outputs import BY_KEY
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
+from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topics import Topic
 
 K = TypeVar("K")
@@ -85,7 +86,8 @@ class TopologyTestDriver:
         """Write a record to a topic, process it and commit.
 
         Args:
-            topic: a topic, its name, or the table of a topic.
+            topic: a topic, its name, or the table of a topic. A name that matches a pattern of the
+                app creates that topic.
 
         Raises:
             ConfigError: the table has no source topic.
@@ -121,6 +123,7 @@ class TopologyTestDriver:
         """Like `send`, with key and value as bytes."""
         at_ms = self.now_ms if timestamp is None else timestamp
         name = topic if isinstance(topic, str) else topic.name
+        self._sandbox.maybe_add_topic(name)
         if partition is None:
             partition = self._partition_for(name, key, value)
         self._last = self._sandbox.write(name, (key, value, at_ms, headers, None), partition)
@@ -256,8 +259,11 @@ class TopologyTestDriver:
 
     def _named(self, name: str) -> Topic[Any, Any]:
         topics = {topic.name: topic for topic in self._app.topology().external_topics}
+        if pattern := pattern_of(self._app.topology(), name):
+            return pattern.topic(name)
         if name not in topics:
-            raise ConfigError(f"the app has no topic {name!r}", hint=f"one of {', '.join(topics)}")
+            known = [*topics, *(pattern.name for pattern in self._app.topology().patterns)]
+            raise ConfigError(f"the app has no topic {name!r}", hint=f"one of {', '.join(known)}")
         return topics[name]
 
     def _partition_for(self, name: str, key: bytes | None, value: bytes | None) -> int:

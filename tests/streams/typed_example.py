@@ -209,6 +209,12 @@ class Refunded(msgspec.Struct, tag=True):
 
 
 payments: fl.Topic[str, Paid | Refunded] = app.topic("payments", value=Paid | Refunded)
+assert_type(app.topics_matching("eu-.*", value=Click), fl.Stream[str, Click])
+assert_type(app.topics_matching("us-.*", key=int, value=Click), fl.Stream[int, Click])
+assert_type(
+    app.topic("by-page", value=Click, partitioner=lambda key, click, n: len(click.page) % n),
+    fl.Topic[str, Click],
+)
 
 
 async def ask() -> None:

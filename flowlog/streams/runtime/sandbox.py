@@ -27,6 +27,7 @@ from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.patterns import Changes, pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import (
     SubTopology,
     TaskId,
@@ -80,14 +81,14 @@ RECORD_BYTES_MAX: Final = 1_000_000
 @dataclass(slots=True)
 class _Committed:
     offsets: dict[tuple[str, int], int] = field(default_factory=dict)
-    positions: dict[TaskId, str] = field(default_factory=dict)
+    positions: dict[tuple[str, int], str] = field(default_factory=dict)
 
 
 class Sandbox:
     """Runs all tasks of a topology in turn, on this thread."""
 
     def __init__(self, topology: Topology, *, partitions: int, now_ms: int) -> None:
-        self._topology = topology
+        self._compiled = self._topology = topology
         self._default_partitions = partitions
         self._now_ms = now_ms
         self._logs: dict[str, list[list[Message]]] = {}
@@ -100,31 +101,47 @@ class Sandbox:
         self._runner = AsyncRunner()
         self._idleness = Idleness(topology)
         self._null_key_turn = 0
+        self.is_running = False
+        """True between `start` and `crash`."""
         self.global_rows = GlobalRows(topology.global_tables)
         self.tables = LocalTables(self)
         self._create(dlq_topic(topology.app), partitions)
         for topic in topology.external_topics:
             self._create(topic.name, topic.partitions or partitions)
         known = {name: len(logs) for name, logs in self._logs.items()}
+        known |= {pattern.name: partitions for pattern in topology.patterns}
         self._placement_check = PlacementCheck(topology, known)
         for name, count in internal_partition_counts(topology, known).items():
             self._create(name, count)
 
     # Called by the test driver
 
-    @property
-    def is_running(self) -> bool:
-        """Whether tasks are there: between `start` and `crash`."""
-        return bool(self._tasks)
-
     def start(self, *, wipe_state: bool = False) -> None:
         """Make the tasks as a worker does: stores, restore, position."""
+        self.is_running = True
         if wipe_state:
             self._stores.clear()
         for sub_topology in self._topology.sub_topologies:
             for partition in range(self.partition_count(sub_topology)):
                 self._start_task(sub_topology, partition)
         self.detect_backlogs()
+
+    def maybe_add_topic(self, name: str) -> None:
+        """Create a topic if it is new and matches a pattern."""
+        if name not in self._logs and pattern_of(self._compiled, name):
+            self.change_matches({name: (name, self._default_partitions)})
+
+    def change_matches(self, changes: Changes) -> None:
+        """Create or delete matching topics. Like a worker, commit and start the tasks again."""
+        was_running = self.is_running
+        if was_running:
+            self.commit()
+            self.crash()
+        for name, (_, count) in changes.items():
+            self._create(name, count)
+        self._topology = with_matches(self._compiled, with_changes(self._topology.matches, changes))
+        if was_running:
+            self.start()
 
     def detect_backlogs(self, tasks: Sequence[Task] = ()) -> None:
         """Tell these tasks, or all, which writers have a backlog, as a starting worker does."""
@@ -141,6 +158,7 @@ class Sandbox:
     def close(self) -> None:
         """Drop the tasks and stop the async runner."""
         self._tasks.clear()
+        self.is_running = False
         self._runner.close()
 
     def run(self, *, commit: bool = True) -> None:
@@ -203,6 +221,7 @@ class Sandbox:
             self._commit_transaction()
         self._uncommitted.clear()
         self._tasks.clear()
+        self.is_running = False
 
     def move(self, tasks: Sequence[Task], *, wipe_state: bool = False, lost_count: int = 0) -> None:
         """Commit, and start these tasks on another worker while the others keep running.
@@ -304,7 +323,10 @@ class Sandbox:
 
     def _start_task(self, sub_topology: SubTopology, partition: int) -> None:
         task_id = TaskId(sub_topology.number, partition)
-        position = decode_position(self._committed.positions.get(task_id)) or TaskPosition()
+        position = (
+            decode_position(self._committed.positions.get((sub_topology.topics[0], partition)))
+            or TaskPosition()
+        )
         offsets = {}
         for source in sub_topology.sources:
             name = source.topic.name
@@ -377,4 +399,6 @@ class Sandbox:
         for task in self._tasks.values():
             for topic, offset in task.next_offsets.items():
                 self._committed.offsets[topic, task.partition] = offset
-            self._committed.positions[task.id] = encode_position(task.position())
+            self._committed.positions[task.topics[0], task.partition] = encode_position(
+                task.position()
+            )

@@ -28,6 +28,7 @@ from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.errors import TableMovingError
+from flowlog.streams.runtime.admin.matches import MatchWatch, may_pass
 from flowlog.streams.runtime.admin.start_checks import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
@@ -112,6 +113,7 @@ STALLED_AFTER_S: Final = 60.0
 STORE_FLUSH_S: Final = 30.0
 TABLE_AWAY_MAX_S: Final = 120.0
 OWNERS_WAIT_S: Final = 2.0
+RESTART_PAUSE_S: Final = 1.0
 
 
 class Worker:
@@ -188,6 +190,8 @@ class Worker:
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
         self._guard = VersionGuard(self._cluster, self._topology)
+        self._matches = MatchWatch(self._cluster, self._topology)
+        self._server: HttpServer | None = None
         self._protocol: GroupProtocol
         self._topics: TopicWatch
         self._tasks: TaskSet
@@ -207,12 +211,39 @@ class Worker:
 
     def _run(self, stop: threading.Event) -> None:
         self._stop = stop
+        try:
+            self._run_tasks(stop)
+            while not stop.is_set():
+                self._restart(stop)
+        finally:
+            if self._topology.patterns:
+                self._stop_queries()
+            self._matches.close()
+
+    def _stop_queries(self) -> None:
+        self._app.set_query_service(None)
+        if self._server is not None:
+            self._server.stop()
+            self._server = None
+
+    def _restart(self, stop: threading.Event) -> None:
+        """Run again, for the topics that match the app's patterns now."""
+        self._pace, self._restart_reason = Pace(), None
+        try:
+            self._run_tasks(stop)
+        except ClientError as error:
+            if not may_pass(error):
+                raise
+            log.warning("%s: cannot start again yet: %s", self._topology.app, error)
+            stop.wait(RESTART_PAUSE_S)
+
+    def _run_tasks(self, stop: threading.Event) -> None:
+        """Join the group and work, until `stop` is set or other topics match a pattern."""
         self._guard.check()
-        inventory = check_start(self._cluster, self._topology)
-        self._topology = dataclasses.replace(self._topology, sorted_before=inventory.sorted_topics)
-        self._counts = prepare_topics(
-            self._cluster, self._topology, partitions=self._app.partitions
-        )
+        topology = self._matches.start()
+        inventory = check_start(self._cluster, topology)
+        self._counts = prepare_topics(self._cluster, topology, partitions=self._app.partitions)
+        self._topology = dataclasses.replace(topology, sorted_before=inventory.sorted_topics)
         self._topics = TopicWatch(self._cluster, self._topology, self._counts)
         self._protocol = prepare_group(self._cluster, self._topology)
         runner = AsyncRunner()
@@ -240,6 +271,7 @@ class Worker:
             self._topology.app,
             self._topology.source_topics(),
             tables=self._table_topics(),
+            from_start=self._topology.matched_counts().keys(),
             before_assigned=self._before_assigned,
             on_assigned=self._on_assigned,
             on_revoked=self._on_revoked,
@@ -251,23 +283,22 @@ class Worker:
         self.owners = Owners(self._quick_cluster(), self._topology.app, self._topology)
         tables = RoutedTables(self)
         self._app.set_query_service(tables)
-        server = None
         try:
-            if self._http_address is not None:
+            if self._http_address is not None and self._server is None:
                 server = HttpServer(self, tables, self._http_address, self._settings.addresses())
+                self._server = server
                 self._address = server.start()
                 log.info("%s: serving queries at http://%s", self._topology.app, server.address)
             log.info("%s: worker started on %s", self._topology.app, self._settings.bootstrap)
-            while not stop.is_set():
+            while not stop.is_set() and not self._matches.has_changed:
                 self._step()
             self._on_revoked(self._tasks.partitions())
         except BaseException:
             self._drop_work()  # do not commit partial work during shutdown
             raise
         finally:
-            self._app.set_query_service(None)
-            if server is not None:
-                server.stop()
+            if not self._matches.has_changed:  # Across a restart, the address stays the same.
+                self._stop_queries()
             self._reader.close()
             self._tasks.drop()
             if self._standbys is not None:
@@ -378,6 +409,7 @@ class Worker:
                 self._idleness.note_input(task.id, now_ms)
                 if task.has_received(part[0], messages[0].offset()):
                     self._topics.check()  # offsets go back around a rebalance, or in a new topic
+                    self._matches.refresh()
                 task.add(part[0], messages)
                 if part[0] in task.inputs.loading:
                     self._maybe_end_load(task, part, messages[-1].offset() + 1)
@@ -528,6 +560,7 @@ class Worker:
         started_s = time.monotonic()
 
         def give_up() -> bool:
+            self._matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
             self._last_step_s = time.monotonic()
             releases_all = bool(released) and not self._protocol.is_incremental
             is_late = time.monotonic() > started_s + STOP_WAIT_S
@@ -537,6 +570,9 @@ class Worker:
         tasks = [task for task in running if task.is_dirty or task.id in released]
         if not tasks:
             return True
+        if released:
+            self._matches.refresh()  # The rebalance may be that of a worker that saw a change.
+        self._matches.check_commit()
         for task in tasks:
             self._has_more_work |= task.marks.is_waking
             task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
@@ -636,6 +672,9 @@ class Worker:
                 raise error
         log.warning("%s: %s; its tasks restart from the last commit", self._topology.app, error)
         self._topics.check()  # else the next commit may fail for the same reason
+        if self._matches.refresh():
+            self._drop_work()
+            return
         self._sender.roll_back()
         self._tasks.roll_back()
         self._has_new_tasks = True  # They do not know which marks are stale.
@@ -657,6 +696,7 @@ class Worker:
         if parts:
             self._guard.check()
             self._topics.check()
+            parts = self._matches.startable(parts)
             self._end_open_transactions(parts)
         growing = {self._tasks.task_id_of(*part) for part in parts}
         here = [p for p in self._tasks.partitions() if self._tasks.task_id_of(*p) in growing]

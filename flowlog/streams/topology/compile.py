@@ -50,8 +50,9 @@ from .nodes import (
     source_topics,
     tables_read,
 )
+from .patterns import check_patterns
 from .rekeying import changes_key, find_repartitions, grace_behind_ms, leads_to_state
-from .topics import Topic
+from .topics import Topic, TopicPattern
 from .topology import (
     DELETES_KEPT_MS,
     InternalTopic,
@@ -99,6 +100,8 @@ def compile_topology(
     policies = [on_error, *(node.on_error for node in nodes)]
     dead_letters = {one.topic or dlq_topic(app) for one in policies if isinstance(one, Dlq)}
     _check_partitioners([*nodes, *global_tables], declared, dead_letters)
+    external = tuple(_external([*nodes, *global_tables], declared))
+    check_patterns(nodes, external, dead_letters)
     repartitions = {node: _repartition(app, node) for node in find_repartitions(nodes)}
     readers = {_reader(topic, node): node for node, topic in repartitions.items()}
     parts = _connected([*roots, *readers], repartitions)
@@ -125,11 +128,12 @@ def compile_topology(
             *_repartition_topics(sub_topologies, repartitions, readers),
             *_changelogs(app, sub_topologies),
         ),
-        external_topics=tuple(_external([*nodes, *global_tables], declared)),
+        external_topics=external,
         global_tables=tuple(global_tables),
         combined_topics={
             topic: node.name for node, topics in _combining_steps(nodes) for topic in topics
         },
+        dead_letter_topics=frozenset(dead_letters),
     )
 
 
@@ -413,6 +417,7 @@ def _sub_topology(
             if gathers(node)
         ),
         writes=tuple(_written(node, repartitions) for node in repartitions if node in nodes),
+        pattern=roots[0].topic if isinstance(roots[0].topic, TopicPattern) else None,
     )
 
 
@@ -523,6 +528,6 @@ def _external(
         if isinstance(node, FoldNode | StreamJoinNode) and node.late_topic is not None:
             used.append(node.late_topic)
     for topic in (*used, *declared):
-        if topic.name not in seen:
+        if topic.name not in seen and not isinstance(topic, TopicPattern):
             seen.add(topic.name)
             yield topic

@@ -15,6 +15,7 @@ the record.
 from __future__ import annotations
 
 import struct
+from collections.abc import Collection
 from typing import Any, Final
 
 from .stream_time import BEHIND, read_mark
@@ -48,8 +49,10 @@ def take_signature(message: Any) -> int:
 class Progress:
     """The progress of a repartition topic's writers, according to the marks in one partition."""
 
-    def __init__(self, writer_count: int) -> None:
-        self._times = [-1] * writer_count
+    def __init__(self, writer_count: int, absent: Collection[int] = ()) -> None:
+        """`absent`: numbers that no task has now; they have sent everything."""
+        self.absent = absent
+        self._times = [EVERYTHING if writer in absent else -1 for writer in range(writer_count)]
         self.time_ms = -1
         """Nothing earlier is on its way; `EVERYTHING` once all writers have sent all there is."""
         self.slowest_mark_count = 0
@@ -61,6 +64,8 @@ class Progress:
     def note(self, message: Any) -> None:
         """Apply a mark."""
         writer, _, state = read_mark(message.value())
+        if writer in self.absent:
+            return
         self._make_room(writer)
         if self._times[writer] == self.time_ms:
             self.slowest_mark_count += 1
@@ -104,6 +109,6 @@ class Progress:
 
     def restore(self, packed: str) -> None:
         """Restore the state saved by `pack`."""
-        done = int(packed or "0", 16)
+        done = int(packed or "0", 16) | sum(1 << writer for writer in self.absent)
         self._times = [EVERYTHING if done >> n & 1 else -1 for n in range(len(self._times))]
         self.time_ms = min(self._times)

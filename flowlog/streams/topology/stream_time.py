@@ -86,15 +86,28 @@ def time_in(headers: Headers, stream_time_ms: int) -> tuple[int, Headers | None]
 class WriterTimes:
     """The progress of the tasks that write one partition of a repartition topic."""
 
-    def __init__(self, topic: str, writer_count: int, *, moves_time: bool = True) -> None:
-        """Without `moves_time` the writers are waited for, but do not advance stream time."""
+    def __init__(
+        self,
+        topic: str,
+        writer_count: int,
+        *,
+        moves_time: bool = True,
+        absent: Collection[int] = (),
+    ) -> None:
+        """Start without any marks.
+
+        Args:
+            moves_time: without it the writers are waited for, but do not advance stream time.
+            absent: numbers that no task has now. They are idle, whatever their last marks say.
+        """
         if writer_count > WRITERS_MAX:
             raise TopologyError(
                 f"{writer_count} tasks write {topic}; the maximum is {WRITERS_MAX}",
                 hint="read topics with fewer partitions, or send them through one that has fewer",
             )
         self._times = [-1] * writer_count
-        self._is_idle = [False] * writer_count
+        self._absent = absent
+        self._is_idle = [writer in absent for writer in range(writer_count)]
         self._holding: set[int] = set()
         self.moves_time = moves_time
         self._stale_until: dict[int, int] = {}
@@ -108,6 +121,8 @@ class WriterTimes:
     def note(self, mark: bytes, offset: int = 0) -> None:
         """Apply a mark."""
         writer, time_ms, state = _MARK.unpack(mark)
+        if writer in self._absent:
+            state = IDLE
         if writer >= len(self._times):  # the topic has grown since this worker started
             self._times += [-1] * (writer + 1 - len(self._times))
             self._is_idle += [False] * (writer + 1 - len(self._is_idle))
@@ -128,7 +143,7 @@ class WriterTimes:
     def wake(self, time_ms: int) -> None:
         """Wait again for the writers that have not reached this time: they get more to send."""
         for writer, reached_ms in enumerate(self._times):
-            if reached_ms < time_ms:
+            if reached_ms < time_ms and writer not in self._absent:
                 self._is_idle[writer] = False
 
     def restore_idle(self) -> None:
@@ -192,6 +207,8 @@ class WriterTimes:
     def restore(self, packed: bytes, base_ms: int) -> None:
         """Restore the state saved by `pack`; a time may be earlier than it was, never later."""
         for writer, code in enumerate(packed[: len(self._times)]):
+            if writer in self._absent:
+                continue
             self._is_idle[writer] = code == _IDLE
             if code not in (_IDLE, _UNKNOWN):
                 is_holding, bits = divmod(code, _HOLDING)

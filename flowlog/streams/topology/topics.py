@@ -1,8 +1,9 @@
-"""A topic as the app declares it."""
+"""A topic, or a pattern of topics, as the app declares it."""
 
 from __future__ import annotations
 
 import inspect
+import re
 import typing
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -81,6 +82,32 @@ class Topic(Generic[K, V]):
                 f" {partition_count - 1}"
             )
         return int(partition)
+
+
+class TopicPattern(Topic[Any, Any]):
+    """Stands for all topics whose whole name matches; see `patterns`.
+
+    Its name is the pattern between slashes. `partitions` is for the repartition topics behind it.
+    """
+
+    def __init__(self, pattern: str | re.Pattern[str], **options: Any) -> None:
+        """Raises ConfigError unless the pattern is a regular expression."""
+        try:
+            self.regex = re.compile(pattern)
+        except (re.error, TypeError) as error:
+            raise ConfigError(
+                f"{pattern!r} is not a regular expression: {error}", hint='as in r"clicks-.*"'
+            ) from None
+        super().__init__(f"/{self.regex.pattern}/", **options)
+
+    def topic(self, name: str) -> Topic[Any, Any]:
+        """One of the matching topics."""
+        return Topic(
+            name,
+            key_serde=self.key_serde,
+            value_serde=self.value_serde,
+            timestamp_of=self.timestamp_of,
+        )
 
 
 def checked_partitioner(partitioner: Partitioner | None) -> Partitioner | None:

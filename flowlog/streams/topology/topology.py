@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -13,7 +14,7 @@ from .delays import needs_order
 from .names import changelog_topic
 from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
-from .topics import Topic
+from .topics import Topic, TopicPattern
 
 DELETES_KEPT_MS: Final = 86_400_000
 """How long a changelog keeps a delete, at least."""
@@ -28,6 +29,26 @@ class TaskId:
 
     def __str__(self) -> str:
         return f"{self.sub_topology}_{self.partition}"
+
+
+NO_TASK: Final = TaskId(-1, -1)
+"""In a list of writers, a number that no task has now."""
+
+PATTERN_PARTITIONS: Final = 4
+"""The default for repartition topics behind a pattern, whose topics may all come later."""
+
+
+@dataclass(frozen=True, slots=True)
+class Match:
+    """A partition of a topic that matches a pattern."""
+
+    topic: str
+    topic_id: str
+    partition: int
+
+
+Matches = tuple[Match | None, ...]
+"""Each at the place that it keeps while its topic exists; None for a free place."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,16 +113,23 @@ class SubTopology:
 
     stages: in an order in which each comes after those that it gets records from.
     writes: the repartition topics that its tasks write.
+    pattern: it stands for this pattern, or is the copy for a matching topic; see `patterns`.
     """
 
     number: int
     sources: tuple[Source, ...]
     stages: tuple[Stage, ...]
     writes: tuple[Repartition, ...] = ()
+    pattern: TopicPattern | None = None
+
+    @property
+    def topics(self) -> list[str]:
+        """The topics that it reads; none if it stands for a pattern."""
+        return [source.topic.name for source in self.sources if source.topic is not self.pattern]
 
     def task_count(self, partition_counts: Mapping[str, int]) -> int:
         """How many tasks it has: as many as the largest of its topics has partitions."""
-        return max(partition_counts[source.topic.name] for source in self.sources)
+        return max((partition_counts[topic] for topic in self.topics), default=0)
 
     @property
     def stores(self) -> tuple[StoreNode, ...]:
@@ -130,6 +158,7 @@ class Topology:
     combined_topics: input topics that a step orders against another by time, with its name.
     sorted_before: repartition topics that an earlier version read in timestamp order. They stay
         sorted, because their records are signed and some beyond the committed offset are processed.
+    matches: the partitions that it reads through patterns; none until `with_matches`.
     """
 
     app: str
@@ -140,10 +169,26 @@ class Topology:
     global_tables: tuple[GlobalTableNode, ...] = ()
     combined_topics: Mapping[str, str] = field(default_factory=dict)
     sorted_before: frozenset[str] = frozenset()
+    dead_letter_topics: frozenset[str] = frozenset()
+    matches: Matches = ()
+
+    @property
+    def patterns(self) -> list[TopicPattern]:
+        """The patterns that the app reads."""
+        return [sub.pattern for sub in self.sub_topologies if sub.pattern and not sub.topics]
+
+    def topics_matching(self, pattern: str) -> list[str]:
+        """The topics that it reads through the pattern of this name."""
+        copies = (sub for sub in self.sub_topologies if sub.pattern and sub.pattern.name == pattern)
+        return [topic for sub in copies for topic in sub.topics]
+
+    def matched_counts(self) -> dict[str, int]:
+        """The topics that it reads through patterns, with the partition counts that it knows."""
+        return Counter(match.topic for match in self.matches if match is not None)
 
     def source_topics(self) -> tuple[str, ...]:
         """The topics to subscribe to."""
-        return tuple(source.topic.name for sub in self.sub_topologies for source in sub.sources)
+        return tuple(topic for sub in self.sub_topologies for topic in sub.topics)
 
     def stream_topics(self) -> set[str]:
         """The external topics that are read as streams, not as tables."""
@@ -163,9 +208,7 @@ class Topology:
 
     def topic_sets(self) -> tuple[frozenset[str], ...]:
         """The topics of each sub-topology: partition p of all of them has to go to one worker."""
-        return tuple(
-            frozenset(source.topic.name for source in sub.sources) for sub in self.sub_topologies
-        )
+        return tuple(frozenset(sub.topics) for sub in self.sub_topologies if sub.topics)
 
     def stores(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """All tables, with the sub-topology whose tasks keep them."""
@@ -190,12 +233,25 @@ class Topology:
         ]
 
     def writer_tasks(self, topic: str, partition_counts: Mapping[str, int]) -> list[TaskId]:
-        """The tasks that write a repartition topic, in the order of their numbers in its marks."""
-        return [
+        """The tasks that write a repartition topic, in the order of their numbers in its marks.
+
+        Those of patterns come last, at the places of their matches, with `NO_TASK` in the gaps.
+        """
+        writers = self.writers_of(topic)
+        tasks = [
             TaskId(sub_topology.number, partition)
-            for sub_topology in self.writers_of(topic)
+            for sub_topology in writers
+            if sub_topology.pattern is None
             for partition in range(sub_topology.task_count(partition_counts))
         ]
+        if not any(sub.pattern for sub in writers):
+            return tasks
+        numbers = {name: sub.number for sub in writers if sub.pattern for name in sub.topics}
+        tasks += [
+            TaskId(numbers[one.topic], one.partition) if one and one.topic in numbers else NO_TASK
+            for one in self.matches
+        ]
+        return tasks + [NO_TASK] * (2 - len(tasks))  # None of them may act as the only writer.
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
         """Whether its stream time must follow marks, because records may arrive reordered."""
@@ -203,6 +259,7 @@ class Topology:
             writer, *others = self.writers_of(topic)
             if (
                 others
+                or writer.pattern is not None
                 or sum(source.moves_time for source in sub_topology.sources) > 1
                 or writer.task_count(partition_counts) > 1
                 or any(w.topic.name == topic and w.delay_ms is not None for w in writer.writes)
@@ -295,7 +352,8 @@ def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> d
         TopologyError: a source topic that is not in `known`, or topics that one task reads
             together and that are not partitioned alike.
     """
-    counts = dict(known)
+    counts = {one.name: one.partitions or PATTERN_PARTITIONS for one in topology.patterns}
+    counts.update(known)
     for topic in topology.internal_topics:
         for name in topic.like:
             if name not in counts:

@@ -114,7 +114,9 @@ def _new_on_consumed_topics(
             node.name not in inventory.tables
             and topology.changelog_of(node) not in inventory.partition_counts
         )
-        if is_new and (old := consumed.intersection(source_topics(node))):
+        topics = source_topics(node)
+        topics += [topic for name in topics for topic in topology.topics_matching(name)]
+        if is_new and (old := consumed.intersection(topics)):
             yield node, min(old)
 
 

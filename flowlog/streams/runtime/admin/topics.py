@@ -13,9 +13,7 @@ from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import NewTopic, create_topic, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.on_error import Dlq
-from flowlog.streams.topology.names import dlq_topic
-from flowlog.streams.topology.nodes import Node, TableSourceNode
+from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
 from .start_checks import check_partition_counts
@@ -51,7 +49,7 @@ def prepare_topics(
             config = _TABLE_CONFIG if is_table else {}
             count = topic.partitions or partitions or -1
             _create(cluster, topic.name, count, {**config, **topic.config})
-    for name in dead_letter_topics(topology):
+    for name in topology.dead_letter_topics:
         if name not in existing:
             _create(cluster, name, partitions or -1, {})
     names = [topic.name for topic in topology.external_topics]
@@ -63,7 +61,7 @@ def prepare_topics(
         count = wanted[internal.name]
         if internal.name not in existing:
             _create(cluster, internal.name, count, internal.config)
-    return _wait_for(cluster, [*names, *wanted])
+    return _wait_for(cluster, [*names, *wanted]) | topology.matched_counts()
 
 
 def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:
@@ -94,24 +92,6 @@ def _warn_of_retention(cluster: Cluster, topic: str) -> None:
             topic,
             cluster.settings.option,
         )
-
-
-def dead_letter_topics(topology: Topology) -> set[str]:
-    """The dead-letter topics that the app's policies name."""
-    policies = [topology.on_error]
-    for sub_topology in topology.sub_topologies:
-        for source in sub_topology.sources:
-            policies += [node.on_error for node in _walk(source.node) if node.on_error is not None]
-    return {
-        policy.topic or dlq_topic(topology.app) for policy in policies if isinstance(policy, Dlq)
-    }
-
-
-def _walk(node: Node) -> list[Node]:
-    found = [node]
-    for child in node.children:
-        found += _walk(child)
-    return found
 
 
 def _create(cluster: Cluster, name: str, partitions: int, config: Mapping[str, str]) -> None:
@@ -168,7 +148,9 @@ class TopicWatch:
         `counts`: the topics' partition counts; updated in place from now on.
         """
         names = {*topology.source_topics(), *(topic.name for topic in topology.internal_topics)}
-        self.ids: Mapping[str, str] = wait_for_ids(cluster, names)
+        matched = {match.topic: match.topic_id for match in topology.matches if match is not None}
+        names -= matched.keys()  # `MatchWatch` watches these.
+        self.ids: Mapping[str, str] = wait_for_ids(cluster, names) | matched
         partitioned = {topic.name for topic in topology.external_topics if topic.partitioner}
         self._watched = [*names | partitioned]
         """A partitioner needs the current partition count of its topic."""
@@ -213,6 +195,8 @@ class TopicWatch:
     def _describe(self) -> Mapping[str, Future[Any]]:
         from confluent_kafka import TopicCollection
 
+        if not self._watched:
+            return {}
         futures: Mapping[str, Future[Any]] = self._cluster.admin.describe_topics(
             TopicCollection(self._watched), request_timeout=self._cluster.timeout_s
         )

@@ -74,6 +74,7 @@ class GroupReader:
         topics: Sequence[str],
         *,
         tables: Collection[str],
+        from_start: Collection[str] = (),
         before_assigned: Callable[[Sequence[TopicPart]], Sequence[TopicPart]],
         on_assigned: Callable[[Sequence[Assigned]], Collection[TopicPart]],
         on_revoked: Callable[[Sequence[TopicPart]], None],
@@ -83,7 +84,8 @@ class GroupReader:
         """The callbacks are called from within `poll` and `close`.
 
         Args:
-            tables: topics that are read from their start, whatever `auto.offset.reset` says.
+            tables: topics that are read from their start unless the app has committed an offset.
+            from_start: more topics for which `auto.offset.reset` does not count.
             before_assigned: called with new partitions before the committed offsets are read.
                 Returns those whose tasks are whole now, which may have partitions from before.
             on_assigned: called with these; returns the ones that are not to be read yet.
@@ -91,7 +93,7 @@ class GroupReader:
         """
         from confluent_kafka import Consumer
 
-        self.is_assigned = False
+        self.is_assigned = not topics  # A pattern may match nothing yet.
         self.membership: Any = None
         """The group metadata as of the last assignment. Commits must use it: an evicted worker has
         no member id, and the broker accepts commits without one from anybody. With it, the group
@@ -107,13 +109,15 @@ class GroupReader:
             )
         )
         self._tables = tables
+        self._from_start = {*tables, *from_start}
         self._before_assigned = before_assigned
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
         self._on_lost = on_lost
         self._callback_error: Exception | None = None
         self._topics = list(topics)
-        self._subscribe()
+        if topics:
+            self._subscribe()
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
         """Return up to about `limit` messages, waiting only for the first.
@@ -123,7 +127,7 @@ class GroupReader:
         """
         first = self.consumer.poll(timeout_s)
         self._raise_callback_error()
-        if not self._member_id:  # a member without partitions has an id too
+        if not self._member_id and self._topics:  # a member without partitions has an id too
             self._note_member_id()
         if first is None:
             return Polled()
@@ -185,7 +189,7 @@ class GroupReader:
 
         librdkafka does not rejoin by itself. With the consumer protocol, the broker handles it.
         """
-        if self._protocol.is_incremental:
+        if self._protocol.is_incremental or not self._topics:
             return
         self.consumer.unsubscribe()
         self._subscribe()
@@ -313,8 +317,8 @@ class GroupReader:
                 log.warning("cannot start the assigned partitions yet: %s", error)
 
     def _start_position(self, partition: Any) -> Any:
-        """Read a table's topic from the start if it has no offset, whatever the reset policy."""
-        if partition.offset < 0 and partition.topic in self._tables:
+        """Some topics without an offset are read from the start, whatever the reset policy."""
+        if partition.offset < 0 and partition.topic in self._from_start:
             partition.offset = OFFSET_BEGINNING
         return partition
 

@@ -79,9 +79,8 @@ def tasks_behind(
         TaskId(sub_topology.number, partition)
         for sub_topology in topology.sub_topologies
         for partition in range(sub_topology.task_count(partition_counts))
-        for source in sub_topology.sources
-        if partition < partition_counts[source.topic.name]
-        and has_more(source.topic.name, partition)
+        for topic in sub_topology.topics
+        if partition < partition_counts[topic] and has_more(topic, partition)
     }
     left, seen = [task_id.sub_topology for task_id in behind], set[int]()
     while left:

@@ -16,7 +16,7 @@ from flowlog.streams.topology.delays import is_awaited
 from flowlog.streams.topology.loops import loops_fed
 from flowlog.streams.topology.progress import EVERYTHING, Progress
 from flowlog.streams.topology.stream_time import StreamTime, WriterTimes
-from flowlog.streams.topology.topology import TaskId, Topology
+from flowlog.streams.topology.topology import NO_TASK, TaskId, Topology
 
 from .inputs import MANY_MESSAGES, Inputs
 from .merged_input import HELD_MAX, PATIENCE_S, MergedInput, ReorderDelay
@@ -57,16 +57,22 @@ class MarkReader:
         self._warned_lag_ms = 0
         self.writers = {name: topology.writer_tasks(name, partition_counts) for name in sources}
         """The upstream tasks, by repartition topic."""
+        absent = {
+            name: {number for number, task in enumerate(tasks) if task == NO_TASK}
+            for name, tasks in self.writers.items()
+        }
         self.merged: dict[str, MergedInput] = {}
         self.progress: dict[str, Progress] = {}
         for name in filter(topology.reports_progress, sources):
-            self.progress[name] = Progress(len(self.writers[name]))
+            self.progress[name] = Progress(len(self.writers[name]), absent[name])
             self.progress[name].restore(position.progress.get(name, ""))
         self.time: StreamTime | None = None
         """None if the timestamps of records show the writers' progress."""
         if topology.needs_marks(sub_topology, partition_counts):
             times = {
-                name: WriterTimes(name, len(self.writers[name]), moves_time=source.moves_time)
+                name: WriterTimes(
+                    name, len(self.writers[name]), moves_time=source.moves_time, absent=absent[name]
+                )
                 for name, source in sources.items()
             }
             loops = loops_fed(topology, sub_topology)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.topology.loops import inputs_behind, loop_inputs
 from flowlog.streams.topology.nodes import Node
@@ -28,6 +30,12 @@ from .inputs import Inputs
 from .mark_reader import MarkReader
 from .outputs import Outputs
 
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_TOO_MANY: Final = (
+    "%d tasks write %s, and only the records of %d can be sorted by time: on a backlog, joins and"
+    " folds get them out of order. Read fewer partitions"
+)
 NEVER_LATE: Final = 2**62
 LOOP_S: Final = 3.0
 """A task cannot see the records in its loop. After keeping up for this long it assumes none are old."""
@@ -228,5 +236,9 @@ class MarkWriter:
 
 def _needs_signature(topology: Topology, topic: str, writer_count: int) -> bool:
     """Whether the topic's readers tell its writers apart; their commits have limited room."""
-    topic_count = sum(s.is_repartition for s in topology.sub_topology_of(topic).sources)
-    return topology.is_merged_by_time(topic) and 1 < writer_count <= WRITERS_MAX // topic_count
+    if not topology.is_merged_by_time(topic):
+        return False
+    most = WRITERS_MAX // sum(s.is_repartition for s in topology.sub_topology_of(topic).sources)
+    if writer_count > most:
+        log.warning(_TOO_MANY, writer_count, topic, most, extra=RARELY)
+    return 1 < writer_count <= most

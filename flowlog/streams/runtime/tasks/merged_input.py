@@ -21,7 +21,7 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.streams.topology.progress import EVERYTHING, UNKNOWN_WRITER, Progress, take_signature
-from flowlog.streams.topology.stream_time import AT_END, NEAR_END, RECENT_S, read_mark
+from flowlog.streams.topology.stream_time import AT_END, IDLE, NEAR_END, RECENT_S, read_mark
 
 from .async_steps import Concurrency
 from .inputs import MANY_MESSAGES, InputTopic
@@ -162,7 +162,7 @@ class MergedInput(InputTopic):
         """
         super().__init__(name, lambda message: 0, is_table=is_table)
         self.worked = worked
-        self.progress = Progress(writer_count)
+        self.progress = Progress(writer_count, worked.absent)
         """The progress according to all marks received."""
         self.progress.restore(worked.pack())
         self._rows: list[_Row] = []
@@ -218,6 +218,8 @@ class MergedInput(InputTopic):
         """Apply a mark, and return a time that sorts it after its writer's records."""
         self.progress.note(message)
         writer, time_ms, state = read_mark(message.value())
+        if writer in self.progress.absent:
+            state = IDLE
         processed_ms = message.timestamp()[1]
         self._stalled.discard(writer)
         self._heard.pop(writer, None)

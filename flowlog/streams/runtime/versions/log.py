@@ -17,13 +17,11 @@ import msgspec
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import RecordReader
-from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
-from flowlog.client.producing import RecordWriter
-from flowlog.client.records import OutgoingRecord, ReceivedRecord
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.records import ReceivedRecord
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
@@ -31,7 +29,6 @@ Step = Literal["", "building", "stopping", "handover"]
 """The phase of a rebuild. stopping: the live version finishes its in-flight work. handover: the
 next version reads up to where the live one stopped."""
 
-_SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 _POLL_INTERVAL_S: Final = 2.0
 
 
@@ -129,17 +126,10 @@ class VersionLog:
         Raises:
             ClientError: the cluster does not respond.
         """
-        if self.topic not in self._cluster.metadata().topics:
-            return self.versions
-        deadline_s = time.monotonic() + self._cluster.timeout_s
-        with RecordReader(self._cluster, group=None, committed_only=True) as reader:
-            reader.assign({Partition(self.topic, 0): 0})
-            while time.monotonic() < deadline_s:
-                for item in reader.poll(0.2):
-                    if isinstance(item, Partition):
-                        return self.versions
-                    self._take(item)
-        raise ClientError(f"cannot read topic {self.topic} to its end", code=TIMED_OUT)
+        if self.topic in self._cluster.metadata().topics:
+            for record in read_log(self._cluster, self.topic):
+                self._take(record)
+        return self.versions
 
     def poll(self) -> Versions:
         """The state according to the entries received so far; does not block."""
@@ -161,17 +151,7 @@ class VersionLog:
         Raises:
             ClientError: the cluster rejects the entry or does not respond.
         """
-        if self.topic not in self._cluster.metadata().topics:
-            try:
-                create_topic(self._cluster, NewTopic(self.topic, 1, -1, _SETTINGS))
-            except ClientError as error:
-                if error.code != "TOPIC_ALREADY_EXISTS":
-                    raise
-            self._cluster.retry(lambda: self._cluster.partitions_of(self.topic))
-        with RecordWriter(self._cluster, self.topic) as writer:
-            writer.write(OutgoingRecord(None, msgspec.json.encode(entry), partition=0))
-        if writer.first_error is not None:
-            raise writer.first_error
+        append_to_log(self._cluster, self.topic, msgspec.json.encode(entry))
         return self.refresh() == entry
 
     def close(self) -> None:

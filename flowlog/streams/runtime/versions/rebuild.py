@@ -515,6 +515,13 @@ def refuse(topology: Topology) -> None:
             hint="to recompute all tables and write all results again, keep the version and reset"
             " the app",
         )
+    for pattern in topology.patterns[:1]:
+        raise StateError(
+            f"the topics that match {pattern.name} may change during a rebuild, and the two versions"
+            " would then read different ones",
+            code="CANNOT_REBUILD",
+            hint="list the topics in the new version; or keep the version and reset the app",
+        )
     both = topology.own_inputs()
     if both:
         raise reads_what_it_writes(min(both))

@@ -1,0 +1,53 @@
+"""A topic of one partition that keeps its few records forever; workers agree through their order."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.consuming import RecordReader
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.offsets import Partition
+from flowlog.client.producing import RecordWriter
+from flowlog.client.records import OutgoingRecord, ReceivedRecord
+from flowlog.client.topics import NewTopic, create_topic
+
+_SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+
+
+def read_log(cluster: Cluster, topic: str, offset: int = 0) -> list[ReceivedRecord]:
+    """The records from an offset to the current end.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    records: list[ReceivedRecord] = []
+    deadline_s = time.monotonic() + cluster.timeout_s
+    with RecordReader(cluster, group=None, committed_only=True) as reader:
+        reader.assign({Partition(topic, 0): offset})
+        while time.monotonic() < deadline_s:
+            for item in reader.poll(0.2):
+                if isinstance(item, Partition):
+                    return records
+                records.append(item)
+    raise ClientError(f"cannot read topic {topic} to its end", code=TIMED_OUT)
+
+
+def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
+    """Append a record; create the topic if necessary.
+
+    Raises:
+        ClientError: the cluster rejects the record or does not respond.
+    """
+    if topic not in cluster.metadata().topics:
+        try:
+            create_topic(cluster, NewTopic(topic, 1, -1, _SETTINGS))
+        except ClientError as error:
+            if error.code != "TOPIC_ALREADY_EXISTS":
+                raise
+        cluster.retry(lambda: cluster.partitions_of(topic))
+    with RecordWriter(cluster, topic) as writer:
+        writer.write(OutgoingRecord(None, value, partition=0))
+    if writer.first_error is not None:
+        raise writer.first_error
