@@ -524,7 +524,7 @@ class Worker:
                 task.outputs.drain(self._outlet)
         if self._guard.drain_request:
             for task in self._tasks.running.values():
-                task.finish(self._guard.drain_request)
+                task.finish(self._guard.drain_request, now_s)
 
     def _misses_broker(self, now_s: float) -> bool:
         """Whether a broker was unreachable just now, so that it may have more input."""

@@ -149,6 +149,11 @@ class MarkWriter:
             is_due |= loop.time.settle() > self.sent[topic].time_ms
         return is_due
 
+    def repeat(self) -> bool:
+        """Have the next commit write the marks even if they are unchanged; False if there are none."""
+        self._marked.clear()
+        return bool(self._writes)
+
     def reset(self) -> None:
         """Readers distrust the marks written so far: report everything again."""
         self._marked.clear()

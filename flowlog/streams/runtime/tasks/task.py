@@ -67,6 +67,9 @@ from .stages import (
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 ALL: Final = 2**31
+REPEAT_MARKS_S: Final = 3.0
+"""A finished task repeats its marks, for readers that have moved and distrust the old ones. It does
+so rarely, because a rebuild switches only while nothing is in flight."""
 
 
 class Task:
@@ -136,7 +139,7 @@ class Task:
             outputs=self.outputs,
         )
         self._next_settle_s = -inf
-        self._finished = 0
+        self._finished, self._finished_s = 0, -inf
         self._end_offsets: dict[str, int] = {}
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
@@ -295,15 +298,19 @@ class Task:
         """See `MarkWriter.heartbeat`."""
         self._is_dirty |= self.marks.heartbeat()
 
-    def finish(self, drain_request: int) -> None:
-        """If all input is processed, report that in the next commit.
+    def finish(self, drain_request: int, now_s: float) -> None:
+        """Called periodically: if all input is processed, report that in the next commit.
 
         `drain_request`: the value to report; see `TaskPosition.finished`.
         """
-        if self.inputs.is_idle:
-            self._skip_markers()
-            self._is_dirty = self._is_dirty or self._finished != drain_request
-            self._finished = drain_request
+        if not self.inputs.is_idle:
+            return
+        self._skip_markers()
+        if self._finished != drain_request:
+            self._finished, self._finished_s, self._is_dirty = drain_request, now_s, True
+        elif now_s - self._finished_s >= REPEAT_MARKS_S:
+            self._finished_s = now_s
+            self._is_dirty |= self.marks.repeat()
 
     def _skip_markers(self) -> None:
         """Count the transaction markers at the end of a topic as consumed.

@@ -9,7 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.merged_input import DELAY_COMMITS, HOP_COMMITS
-from flowlog.streams.runtime.tasks.task import Task, TaskId
+from flowlog.streams.runtime.tasks.task import REPEAT_MARKS_S, Task, TaskId
 from flowlog.streams.topology.stream_time import (
     AT_END,
     BEHIND,
@@ -122,3 +122,15 @@ def test_the_shorter_of_two_branches_waits_for_the_hop_that_it_lacks() -> None:
         assert short.undelayed_count == 0
         short.tick(0.0)
     assert short.undelayed_count == 2
+
+
+def test_a_task_that_has_finished_for_a_rebuild_repeats_its_marks() -> None:
+    """Else a reader that moves during the switch waits for it until the switch times out."""
+    _, task, _ = start(joins=True)
+    task.note_end("in", 0)
+    task.finish(7, 100.0)
+    [mark] = commit(task)
+    task.finish(7, 99.9 + REPEAT_MARKS_S)
+    assert not task.is_dirty
+    task.finish(7, 100.0 + REPEAT_MARKS_S)
+    assert (task.is_dirty, commit(task)) == (True, [mark])

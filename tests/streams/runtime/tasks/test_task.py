@@ -49,14 +49,14 @@ def test_a_task_says_that_it_has_finished_until_more_comes() -> None:
     sandbox, task = counting()
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
     task.note_end("lines", 1)
-    task.finish(7)
+    task.finish(7, 0.0)
     assert task.position().finished == 0, "there is input left"
     while task.process():
         pass
     task.written()
     task.note_end("lines", 3)
     for asked, has_changed in ((7, True), (7, False), (8, True)):
-        task.finish(asked)
+        task.finish(asked, 0.0)
         assert (task.position().finished, task.is_dirty) == (asked, has_changed)
         task.written()
     assert task.committed_offsets == {"lines": 3}, "what ends the topic are markers"
