@@ -200,6 +200,15 @@ assert_type(names.filter(str.isupper).map(len), fl.Stream[str, int])
 assert_type(names.merge(words), fl.Stream[str, str])
 
 
+@app.stream(names)
+def repeated(name: str, seen: fl.StateMap[int, list[str]]) -> int:
+    assert_type(next(seen.scan(from_key=1)), tuple[int, list[str]])
+    return len(seen)
+
+
+assert_type(repeated.filter(bool), fl.Stream[str, int])
+
+
 class Paid(msgspec.Struct, tag=True):
     amount: int
 
