@@ -918,6 +918,11 @@ class App:
                 f"{source!r} belongs to {source._app!r}, not to {self!r}",
                 hint="apps share data through topics: declare the topic in both",
             )
+        if isinstance(source, TableDecorator | WindowedTableDecorator):
+            raise ConfigError(
+                "app.table(...) with options such as name= is a decorator for a fold, not a table",
+                hint="put it over a fold function; a topic read as a table takes only key= and value=",
+            )
         if not isinstance(source, str | StreamLike):
             raise ConfigError(f"{source!r} is not a topic, stream or table", hint=usage)
 

@@ -251,7 +251,7 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
 
         Args:
             wall_clock: the timer uses the worker's clock instead of stream time, and so fires
-                without new records. It waits while the task works through a backlog.
+                without new records. It waits for the records from before its time.
 
         Raises:
             ConfigError: the step has no state, or the function cannot be called.

@@ -82,6 +82,11 @@ def timer_with_another_map(w: World) -> None:
     def due(others: fl.StateMap[str, int]) -> None: ...
 
 
+@mistake("is a decorator for a fold, not a table", "only key= and value=")
+def table_of_a_topic_with_a_name(w: World) -> None:
+    w.app.join(w.names, w.app.table("prices", value=int, name="latest"))
+
+
 @mistake("more than one dataclass", "tag=True")
 def union_of_dataclasses(w: World) -> None:
     w.app.topic("events", value=Click | User)

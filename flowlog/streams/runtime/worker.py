@@ -504,8 +504,7 @@ class Worker:
             if task.marks.sent or task.has_wall_timers:
                 task.marks.is_recent = self._freshness.is_recent(task, now_s)
             if task.has_wall_timers and self._may_fire_timers(task, now_s):
-                unseen_s = now_s - self._freshness.polled_s(task)
-                task.note_wall_time(self.now_ms() - round(unseen_s * 1000))
+                task.note_wall_time(lag_s=now_s - self._freshness.processed_s(task))
         idle = [
             task
             for task in self._tasks.running.values()

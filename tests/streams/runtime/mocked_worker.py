@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from math import inf
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -15,7 +16,7 @@ from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.sandbox import Message
-from flowlog.streams.runtime.tasks import task_set
+from flowlog.streams.runtime.tasks import freshness, task_set
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
 from flowlog.streams.state.memory import MemoryStore
 
@@ -66,6 +67,7 @@ class MockedWorker:
         time = SimpleNamespace(monotonic=lambda: self.now_s, time_ns=lambda: int(self.now_s * 1e9))
         patch.setattr(module, "time", time)
         patch.setattr(task_set, "time", time)
+        patch.setattr(freshness, "GAP_S", inf)  # A jump in time stands for polls without messages.
         topics = app.topology().source_topics()
         mocks.prepare_topics.return_value = dict.fromkeys(topics, 2)
         mocks.check_start.return_value.sorted_topics = frozenset()

@@ -329,9 +329,9 @@ def test_windows_close_when_their_task_has_been_idle(start: Start) -> None:
     assert run.sent == [("out", ANY)]
 
 
-@pytest.mark.parametrize("obstacle", ["", "backlog", "broker", "rebalance"])
+@pytest.mark.parametrize("obstacle", ["", "backlog", "broker", "rebalance", "freeze"])
 def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(
-    start: Start, obstacle: str
+    start: Start, obstacle: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     app = fl.App("app")
 
@@ -351,12 +351,38 @@ def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(
         run.mocks.reader.last_error_s = run.now_s
     elif obstacle == "rebalance":
         run.assign(SECOND)
+    elif obstacle == "freeze":
+        monkeypatch.setattr("flowlog.streams.runtime.tasks.freshness.GAP_S", 1.0)
+        run.step(after_s=3)
     for _ in range(2):
-        run.step(after_s=0.3)
+        run.step(after_s=0.22)
     assert run.sent == ([] if obstacle else [("out", b"silent")])
-    for _ in range(2):
+    for _ in range(3):
         run.step({FIRST: 0}, after_s=1)
     assert run.sent == [("out", b"silent")]
+
+
+def test_wall_clock_timers_follow_a_task_that_never_catches_up(
+    start: Start, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def watch(_: int, ctx: fl.Ctx, _state: fl.State[int]) -> str | None:
+        run.now_s += 5
+        if ctx.offset == 0:
+            ctx.timer("due", after="1s")
+        return None
+
+    watch.on_timer("due", wall_clock=True)(lambda: "due")
+    run = start(app, FIRST)
+    [task] = run.worker.running().values()
+    run.mocks.reader.seen_ends = lambda parts: dict.fromkeys(parts, task.next_offsets["in"] + 10)
+    run.step({FIRST: 100})
+    for _ in range(40):
+        run.step()
+    assert (run.sent, len(task.inputs.topics[0]) > 50) == ([("out", b"due")], True)
+    assert "they wait for a backlog" in caplog.text
 
 
 @pytest.mark.parametrize(("end", "is_recent"), [(None, False), (0, True), (9, False)])

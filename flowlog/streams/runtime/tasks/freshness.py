@@ -1,7 +1,8 @@
 """How current each task's view of its input is.
 
 An empty buffer does not prove that a task has no input. More may wait in the client behind a slow
-step or another task's backlog, and around a rebalance the client delivers nothing at all.
+step or another task's backlog. Around a rebalance, and just after the whole process was frozen, the
+client delivers nothing at all.
 """
 
 from __future__ import annotations
@@ -17,6 +18,10 @@ from .task import Task
 from .task_set import TopicPart
 
 REBALANCE_PAUSE_S: Final = 1.5  # librdkafka may take a second to resume the partitions that stay
+GAP_S: Final = 1.0
+"""After such a gap between two polls the process may have been frozen, and its client with it."""
+THAW_S: Final = 0.5
+"""The time that the client then gets to fetch again."""
 
 SeenEnds = Callable[[Collection[TopicPart]], Mapping[TopicPart, int]]
 """The end offsets that the client saw in its last fetches."""
@@ -30,13 +35,18 @@ class Recency:
 
     def __init__(self) -> None:
         self._ends: Mapping[str, int] = {}
-        self._sampled_s = self._reached_s = -inf
+        self._sampled_s = -inf
+        self.reached_s = -inf
+        """The task has processed all that was in its topics at this time."""
 
-    def poll(self, read_to: Mapping[str, int], ends: Mapping[str, int], now_s: float) -> bool:
+    def poll(self, read_to: Mapping[str, int], ends: Mapping[str, int], as_of_s: float) -> None:
         """Called periodically; `ends`: the end offsets of topics not yet fully read."""
         if all(read_to.get(topic, 0) >= self._ends.get(topic, 0) for topic in ends):
-            self._reached_s, self._sampled_s, self._ends = self._sampled_s, now_s, ends
-        return now_s - self._reached_s < RECENT_S
+            self.reached_s, self._sampled_s, self._ends = self._sampled_s, as_of_s, ends
+
+    def is_recent(self, now_s: float) -> bool:
+        """Whether the task keeps up."""
+        return now_s - self.reached_s < RECENT_S
 
 
 class Freshness:
@@ -44,17 +54,24 @@ class Freshness:
 
     def __init__(self, seen_ends: SeenEnds, now_s: float) -> None:
         self._seen_ends = seen_ends
-        self._fetches_again_s = -inf
+        self._fetches_again_s = self._thawed_s = -inf
+        self._called_s = now_s
         self._last_poll_s = self._last_full_poll_s = now_s
-        """The last poll outside a rebalance's pause, and the last such poll without a backlog."""
+        """The last poll that could deliver messages, and the last such poll without a backlog."""
         self._recency: dict[TaskId, Recency] = {}
 
     def note_poll(self, now_s: float, *, is_behind: bool) -> None:
         """The worker has polled; `is_behind`: it may have left messages in the client."""
-        if now_s >= self._fetches_again_s:
-            self._last_poll_s = now_s
+        before_s, self._called_s = self._called_s, now_s
+        as_of_s = now_s
+        if now_s - before_s > GAP_S:  # If the gap was a slow step, the next may come at once.
+            as_of_s, self._thawed_s = before_s, now_s + THAW_S
+        elif now_s < self._thawed_s:
+            return
+        if as_of_s >= self._fetches_again_s:
+            self._last_poll_s = as_of_s
             if not is_behind:
-                self._last_full_poll_s = now_s
+                self._last_full_poll_s = as_of_s
 
     def note_rebalance(self, now_s: float) -> None:
         """The client pauses all partitions, so the running tasks only seem to have no input."""
@@ -78,7 +95,15 @@ class Freshness:
         ends = self._ends(task, topics)
         if len(ends) < len(topics):
             return False  # nothing was fetched yet
-        return self._recency.setdefault(task.id, Recency()).poll(task.next_offsets, ends, now_s)
+        recency = self._recency.setdefault(task.id, Recency())
+        recency.poll(task.next_offsets, ends, self._last_poll_s)
+        return recency.is_recent(now_s)
+
+    def processed_s(self, task: Task) -> float:
+        """The task has processed all input from before this time; -inf if unknown."""
+        if task.inputs.is_idle:
+            return self.polled_s(task)
+        return self._recency.get(task.id, Recency()).reached_s
 
     def _ends(self, task: Task, topics: Collection[str]) -> dict[str, int]:
         ends = self._seen_ends([(topic, task.partition) for topic in topics])

@@ -110,7 +110,7 @@ class MarkWriter:
     def note_time(self, now_s: float) -> None:
         """Called periodically with the monotonic time."""
         self._now_s = now_s
-        self._caught_up_since_s = min(self._caught_up_since_s, now_s) if self.is_caught_up else inf
+        self._caught_up_since_s = min(self._caught_up_since_s, now_s) if self._is_caught_up else inf
 
     def note_input(self, topic: str) -> None:
         """The task has received messages."""
@@ -231,10 +231,10 @@ class MarkWriter:
         """Whether all input is processed and no more is in flight."""
         if any(topic not in self._upstream.progress for topic in self._upstream.writers):
             return self.is_idle or self._caught_up_since_s + LOOP_S <= (self._now_s or 0)
-        return self.is_caught_up
+        return self._is_caught_up
 
     @property
-    def is_caught_up(self) -> bool:
+    def _is_caught_up(self) -> bool:
         """Whether neither the task nor the tasks before it have a backlog."""
         return (self.is_recent or self._inputs.is_idle) and self._upstream.has_everything
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from msgspec import structs
 
+from flowlog.logs import RARELY
 from flowlog.streams.context import Ctx, Send
 from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
@@ -67,6 +68,8 @@ from .stages import (
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 ALL: Final = 2**31
+LATE_TIMERS_MS: Final = 30_000
+_LATE_TIMERS: Final = "%s: the wall-clock timers of task %s are %d s late: they wait for a backlog"
 REPEAT_MARKS_S: Final = 3.0
 """A finished task repeats its marks, for readers that have moved and distrust the old ones. It does
 so rarely, because a rebuild switches only while nothing is in flight."""
@@ -175,6 +178,7 @@ class Task:
             if isinstance(one, StatefulStage) and one.wall_timers
         ]
         self._wall_due_ms: int | None = None
+        self._wall_reached_ms = wall_clock()
         self._concurrency = self._shared_concurrency()
         self._in_order = [
             self._stages[stage.node]
@@ -272,13 +276,18 @@ class Task:
         """Whether a step can set wall-clock timers."""
         return bool(self._wall_stages)
 
-    def note_wall_time(self, seen_ms: int) -> None:
-        """Let the wall-clock timers up to `seen_ms` fire, unless a backlog could still cancel them.
+    def note_wall_time(self, *, lag_s: float) -> None:
+        """Let those wall-clock timers fire that no unprocessed record could still cancel.
 
-        `seen_ms`: when the task last got all its input.
+        `lag_s`: the task has processed all input that is older than this.
         """
-        if self._wall_stages and self.marks.is_caught_up:
-            self._wall_due_ms = seen_ms
+        if not self._wall_stages:
+            return
+        now_ms = self.wall_clock()
+        if lag_s < inf and self.upstream.has_everything:
+            self._wall_due_ms = self._wall_reached_ms = now_ms - round(lag_s * 1000)
+        if (late_ms := now_ms - self._wall_reached_ms) > LATE_TIMERS_MS:
+            log.warning(_LATE_TIMERS, self.app, self.id, late_ms // 1000, extra=RARELY)
 
     def _fire(self, until_ms: int, limit: int) -> int:
         for stage in self._wall_stages:

@@ -79,13 +79,18 @@ def test_marks_from_before_a_backlog_are_not_trusted(
 
 def test_a_task_is_recent_while_it_gets_to_where_its_topics_ended_a_moment_ago() -> None:
     recency = Recency()
-    assert not recency.poll({"orders": 0}, {"orders": 100}, 10.0), "nobody knows yet"
-    assert not recency.poll({"orders": 90}, {"orders": 150}, 10.2)
-    assert recency.poll({"orders": 110}, {"orders": 170}, 10.4), "it was at 100 after 0.4 s"
-    assert recency.poll({"orders": 120}, {"orders": 999}, 10.8)
-    assert not recency.poll({"orders": 160}, {"orders": 9_999}, 11.5), "it falls behind"
-    assert not recency.poll({"orders": 170}, {}, 99.0), "it slept"
-    assert recency.poll({"orders": 170}, {}, 99.2), "and is at the end"
+
+    def poll(read_to: dict[str, int], ends: dict[str, int], now_s: float) -> bool:
+        recency.poll(read_to, ends, now_s)
+        return recency.is_recent(now_s)
+
+    assert not poll({"orders": 0}, {"orders": 100}, 10.0), "nobody knows yet"
+    assert not poll({"orders": 90}, {"orders": 150}, 10.2)
+    assert poll({"orders": 110}, {"orders": 170}, 10.4), "it was at 100 after 0.4 s"
+    assert poll({"orders": 120}, {"orders": 999}, 10.8)
+    assert not poll({"orders": 160}, {"orders": 9_999}, 11.5), "it falls behind"
+    assert not poll({"orders": 170}, {}, 99.0), "it slept"
+    assert poll({"orders": 170}, {}, 99.2), "and is at the end"
 
 
 def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
