@@ -50,7 +50,7 @@ _FIRST_TOPIC_ID_VERSION: Final = 13
 _FIRST_REPLICA_TAG_VERSION: Final = 15
 
 HIGH_WATERMARK_UNSUPPORTED: Final = 2**63 - 1
-"""The value for a follower that does not report its high watermark (before version 18)."""
+"""The value for a follower that does not report its high watermark (KIP-1166, version 18)."""
 
 _int32: Final = Struct(">i").unpack_from
 _int64: Final = Struct(">q").unpack_from

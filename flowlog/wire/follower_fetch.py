@@ -14,7 +14,13 @@ from uuid import UUID
 import msgspec
 
 from . import codec
-from .fetch import FOLLOWER_TAGS, ONE_ROW_END, ONE_ROW_START, FetchPartitionResult
+from .fetch import (
+    FOLLOWER_TAGS,
+    HIGH_WATERMARK_UNSUPPORTED,
+    ONE_ROW_END,
+    ONE_ROW_START,
+    FetchPartitionResult,
+)
 from .primitives import MALFORMED, Buffer, put_compact_count, read_uvarint, uuid_of
 
 API_KEY: Final = 1
@@ -22,10 +28,13 @@ VERSION: Final = 18
 
 _start: Final = Struct(">iiixii").pack
 _row: Final = Struct(">iiqiqix").pack
+_tagged_row: Final = Struct(">iiqiqi3sq").pack
+_HIGH_WATERMARK_TAG: Final = b"\1\1\x08"
+"""One tag, number 1, of 8 bytes."""
 _end: Final = Struct(">5siqx").pack
 
-Wanted = tuple[int, int, int, int, int, int]
-"""The first six fields of `FetchPartition`."""
+Wanted = tuple[tuple[int, int, int, int, int, int], int]
+"""The first six fields of `FetchPartition`, and its high watermark."""
 
 
 class FollowerResponse(msgspec.Struct):
@@ -52,8 +61,11 @@ def write_follower_request(
     for topic_id, rows in topics.items():
         out += topic_id
         put_compact_count(out, len(rows))
-        for row in rows:
-            out += _row(*row)
+        for row, high_watermark in rows:
+            if high_watermark == HIGH_WATERMARK_UNSUPPORTED:
+                out += _row(*row)
+            else:
+                out += _tagged_row(*row, _HIGH_WATERMARK_TAG, high_watermark)
         out.append(0)
     out += _end(FOLLOWER_TAGS, replica_id, replica_epoch)
     return out

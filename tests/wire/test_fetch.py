@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from flowlog.wire import codec, messages
 from flowlog.wire.fetch import (
+    HIGH_WATERMARK_UNSUPPORTED,
     FetchPartition,
     FetchPartitionResult,
     FetchRequest,
@@ -177,9 +178,13 @@ def test_record_bytes_go_out_as_the_buffers_they_are(version: int) -> None:
     assert [b for b in buffers if b is one or b is two or b is three] == [one, two, three]
 
 
-def _follower_request(row_counts: tuple[int, ...]) -> bytes:
+def _follower_request(
+    row_counts: tuple[int, ...], high_watermark: int = HIGH_WATERMARK_UNSUPPORTED
+) -> bytes:
     topics = {
-        UUID(int=number).bytes: [(index, 2, 3 << 33, 4, 5 << 33, 6) for index in range(count)]
+        UUID(int=number).bytes: [
+            ((index, 2, 3 << 33, 4, 5 << 33, 6), high_watermark) for index in range(count)
+        ]
         for number, count in enumerate(row_counts, 1)
     }
     fields = {"max_wait_ms": 9, "max_bytes": 10, "session_id": 11, "session_epoch": 12}
@@ -187,13 +192,15 @@ def _follower_request(row_counts: tuple[int, ...]) -> bytes:
 
 
 @pytest.mark.parametrize("row_counts", [(), (1,), (2, 200), (1,) * 200])
-def test_a_follower_writes_its_request_as_compiled(row_counts: tuple[int, ...]) -> None:
-    body = _follower_request(row_counts)
+@pytest.mark.parametrize("high_watermark", [HIGH_WATERMARK_UNSUPPORTED, 0, 2 << 33])
+def test_a_follower_writes_its_request_as_compiled(
+    row_counts: tuple[int, ...], high_watermark: int
+) -> None:
+    body = _follower_request(row_counts, high_watermark)
+    fields = 2, 3 << 33, 4, 5 << 33, 6, None, high_watermark
     assert codec.write_request(FETCH_KEY, 18, codec.read_request(FETCH_KEY, 18, body)) == body
     topics = [
-        FetchTopic(
-            None, UUID(int=n), [FetchPartition(i, 2, 3 << 33, 4, 5 << 33, 6) for i in range(count)]
-        )
+        FetchTopic(None, UUID(int=n), [FetchPartition(i, *fields) for i in range(count)])
         for n, count in enumerate(row_counts, 1)
     ]
     expected = FetchRequest(7, 9, 1, 10, 0, 11, 12, topics, replica_epoch=8 << 33)

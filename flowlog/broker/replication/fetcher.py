@@ -34,7 +34,7 @@ from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
 from flowlog.wire import follower_fetch, messages
-from flowlog.wire.fetch import FetchPartitionResult
+from flowlog.wire.fetch import HIGH_WATERMARK_UNSUPPORTED, FetchPartitionResult
 from flowlog.wire.follower_fetch import (
     FollowerResponse,
     Wanted,
@@ -330,16 +330,19 @@ class ReplicaFetcher:
         topics: dict[bytes, list[Wanted]] = {}
         for one in session.changed:
             log = one.log
-            topics.setdefault(one.topic_id.bytes, []).append(
-                (
-                    one.index,
-                    one.leader_epoch,
-                    log.log_end_offset,
-                    log.epochs.latest_epoch,
-                    log.log_start_offset,
-                    self._max_bytes(one) if may_be_throttled else PARTITION_BYTES,
-                )
+            row = (
+                one.index,
+                one.leader_epoch,
+                log.log_end_offset,
+                log.epochs.latest_epoch,
+                log.log_start_offset,
+                self._max_bytes(one) if may_be_throttled else PARTITION_BYTES,
             )
+            # A leader answers at once if the reported high watermark is old. That costs up to one
+            # more fetch for each write, so it is reported only for consumers of this replica.
+            is_read = one.reader is not None and self._clock.monotonic_ms() < one.read_until_ms
+            high_watermark = one.high_watermark if is_read else HIGH_WATERMARK_UNSUPPORTED
+            topics.setdefault(one.topic_id.bytes, []).append((row, high_watermark))
         return write_follower_request(
             topics,
             replica_id=self._node_id,

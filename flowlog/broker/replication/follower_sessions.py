@@ -27,9 +27,14 @@ REVIEW_MS: Final = 100
 
 
 class SessionPartition:
-    """One partition of a session. While idle it watches the log, and an append activates it."""
+    """One partition of a session. While idle it watches the log, and an append activates it.
+
+    If the follower waits for its records to be committed, it watches the high watermark too.
+    """
 
     __slots__ = ("_session", "name", "partition", "sent", "topic_id", "wanted")
+
+    reads_committed = False
 
     def __init__(
         self,
@@ -51,7 +56,19 @@ class SessionPartition:
         """Replace the partition, and stop watching the previous one."""
         if self.partition is not None:
             self.partition.unwatch_appends(self)
+            self.partition.unwatch(self)
         self.partition = partition
+
+    def is_news(self, high_watermark: int) -> bool:
+        """Whether it is above what the follower has reported, and has not been sent yet."""
+        is_sent = self.sent is not None and self.sent[0] == high_watermark
+        return high_watermark > self.wanted.high_watermark and not is_sent
+
+    def on_readable(self, size_bytes: int) -> None:
+        """The high watermark has advanced."""
+        assert self.partition is not None, "`attach` ends the watch"
+        self.partition.unwatch(self)
+        self.wake()
 
     def wake(self) -> None:
         """The log has changed."""
@@ -75,7 +92,7 @@ class FollowerSession:
         self.active: dict[SessionPartition, None] = {}
         """The partitions to read, in order: the follower may lack something of them."""
         self.waiter: AppendWatcher | None = None
-        """The fetch that waits for an append."""
+        """The fetch that waits for an append or a commit."""
         self._partitions: dict[tuple[TopicKey, int], SessionPartition] = {}
         self._epoch = INITIAL_EPOCH + 1
         self._review_ms = 0

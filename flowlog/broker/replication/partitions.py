@@ -49,6 +49,8 @@ logger = logging.getLogger(__name__)
 
 RECORDS_AT_ONCE: Final = 50
 """Yield after this many records: opening a log takes time, and a request may create thousands."""
+READ_RECENTLY_MS: Final = 30_000
+"""How long a follower counts as having consumers after their last fetch."""
 
 
 def reconcile_logs(image: MetadataImage, directories: LogManager) -> None:
@@ -93,6 +95,8 @@ class Followed:
     leader_epoch: int = -1
     reader: Partition | None = None
     """Serves consumers that fetch from this follower; created on first use."""
+    read_until_ms: int = 0
+    """Until then the reader counts as in use."""
     backoff_ms: int = 0
     retry_ms: int = 0
     """After an error it is not fetched until then."""
@@ -283,6 +287,7 @@ class Partitions:
                 group_commit=self._group_commit,
                 high_watermark=followed.high_watermark,
             )
+        followed.read_until_ms = self._clock.monotonic_ms() + READ_RECENTLY_MS
         return followed.reader
 
     def replica_log(self, topic: str, index: int) -> PartitionLog | None:

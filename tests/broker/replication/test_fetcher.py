@@ -21,7 +21,7 @@ from flowlog.broker.peers import Address, FollowUp, PeerError
 from flowlog.broker.replication import fetcher as fetcher_module
 from flowlog.broker.replication.fetcher import EARLIEST, LATEST, ReplicaFetcher
 from flowlog.broker.replication.partition import FetchWaiter
-from flowlog.broker.replication.partitions import Partitions
+from flowlog.broker.replication.partitions import READ_RECENTLY_MS, Partitions
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
@@ -31,6 +31,7 @@ from flowlog.records.record import Record
 from flowlog.testing.clock import ManualClock
 from flowlog.testing.files import MemoryFiles
 from flowlog.wire import codec, messages
+from flowlog.wire.fetch import HIGH_WATERMARK_UNSUPPORTED
 from flowlog.wire.primitives import Buffer
 from tests.transcripts import replaying
 
@@ -55,6 +56,8 @@ class ScriptedLeader:
         self.address = LEADER
         self.answers = answers
         self.asked: list[list[Asked]] = []
+        self.high_watermarks: list[int] = []
+        """Those that the last fetch reported."""
         self.offsets: dict[int, int] = {}
         """What it says to ListOffsets, by timestamp."""
         self.is_done = anyio.Event()
@@ -91,6 +94,7 @@ class ScriptedLeader:
                 for p in topic.partitions
             ]
         )
+        self.high_watermarks = [p.high_watermark for t in request.topics for p in t.partitions]
         if not self.answers:
             self.is_done.set()
             await anyio.sleep_forever()
@@ -382,6 +386,22 @@ async def test_a_consumer_of_a_copy_is_woken_by_what_comes(partitions: Partition
     await copy_until_done(partitions, leader)
     assert more.is_awake
     assert partitions.follower_replica("clicks", None, 0).high_watermark == 0
+
+
+@pytest.mark.parametrize(
+    ("since_ms", "reported"),
+    [(READ_RECENTLY_MS - 1, 2), (READ_RECENTLY_MS, HIGH_WATERMARK_UNSUPPORTED)],
+)
+async def test_a_follower_reports_its_high_watermark_only_while_consumers_read_from_it(
+    partitions: Partitions, since_ms: int, reported: int
+) -> None:
+    partitions.follower_replica("clicks", None, 0)
+    clock = ManualClock()
+    clock.advance(since_ms)
+    row = {"records": records(0, 3), "high_watermark": 2}
+    leader = ScriptedLeader([{0: row, 1: row}])
+    await copy_until_done(partitions, leader, clock)
+    assert leader.high_watermarks == [reported, HIGH_WATERMARK_UNSUPPORTED]
 
 
 async def test_a_new_leader_is_fetched_from_without_waiting_for_the_long_poll(

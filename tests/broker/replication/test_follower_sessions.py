@@ -62,9 +62,12 @@ class Leader:
         self.context: Any = SimpleNamespace(services=services, cluster=cluster, client=self.client)
         self.epoch = 0
 
-    def fetch(self, offsets: dict[int, int], **fields: Any) -> Any:
-        """Send the session's next request."""
+    def fetch(self, offsets: dict[int, int], *, committed: int | None = None, **fields: Any) -> Any:
+        """Send the session's next request; `committed` is the high watermark that it reports."""
         rows = [FetchPartition(i, 3, at, 3 if at else -1, 0, 10**6) for i, at in offsets.items()]
+        if committed is not None:
+            for row in rows:
+                row.high_watermark = committed
         topics = [FetchTopic(None, CLICKS, rows)] if rows else []
         request = FetchRequest(2, 500, 1, 10**6, 0, SESSION_ID, self.epoch, topics)
         request.replica_epoch = 77
@@ -114,6 +117,57 @@ async def test_an_append_ends_the_wait_and_only_changes_are_sent(leader: Leader)
     leader.append(2)
     assert rows_of(parked) == [(1, 1, []), (2, 0, [0])]
     assert rows_of(leader.fetch({})) == [(2, 0, [0])], "what is not confirmed is sent again"
+
+
+async def test_a_follower_that_reports_an_old_high_watermark_gets_the_new_one_at_once(
+    leader: Leader,
+) -> None:
+    leader.append(0)
+    assert rows_of(leader.fetch({})) == [(0, 0, [0])]
+    response = leader.fetch({0: 1}, committed=0)
+    assert not isinstance(response, Parked)
+    assert rows_of(response) == [(0, 1, [])]
+    assert not leader.fetch({0: 1}, committed=1).is_due
+
+
+@pytest.mark.parametrize(("committed", "is_woken"), [(0, True), (None, False)])
+async def test_a_commit_wakes_only_a_follower_that_reports_its_high_watermark(
+    leader: Leader, committed: int | None, is_woken: bool
+) -> None:
+    change = PartitionChangeRecord(0, CLICKS, replicas=(1, 2, 3), isr=(1, 2, 3))
+    await leader.partitions.on_metadata(leader.image.apply(change))
+    partition = leader.append(0)
+    assert rows_of(leader.fetch({})) == [(0, 0, [0])]
+    parked = leader.fetch({0: 1}, committed=committed)
+    assert not parked.is_due
+    partition.on_replica_fetch(3, 1, 0, broker_epoch=1)
+    assert parked.is_due == is_woken
+    assert rows_of(parked) == [(0, 1, [])]
+    assert not partition._waiters
+
+
+async def test_a_high_watermark_is_not_sent_at_once_twice(leader: Leader) -> None:
+    """Otherwise a follower that does not adopt it would fetch in a busy loop."""
+    leader.append(0)
+    assert rows_of(leader.fetch({0: 1}, committed=0)) == [(0, 1, [])]
+    assert not leader.fetch({0: 1}, committed=0).is_due
+
+
+async def test_a_throttled_follower_is_not_sent_a_high_watermark_beyond_its_log_at_once(
+    leader: Leader,
+) -> None:
+    leader.throttle.applies_to, leader.throttle.available_bytes = lambda *_: True, lambda: 0
+    leader.append(0).high_watermark = 1
+    assert not leader.fetch({0: 0}, committed=0, session_epoch=-1).is_due
+
+
+async def test_a_closed_session_does_not_wait_for_commits(leader: Leader) -> None:
+    partition = leader.append(0)
+    partition.lacks_replicas = True
+    leader.fetch({0: 1}, committed=0)
+    assert partition._waiters
+    leader.client.leave()
+    assert not partition._waiters
 
 
 async def test_an_append_between_two_fetches_is_not_missed(leader: Leader) -> None:

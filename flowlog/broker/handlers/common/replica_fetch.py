@@ -1,7 +1,9 @@
 """Fetches from other nodes: followers replicate partitions, and all nodes read the metadata log.
 
 They read up to the log end offset, including uncommitted records. A follower's fetch offset
-confirms that it has all earlier records. A fetch is parked until something is appended.
+confirms that it has all earlier records. A fetch is parked until something is appended, or until
+the high watermark passes the one that it reports. Kafka does the latter only for the metadata log
+(KIP-1166); `docs/decisions/0025-high-watermark-for-followers.md`.
 Source: ReplicaManager and Partition in apache/kafka, core.
 """
 
@@ -129,6 +131,11 @@ def _read_partitions(
                 size_bytes += len(records)
             else:
                 partition.watch_appends(one)
+                if wanted.high_watermark < wanted.fetch_offset:  # It waits for a commit.
+                    if one.is_news(partition.high_watermark):
+                        size_bytes += request.min_bytes
+                    else:
+                        partition.watch(one)
         except KafkaError as error:
             row = FetchPartitionResult(wanted.index, error.error_code)
             one.attach(None)
