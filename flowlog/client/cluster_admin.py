@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -17,7 +17,7 @@ from .settings import Address, ClientSettings
 from .wire_client import API_VERSIONS, Range, WireClient, check
 
 METADATA, ELECT_LEADERS, REASSIGN, LIST_MOVES = 3, 43, 45, 46
-DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER = 55, 60, 64
+DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER, DESCRIBE_PARTITIONS = 55, 60, 64, 75
 ALTER_SETTINGS, VOTE, ADD_VOTER, REMOVE_VOTER = 44, 52, 80, 81
 ALL_BROKERS: Final = (4, "")
 """The type and name of the resource that has the settings of all brokers."""
@@ -119,6 +119,8 @@ class ClusterState:
     brokers: tuple[Broker, ...]
     partitions: tuple[PartitionState, ...]
     moves: tuple[Move, ...]
+    awaited: Mapping[TopicPartition, Collection[int]] = field(default_factory=dict)
+    """By offline partition, the absent brokers that must return or be unregistered."""
 
     def problems(self, now_ms: int) -> list[Problem]:
         """The health problems; replicas that a reassignment is adding may be out of sync."""
@@ -129,11 +131,7 @@ class ClusterState:
             found = [Problem("no-controller", "metadata", detail)]
         else:
             found = self.quorum.problems(now_ms)
-        found += [
-            Problem("broker-away", f"broker {broker.node_id}", f"at {broker.address}")
-            for broker in self.brokers
-            if broker.is_away
-        ]
+        found += [self._absence_of(broker) for broker in self.brokers if broker.is_away]
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
         for one in self.partitions:
             name = f"{one.topic}-{one.partition}"
@@ -141,11 +139,22 @@ class ClusterState:
             missing -= set(adding.get((one.topic, one.partition), ()))
             if one.leader is None:
                 detail = f"no leader; replicas on {_numbers(one.replicas)}"
+                if awaited := self.awaited.get((one.topic, one.partition)):
+                    detail += f"; waiting for {_numbers(awaited)}"
                 found.append(Problem("offline", name, detail))
             elif missing:
                 detail = f"not in sync: {_numbers(missing)}"
                 found.append(Problem("under-replicated", name, detail))
         return found
+
+    def _absence_of(self, broker: Broker) -> Problem:
+        detail = f"at {broker.address}"
+        if any(broker.node_id in nodes for nodes in self.awaited.values()):
+            detail += (
+                "; it may have the only copy of records in offline partitions. Start it, or give up "
+                f"those records: flowlog cluster unregister {broker.node_id}"
+            )
+        return Problem("broker-away", f"broker {broker.node_id}", detail)
 
 
 class ClusterAdmin:
@@ -183,29 +192,67 @@ class ClusterAdmin:
         cluster = self._call(DESCRIBE_CLUSTER, (0, 2), request)
         check(cluster.error_code, "describe the cluster", cluster.error_message)
         metadata = self._call(METADATA, (1, 12), messages.metadata.MetadataRequest(topics=None))
-        brokers = (
+        brokers = sorted(
             Broker(row.broker_id, Address(row.host, row.port), row.rack, row.is_fenced)
             for row in cluster.brokers
+        )
+        partitions = sorted(
+            PartitionState(
+                topic.name,
+                row.partition_index,
+                _node(row.leader_id),
+                tuple(row.replica_nodes),
+                tuple(row.isr_nodes),
+            )
+            for topic in metadata.topics
+            for row in topic.partitions
         )
         return ClusterState(
             cluster_id=cluster.cluster_id,
             quorum=quorum,
-            brokers=tuple(sorted(brokers)),
-            partitions=tuple(
-                sorted(
-                    PartitionState(
-                        topic.name,
-                        row.partition_index,
-                        _node(row.leader_id),
-                        tuple(row.replica_nodes),
-                        tuple(row.isr_nodes),
-                    )
-                    for topic in metadata.topics
-                    for row in topic.partitions
-                )
-            ),
+            brokers=tuple(brokers),
+            partitions=tuple(partitions),
             moves=moves,
+            awaited=self._awaited(brokers, partitions),
         )
+
+    def _awaited(
+        self, brokers: Sequence[Broker], partitions: Sequence[PartitionState]
+    ) -> dict[TopicPartition, Collection[int]]:
+        """The absent brokers that elections wait for (KIP-966).
+
+        Only where unregistering them ends the wait: a replica that had all records before it
+        crashed is running.
+        """
+        away = {broker.node_id for broker in brokers if broker.is_away}
+        running = {broker.node_id for broker in brokers} - away
+        offline = {(one.topic, one.partition) for one in partitions if one.leader is None}
+        if not (away and offline):
+            return {}
+        awaited: dict[TopicPartition, Collection[int]] = {}
+        for key, row in self._partition_rows({topic for topic, _ in offline}):
+            crashed = set(row.last_known_elr or ())
+            if key in offline and crashed & running:
+                awaited[key] = away & crashed.union(row.eligible_leader_replicas or ())
+        return awaited
+
+    def _partition_rows(self, topics: Collection[str]) -> Iterator[tuple[TopicPartition, Any]]:
+        """The rows of DescribeTopicPartitions; none from a broker that does not serve it."""
+        m = messages.describe_topic_partitions.request
+        named, cursor = tuple(m.TopicRequest(name=name) for name in sorted(topics)), None
+        while True:
+            request = m.DescribeTopicPartitionsRequest(topics=named, cursor=cursor)
+            try:
+                page = self._call(DESCRIBE_PARTITIONS, (0, 0), request)
+            except ClientError as error:
+                if error.code == "UNSUPPORTED_VERSION":
+                    return
+                raise
+            for topic in page.topics:
+                yield from (((topic.name, row.partition_index), row) for row in topic.partitions)
+            if (after := page.next_cursor) is None:
+                return
+            cursor = m.Cursor(topic_name=after.topic_name, partition_index=after.partition_index)
 
     def quorum(self) -> QuorumState:
         """The quorum's members and their replication progress."""

@@ -18,6 +18,7 @@ from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, PartitionImage, TopicImage
 from flowlog.broker.controller.leadership import (
     awaited_brokers,
+    awaited_eligible,
     can_lead,
     headless,
     lead_with_longest,
@@ -66,6 +67,8 @@ class LeaderSearch:
         """The partitions that can hold their election. Logs the brokers that the others wait for."""
         ready: Headless = []
         waiting: dict[int, list[str]] = {}
+        for node_id, name in awaited_eligible(image):
+            waiting.setdefault(node_id, []).append(name)
         for topic, partition in headless(image):
             awaited = awaited_brokers(image, topic.name, partition)
             for node_id in awaited:

@@ -336,6 +336,19 @@ def awaited_brokers(image: MetadataImage, topic: str, partition: PartitionImage)
     return [n for n in partition.last_known_elr if n in image.brokers and not can_lead(image, n)]
 
 
+def awaited_eligible(image: MetadataImage) -> Iterator[tuple[int, str]]:
+    """Each absent eligible replica that a partition waits for, with that partition's name.
+
+    Only where unregistering them ends the wait: a replica that had all records before it crashed
+    is running.
+    """
+    for topic in image.topics.values():
+        for partition in topic.partitions:
+            is_offline = partition.leader == NO_LEADER
+            if is_offline and any(can_lead(image, node) for node in partition.last_known_elr):
+                yield from ((node, f"{topic.name}-{partition.index}") for node in partition.elr)
+
+
 def lead_with_longest(
     image: MetadataImage,
     topic_id: UUID,

@@ -191,6 +191,23 @@ async def test_an_offline_candidate_is_waited_for_until_the_operator_gives_it_up
     assert record.leader == 2
 
 
+@pytest.mark.anyio
+@pytest.mark.parametrize(("min_isr", "helps"), [(2, True), (1, False)])
+async def test_unregistering_an_absent_eligible_replica_is_suggested_only_if_that_helps(
+    min_isr: int, helps: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    image = cluster(min_isr=min_isr)
+    for node_id in (1, 2, 3):
+        apply(image, fence(image, node_id))
+    come_up(image, wish(2))
+    partition = image.topics["t"].partitions[0]
+    assert (partition.leader, partition.elr) == (NO_LEADER, (3,))
+    await LeaderSearch(1, Mock(image=image), lambda _: None).elect_leaders()
+    assert ("flowlog cluster unregister 3" in caplog.text) == helps
+    apply(image, decide_unregistration(image, node_id=3))
+    assert (lead_with_longest(image, TOPIC, 0, {2: (0, 90)}) is not None) == helps
+
+
 def test_a_registration_with_a_live_namesake_is_refused() -> None:
     image = cluster()
     with pytest.raises(KafkaError) as caught:
