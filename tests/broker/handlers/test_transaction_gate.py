@@ -200,6 +200,25 @@ async def test_a_marker_that_comes_while_the_coordinator_is_asked_keeps_the_batc
     assert partition.last_stable_offset == partition.log.log_end_offset
 
 
+async def test_a_batch_is_retried_if_leadership_left_and_returned_while_it_was_verified(
+    broker: Broker,
+) -> None:
+    async def admit_and_move(*args: object, **known: Any) -> Mapping[TopicPartition, ErrorCode]:
+        old = broker.partitions[0]
+        old.resign()
+        broker.partitions[0] = Partition(
+            TOPIC, old.topic_id, 0, old.log, leader_epoch=2, group_commit=GroupCommit()
+        )
+        return dict.fromkeys(known["partitions"], ErrorCode.none)
+
+    broker.services.transaction_gate = SimpleNamespace(admit=admit_and_move)
+    codes = await broker.produce((0, batch()), (1, batch()))
+    assert codes == [ErrorCode.not_leader_or_follower, ErrorCode.none]
+    assert broker.partitions[0].log.log_end_offset == 0
+    broker.services.transaction_gate = broker.coordinator
+    assert await broker.produce((0, batch())) == [ErrorCode.none]
+
+
 async def test_without_a_coordinator_no_transaction_starts(broker: Broker) -> None:
     broker.services.transaction_gate = None
     assert await broker.produce((0, batch())) == [ErrorCode.coordinator_not_available]

@@ -91,6 +91,7 @@ class BatchVerification:
         self._version = version
         self._admissions: dict[BatchKey, Admission] = {}
         self._pending: dict[BatchKey, tuple[TopicPartition, Verification]] = {}
+        self._partitions: dict[BatchKey, Partition] = {}
         self._producers: set[tuple[int, int]] = set()
 
     def add(self, key: BatchKey, partition: Partition, records: memoryview) -> None:
@@ -110,6 +111,7 @@ class BatchVerification:
         is_implicit = self._version >= IMPLICIT_SINCE
         verification = partition.begin_verification(batch, is_implicit=is_implicit)
         self._admissions[key] = verification
+        self._partitions[key] = partition
         if verification is not ONGOING:
             self._pending[key] = (partition.topic, partition.index), verification
 
@@ -134,6 +136,10 @@ class BatchVerification:
         )
         for key, (partition, verification) in self._pending.items():
             self._admissions[key] = self._admission(errors[partition], verification)
+        for key, led in self._partitions.items():
+            # Even if this broker leads again, it has missed the markers of the time between.
+            if not led.is_led_here:
+                self._admissions[key] = KafkaError(ErrorCode.not_leader_or_follower)
         return self._admissions
 
     def _admission(self, code: ErrorCode, verification: Verification) -> Admission:
