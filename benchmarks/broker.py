@@ -121,10 +121,10 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--processes", type=int, default=1, help="of flowlog, with one copy, beside one Kafka"
     )
     shape.add_argument("--brokers", type=int, default=1, help="3: clusters with three copies")
+    shape.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument("--only", default="", help="loads whose area and name contain this")
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")
-    parser.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
     return parser.parse_args(arguments)
 
 

@@ -3,7 +3,7 @@
 They read up to the log end offset, including uncommitted records. A follower's fetch offset
 confirms that it has all earlier records. A fetch is parked until something is appended, or until
 the high watermark passes the one that it reports. Kafka does the latter only for the metadata log
-(KIP-1166); `docs/decisions/0025-high-watermark-for-followers.md`.
+(KIP-1166); `docs/decisions/0029-high-watermark-for-followers.md`.
 Source: ReplicaManager and Partition in apache/kafka, core.
 """
 
