@@ -30,6 +30,7 @@ LIGHT_LOAD: Final = {
 PROPERTIES: Final = {"all-lose-power": {"durability": "fsync"}}
 RESULT: Final = "result.json"
 STALLED_S: Final = 240.0
+SLOW_S: Final = 15.0
 
 
 class Slice(NamedTuple):
@@ -58,7 +59,10 @@ def run_in_process(one: Slice) -> Result:
     if exit_code:
         return Result(folder, [f"the harness exited with {exit_code}"])
     result = Result(folder, **json.loads((folder / RESULT).read_text()))
-    if not result.broken:
+    slowest_s = max((one for times_s in result.times_s.values() for one in times_s), default=0)
+    if slowest_s > SLOW_S:
+        print(f"{one.fault}: a recovery took {slowest_s:.0f} s; its logs are in {folder}")
+    elif not result.broken:
         shutil.rmtree(folder)
     return result
 
