@@ -7,6 +7,8 @@ coordinator returns NOT_COORDINATOR, as every coordinator briefly does on a new 
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from contextlib import closing
 from typing import Any
 
 from .cluster import Cluster
@@ -19,46 +21,49 @@ def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
     Raises:
         ClientError: the request timed out or was refused.
     """
-    from confluent_kafka import Consumer, TopicPartition
-
     topics = cluster.metadata().topics
-    partitions = [
-        TopicPartition(name, partition)
-        for name, topic in topics.items()
-        for partition in topic.partitions
-    ]
+    partitions = [(name, number) for name, topic in topics.items() for number in topic.partitions]
     if not partitions:
         return []
-    consumer = Consumer(
-        cluster.settings.librdkafka(
-            {
-                "group.id": group_id,
-                "enable.auto.commit": False,
-                # Do not wait for the pending offsets of open transactions.
-                "isolation.level": "read_uncommitted",
-            }
-        )
-    )
-    try:
-        found = cluster.retry(
-            lambda: _fetch_committed(consumer, partitions, cluster.timeout_s, group_id)
-        )
-    finally:
-        consumer.close()
-    return [entry for entry in found if entry.offset >= 0]
+    with closing(OffsetReader(cluster, group_id)) as reader:
+        return reader.entries(partitions)
 
 
-def _fetch_committed(
-    consumer: Any, partitions: list[Any], timeout_s: float, group_id: str
-) -> list[Any]:
-    from confluent_kafka import KafkaException
+class OffsetReader:
+    """Reads a group's offsets again and again on one connection. It does not join the group."""
 
-    action = f"read the offsets of group {group_id!r}"
-    try:
-        found: list[Any] = consumer.committed(partitions, timeout=timeout_s)
-    except KafkaException as error:
-        raise client_error(error.args[0], action) from None
-    for entry in found:
-        if entry.error is not None:
-            raise client_error(entry.error, action)
-    return found
+    def __init__(self, cluster: Cluster, group_id: str) -> None:
+        from confluent_kafka import Consumer
+
+        self._cluster = cluster
+        self._group_id = group_id
+        own = {
+            "group.id": group_id,
+            "enable.auto.commit": False,
+            # Do not wait for the pending offsets of open transactions.
+            "isolation.level": "read_uncommitted",
+        }
+        self._consumer: Any = Consumer(cluster.settings.librdkafka(own))
+
+    def entries(self, partitions: Collection[tuple[str, int]]) -> list[Any]:
+        """Like `committed_entries`, for these topics and partitions."""
+        found = self._cluster.retry(lambda: self._fetch(partitions))
+        return [entry for entry in found if entry.offset >= 0]
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._consumer.close()
+
+    def _fetch(self, partitions: Collection[tuple[str, int]]) -> list[Any]:
+        from confluent_kafka import KafkaException, TopicPartition
+
+        action = f"read the offsets of group {self._group_id!r}"
+        wanted = [TopicPartition(*partition) for partition in partitions]
+        try:
+            found: list[Any] = self._consumer.committed(wanted, timeout=self._cluster.timeout_s)
+        except KafkaException as error:
+            raise client_error(error.args[0], action) from None
+        for entry in found:
+            if entry.error is not None:
+                raise client_error(entry.error, action)
+        return found

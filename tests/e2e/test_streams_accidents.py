@@ -6,6 +6,7 @@ import logging
 import threading
 import time
 from collections import Counter
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -471,3 +472,53 @@ def test_a_reset_to_the_end_keeps_the_rows_of_a_derived_table(
     )
     with RunningWorker(app, bootstrap, tmp_path) as running:
         running.wait_until(lambda: running.table("kept") == {"k": 7}, "derived again")
+
+
+def pack(order: str, customer: str) -> str:
+    return f"{order} for {customer}"
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["while it runs", "before its start"])
+def test_a_join_waits_for_rows_that_an_open_transaction_hides(
+    bootstrap: str, name: str, tmp_path: Path, is_running: bool
+) -> None:
+    app = fl.App(name, partitions=1)
+    orders, customers = app.topic(f"{name}-orders", value=str), app.table(f"{name}-c", value=str)
+    app.join(orders, customers, name="parcels")(pack).count(name="joined")
+    prepare_topics(Cluster(ClientSettings(bootstrap=bootstrap)), app.topology(), partitions=1)
+    other = Producer({"bootstrap.servers": bootstrap, "transactional.id": name})
+    other.init_transactions()
+    running = RunningWorker(app, bootstrap, tmp_path)
+
+    def inputs() -> dict[str, tuple[int, bool]]:
+        tasks = list(running.worker.running().values())
+        return {one.name: (len(one), one.is_at_end) for t in tasks for one in t.inputs.topics}
+
+    with ExitStack() as stack:
+        if is_running:
+            stack.enter_context(running)
+        other.begin_transaction()
+        other.produce(f"{name}-c", "never committed", "bob")
+        other.flush()
+        with producing(bootstrap) as producer:
+            producer.produce(f"{name}-c", "Ada", "ada")
+        if is_running:
+            running.wait_until(lambda: inputs()[f"{name}-c"] == (0, False), "waiting")
+        with producing(bootstrap) as producer:
+            producer.produce(orders.name, "a book", "ada")
+        if not is_running:
+            running.is_ready = lambda: running.worker.own_address != ""  # type: ignore[method-assign]
+            stack.enter_context(running)
+        running.wait_until(lambda: inputs().get(orders.name) == (1, True), "holding the order")
+        other.abort_transaction()
+        running.wait_until(lambda: running.table("joined") == {"ada": 1}, "joined")
+
+
+def test_a_missing_topic_gets_as_many_partitions_as_the_one_it_is_joined_with(
+    bootstrap: str, name: str
+) -> None:
+    cluster, app = Cluster(ClientSettings(bootstrap=bootstrap)), fl.App(name)
+    create_topic(cluster, NewTopic(f"{name}-orders", 3))
+    orders, customers = app.topic(f"{name}-orders", value=str), app.table(f"{name}-c", value=str)
+    app.join(orders, customers, name="parcels")(pack)
+    assert prepare_topics(cluster, app.topology())[f"{name}-c"] == 3

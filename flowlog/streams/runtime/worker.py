@@ -57,7 +57,7 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalReader, Global
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
-from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
+from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES
@@ -280,6 +280,7 @@ class Worker:
         )
         self._standbys = self._make_standbys()
         self._trimmer = Trimmer(self._cluster, self._topology)
+        self._idle_writers = IdleWriters(self._quick_cluster(), self._topology)
         self.owners = Owners(self._quick_cluster(), self._topology.app, self._topology)
         tables = RoutedTables(self)
         self._app.set_query_service(tables)
@@ -304,6 +305,7 @@ class Worker:
             if self._standbys is not None:
                 self._standbys.close()
             restorer.close()
+            self._idle_writers.close()
             self._sender.close()
             self._guard.close()
             runner.close()
@@ -311,7 +313,7 @@ class Worker:
             log.info("%s: worker stopped", self._topology.app)
 
     def _quick_cluster(self) -> Cluster:
-        """A cluster client with a short timeout, for queries."""
+        """A cluster client with a short timeout."""
         return Cluster(dataclasses.replace(self._settings, timeout_s=OWNERS_WAIT_S))
 
     def _make_standbys(self) -> Standbys | None:
@@ -416,11 +418,22 @@ class Worker:
                 self._maybe_pause(part, task.inputs.ready_count(part[0]))
         for part, end_offset in polled.ends.items():
             task = self._task_of(part)
-            if task is not None:
+            if task is not None and not self._waits_for_transaction(task, part, end_offset):
                 task.note_end(part[0], end_offset)
                 if self._guard.will_admit_more(part):
                     task.inputs.note_more(part[0])
                 self._maybe_pause(part, self._guard.held_count(part))
+
+    def _waits_for_transaction(
+        self, task: Task, part: TopicPart, end_offset: int | None = None
+    ) -> bool:
+        """See `Task.waits_for_transaction`. An end that the version guard has set always counts."""
+        high_watermark = self._reader.seen_ends([part]).get(part)
+        if high_watermark is None or self._guard.held_count(part):
+            return False
+        return task.waits_for_transaction(
+            part[0], end_offset=end_offset, high_watermark=high_watermark, now_s=time.monotonic()
+        )
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""
@@ -499,7 +512,12 @@ class Worker:
             return
         self._next_idle_check_s = now_s + IDLE_CHECK_S
         is_restoring = bool(self._tasks.restoring_jobs())
+        if not self._guard.drain_request:  # Then idle tasks leave their input unread.
+            self._idle_writers.maybe_check(self._tasks.running, now_s)
         for task in self._tasks.running.values():
+            for topic in task.inputs.topics:
+                if topic.is_at_end:
+                    self._waits_for_transaction(task, (topic.name, task.partition))
             task.note_held(now_s, is_restoring=is_restoring)
             if task.marks.sent or task.has_wall_timers:
                 task.marks.is_recent = self._freshness.is_recent(task, now_s)

@@ -18,7 +18,6 @@ import shutil
 import socket
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
@@ -121,7 +120,10 @@ class RocksStore:
         self._has_unflushed = True
 
     def clear(self) -> None:
-        self._db.delete_range(_DATA, _DATA_END, self._write_options)
+        try:
+            self._db.delete_range(_DATA, _DATA_END, self._write_options)
+        except Exception as error:
+            raise self._failure(error, "cleared") from error
         self.write((), StorePosition())
 
     def position(self) -> StorePosition:
@@ -147,8 +149,13 @@ class RocksStore:
         try:
             self.flush()
         finally:
-            with suppress(self._closed_error):  # if reopening failed after a load
+            self._has_unflushed = False
+            try:
                 self._db.close()
+            except self._closed_error:  # closed before, or reopening failed after a load
+                pass
+            except Exception as error:  # what a thread of RocksDB has run into
+                raise self._failure(error, "closed") from error
 
     def cache_capacity_bytes(self) -> int:
         """The capacity of the store's block cache, which may be shared."""
@@ -156,7 +163,10 @@ class RocksStore:
         return capacity
 
     def _stored_position(self) -> StorePosition:
-        stored = self._db.get(_POSITION_KEY)
+        try:
+            stored = self._db.get(_POSITION_KEY)
+        except Exception as error:
+            raise self._failure(error, "read") from error
         if stored is None:
             return StorePosition()
         return msgspec.msgpack.decode(stored, type=StorePosition)
@@ -192,7 +202,10 @@ class RocksStore:
         if isinstance(error, self._closed_error) or str(error) == _CLOSING:
             return StoreClosedError(f"store {self.path} is closed")
         if not _is_damage(error):
-            return StateError(f"store {self.path} cannot be {action}: {error}")
+            return StateError(
+                f"store {self.path} cannot be {action}: {error}",
+                hint="check the disk of --state-dir, then restart the worker",
+            )
         (self.path / _DAMAGED_FILE).touch()
         return StateError(
             f"store {self.path} is damaged: {error}",

@@ -169,6 +169,10 @@ class WriterTimes:
         """The writers that will send another mark even without new input."""
         return [n for n, idle in enumerate(self._is_idle) if not idle and n not in self._holding]
 
+    def idle_writers(self) -> list[int]:
+        """The writers that are not waited for, because they said that they have no input."""
+        return [n for n, idle in enumerate(self._is_idle) if idle and n not in self._absent]
+
     @property
     def are_holding(self) -> bool:
         """Whether an idle writer holds results back."""
@@ -270,6 +274,10 @@ class StreamTime:
     def busy_writers(self, topic: str) -> list[int]:
         """See `WriterTimes`."""
         return self._writers[topic].busy_writers()
+
+    def idle_writers_in_the_way(self, topic: str) -> list[int]:
+        """The idle writers of a topic, if time is about to move on without them."""
+        return self._writers[topic].idle_writers() if self._reached() > self.now_ms else []
 
     def restore_idle(self) -> None:
         """See `WriterTimes`."""

@@ -105,6 +105,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         return Polled({("left", 0): [Message("left", 0, n, row) for n in range(2_000)]})
 
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
+    worker._idle_writers = MagicMock()
     worker._tasks = SimpleNamespace(
         running=sandbox.running(),
         restoring_jobs=list,

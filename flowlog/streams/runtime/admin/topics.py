@@ -47,7 +47,12 @@ def prepare_topics(
         if topic.name not in existing:
             is_table = topic.name in tables - streams
             config = _TABLE_CONFIG if is_table else {}
-            count = topic.partitions or partitions or -1
+            count = (
+                topic.partitions
+                or _joined_count(topology, topic.name, existing)
+                or partitions
+                or -1
+            )
             _create(cluster, topic.name, count, {**config, **topic.config})
     for name in topology.dead_letter_topics:
         if name not in existing:
@@ -62,6 +67,12 @@ def prepare_topics(
         if internal.name not in existing:
             _create(cluster, internal.name, count, internal.config)
     return _wait_for(cluster, [*names, *wanted]) | topology.matched_counts()
+
+
+def _joined_count(topology: Topology, topic: str, existing: Mapping[str, int]) -> int | None:
+    """The partition count of an existing topic that this one is joined or folded with."""
+    together = (name for names in topology.topic_sets() if topic in names for name in sorted(names))
+    return next((existing[name] for name in together if name in existing), None)
 
 
 def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:

@@ -3,24 +3,31 @@
 Marks in a repartition topic report its writers' progress; see `progress`. A worker that died, or
 was down overnight, could not retract its last mark, which said it had no more input. So a starting
 task checks the other tasks' offsets, and distrusts the marks of any task with a backlog until that
-task writes new ones.
+task writes new ones. A running task does the same for idle writers; see `IdleWriters`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from math import inf
 from typing import Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.committed import committed_entries
+from flowlog.client.committed import OffsetReader, committed_entries
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, last_stable_offsets
+from flowlog.logs import RARELY
+from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
+
+CHECK_S: Final = 0.3
+"""Less than `SETTLE_S`, for which time waits before it passes an idle writer."""
+RETRY_S: Final = 10.0
 
 HasMore = Callable[[str, int], bool]
 
@@ -93,3 +100,57 @@ def tasks_behind(
                 count = reader.task_count(partition_counts)
                 behind |= {TaskId(reader.number, partition) for partition in range(count)}
     return behind
+
+
+class IdleWriters:
+    """Checks that the idle writers on other workers really have no input, before time passes them.
+
+    An idle writer sends nothing, so its readers cannot tell when its worker has died or hangs.
+    """
+
+    def __init__(self, cluster: Cluster, topology: Topology) -> None:
+        """Nothing connects yet. Requests block the worker, so `cluster` should time out quickly."""
+        self._cluster = cluster
+        self._topology = topology
+        self._offsets: OffsetReader | None = None
+        self._next_check_s = -inf
+
+    def maybe_check(self, running: Mapping[TaskId, Task], now_s: float) -> None:
+        """Called periodically: have the tasks wait for the idle writers that have input."""
+        if now_s < self._next_check_s:
+            return
+        idle = {task: task.upstream.idle_writers_in_the_way() for task in running.values()}
+        remote = {writer for writers in idle.values() for writer in writers} - running.keys()
+        if not remote:
+            return
+        self._next_check_s = now_s + CHECK_S
+        try:
+            behind = self._with_input(remote)
+        except ClientError as error:
+            log.warning("cannot check whether idle tasks have input: %s", error, extra=RARELY)
+            self._next_check_s = now_s + RETRY_S
+            return
+        for task, writers in idle.items():
+            if writers & behind:
+                task.invalidate_marks(writers & behind, task.received_offsets)
+
+    def close(self) -> None:
+        """Close the connection."""
+        if self._offsets is not None:
+            self._offsets.close()
+
+    def _with_input(self, task_ids: Collection[TaskId]) -> set[TaskId]:
+        """The tasks whose last commit says that they are idle, but that have records to read."""
+        owners = {
+            Partition(topic, task_id.partition): task_id
+            for task_id in task_ids
+            for topic in self._topology.sub_topologies[task_id.sub_topology].topics
+        }
+        self._offsets = self._offsets or OffsetReader(self._cluster, self._topology.app)
+        offsets = {
+            Partition(entry.topic, entry.partition): entry.offset
+            for entry in self._offsets.entries([(p.topic, p.number) for p in owners])
+            if (position := decode_position(entry.metadata)) is not None and position.is_idle
+        }
+        ends = last_stable_offsets(self._cluster, offsets)
+        return {owners[part] for part, end in ends.items() if end > offsets[part]}

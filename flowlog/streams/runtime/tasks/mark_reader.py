@@ -134,6 +134,17 @@ class MarkReader:
                 if topic in self.merged:
                     self.merged[topic].progress.invalidate(writer, end_offset)
 
+    def idle_writers_in_the_way(self) -> set[TaskId]:
+        """See `StreamTime`; none if no step depends on time or order."""
+        if self.time is None or not (self._needs_time or self.merged):
+            return set()
+        return {
+            writers[number]
+            for topic, writers in self.writers.items()
+            for number in self.time.idle_writers_in_the_way(topic)
+            if number < len(writers)
+        }
+
     def writers_ahead(self) -> set[TaskId]:
         """The writers that should wait for slower ones: too much of their output is held here."""
         return {

@@ -52,6 +52,7 @@ from .failures import Failures
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
+from .open_transactions import OpenTransactions
 from .outputs import Outputs, OutRow, Refused
 from .stages import (
     AsyncStage,
@@ -144,6 +145,12 @@ class Task:
         self._next_settle_s = -inf
         self._finished, self._finished_s = 0, -inf
         self._end_offsets: dict[str, int] = {}
+        is_alone = len(sub_topology.sources) == 1 and not sub_topology.writes and not self.stores
+        self._open_transactions = {
+            topic: OpenTransactions(f"{topic}-{partition}")
+            for topic in topics
+            if topic not in self._own_topics and not is_alone  # Marks cover repartition topics.
+        }
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
@@ -225,6 +232,11 @@ class Task:
         """Whether the message at this offset, or a later one, was already received."""
         return offset < self._next_input.get(topic, 0)
 
+    @property
+    def received_offsets(self) -> Mapping[str, int]:
+        """By topic, the offset after the last message that was received."""
+        return self._next_input
+
     def has_seen_end(self, topic: str, end_offset: int) -> bool:
         """Whether all of a topic below this offset was received."""
         return end_offset <= max(self._next_input.get(topic, 0), self._end_offsets.get(topic, 0))
@@ -240,6 +252,26 @@ class Task:
         self._is_dirty = self._is_dirty or not self.is_loaded
         self._end_offsets[topic] = end_offset
         self._is_dirty = self._is_dirty or self.marks.has_unreported_end
+
+    def waits_for_transaction(
+        self, topic: str, *, end_offset: int | None = None, high_watermark: int, now_s: float
+    ) -> bool:
+        """Whether the end of a topic does not count, because a transaction hides later records.
+
+        Args:
+            end_offset: the end that the client has just reported; else that of the last `note_end`.
+        """
+        if end_offset is None:
+            end_offset = self._end_offsets.get(topic, high_watermark)
+        watch = self._open_transactions.get(topic)
+        if watch is None or not watch.hide_records(
+            end_offset=end_offset, high_watermark=high_watermark, now_s=now_s
+        ):
+            return False
+        self.inputs.note_more(topic)
+        self.marks.note_input(topic)
+        self._is_dirty |= self.marks.is_waking
+        return True
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
@@ -330,6 +362,8 @@ class Task:
             if end_offset > self.next_offsets.get(topic, 0) and not self.inputs.waiting(topic):
                 self.next_offsets[topic] = end_offset
                 self._is_dirty = True
+                if self.marks.is_idle:  # A reader may have taken the markers for new input.
+                    self.marks.repeat()
 
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""

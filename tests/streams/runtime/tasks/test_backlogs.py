@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
+from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks import backlogs, mark_reader
-from flowlog.streams.runtime.tasks.backlogs import detect_backlogs, tasks_behind
+from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs, tasks_behind
 from flowlog.streams.runtime.tasks.freshness import Recency
 from flowlog.streams.topology.topology import TaskId
 
@@ -161,3 +164,36 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     sandbox.run()
     assert not held.inputs.waiting("customers")
     sandbox.close()
+
+
+@pytest.mark.parametrize(
+    ("end", "is_idle", "is_local", "waits"),
+    [
+        pytest.param(1, True, False, True, id="its worker has died"),
+        pytest.param(0, True, False, False, id="it has no input"),
+        pytest.param(1, False, False, False, id="it filters everything out"),
+        pytest.param(1, True, True, False, id="it runs here"),
+    ],
+)
+def test_time_does_not_pass_an_idle_writer_that_has_input(
+    monkeypatch: pytest.MonkeyPatch, end: int, is_idle: bool, is_local: bool, waits: bool
+) -> None:
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="rekeyed").count(name="n", window=fl.tumbling(10))
+    metadata = encode_position(TaskPosition(is_idle=is_idle))
+    entry = SimpleNamespace(topic="in", partition=1, offset=0, metadata=metadata)
+    monkeypatch.setattr(backlogs, "OffsetReader", lambda *_: Mock(entries=lambda _: [entry]))
+    monkeypatch.setattr(backlogs, "last_stable_offsets", lambda _, parts: dict.fromkeys(parts, end))
+    with closing(Sandbox(app.topology(), partitions=2, now_ms=0)) as sandbox:
+        sandbox.start()
+        sandbox.run()  # Both writers say that they are idle.
+        here = {k: v for k, v in sandbox.running().items() if is_local or k != TaskId(0, 1)}
+        reader = here[TaskId(1, 0)]
+        sandbox.write("in", (b"k", b"1", 500, None, None), partition=0)
+        sandbox.process(here[TaskId(0, 0)], limit=1)
+        sandbox.commit()
+        sandbox.process(reader, limit=100)
+        IdleWriters(Mock(), sandbox.topology).maybe_check(here, 0.0)
+        for _ in range(2):
+            reader.settle_time()
+        assert reader.stream_time_ms == (-1 if waits else 500)
