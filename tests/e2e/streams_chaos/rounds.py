@@ -12,11 +12,15 @@ from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
 
+from flowlog.client.cluster import Cluster
+from flowlog.client.offsets import end_offsets, last_stable_offsets, partitions_of
+from flowlog.client.settings import ClientSettings
 from tests.e2e.kill.brokers import KillableBroker
 from tests.e2e.streams_chaos.app import ASKS_EVERY, CUSTOMERS, PARTITIONS
 from tests.e2e.streams_chaos.checker import differences
 from tests.e2e.streams_chaos.history import Count, Results, batch_answer
 from tests.e2e.streams_chaos.load import OrderLoad, region_of
+from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
 APP = "tests.e2e.streams_chaos.app:app"
@@ -213,7 +217,14 @@ def _end(bootstrap: str, topic: str) -> int:
 
 
 def _read(bootstrap: str, topic: str) -> Iterator[tuple[bytes, Any]]:
-    """All committed records of a topic."""
+    """All committed records of a topic. No transaction may be open, or it would hide some."""
+    cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+    parts = partitions_of(cluster, topic)
+    wait_until(
+        lambda: last_stable_offsets(cluster, parts) == end_offsets(cluster, parts),
+        what=f"the end of all transactions in {topic}",
+        deadline_s=20,  # less than a transaction's timeout
+    )
     consumer = Consumer({**_consumer(bootstrap), "enable.partition.eof": True})
     left = set(range(PARTITIONS))
     consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in left])

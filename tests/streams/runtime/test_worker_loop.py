@@ -23,6 +23,7 @@ from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks.mark_writer import QUIET_S
 from flowlog.streams.runtime.tasks.task import TaskId
+from flowlog.streams.runtime.tasks.task_set import Assigned
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, read_mark
 from tests.streams.runtime.mocked_worker import MockedWorker
@@ -235,6 +236,17 @@ def test_a_failed_commit_in_a_rebalance_discards_the_work_of_all_tasks(
     run.step()
     assert run.calls("roll_back") == ["sender.roll_back"]
     assert run.mocks.reader.read_again.mock_calls == ([call({SECOND: 0})] if is_incremental else [])
+
+
+def test_a_task_that_comes_back_names_its_producer_before_it_works(start: Start) -> None:
+    """If the worker dies, the next owner ends its transaction. Readers would wait for a minute."""
+    run = start(counting(), FIRST, is_incremental=False)
+    run.worker._on_revoked([FIRST])
+    assert run.position(FIRST).producer == ""
+    entry = run.committed[FIRST]
+    assert run.worker._on_assigned([Assigned(*FIRST, entry.offset, entry.metadata)]) == []
+    run.step({FIRST: 1})
+    assert (run.position(FIRST).producer, run.committed[FIRST].offset) == ("producer", 0)
 
 
 def test_lost_partitions_are_not_committed(start: Start) -> None:

@@ -286,6 +286,7 @@ class TaskSet:
         if suspended is not None:
             if suspended.committed_offsets == offsets:
                 self.running[task_id] = suspended
+                suspended.announce()  # Else nobody could end its transaction if this worker dies.
                 return None
             suspended.close()
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]
