@@ -459,7 +459,7 @@ class Worker:
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
             for task in self._tasks.running.values():
-                task.inputs.settle()
+                task.inputs.settle(self._joined_ends(task), task.has_seen_end)
         end_s = now_s + WORK_S
         is_busy = self._has_more_work = True
         while is_busy and not self._stop.is_set():
@@ -485,6 +485,14 @@ class Worker:
         for part in [part for part in self._full_parts if self._has_room(part)]:
             self._full_parts.remove(part)
             self._reader.resume([part])
+
+    def _joined_ends(self, task: Task) -> dict[str, int]:
+        """The high watermarks of the external topics that a task reads beside another topic."""
+        if len(task.topics) < 2 or not task.stores:
+            return {}
+        parts = [(topic, task.partition) for topic in task.external_topics]
+        ends = self._reader.seen_ends([p for p in parts if not self._guard.held_count(p)])
+        return {topic: end for (topic, _), end in ends.items()}
 
     def _tasks_to_run(self) -> list[Task]:
         """The running tasks, except those that must wait for others.

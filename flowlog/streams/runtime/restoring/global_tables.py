@@ -94,7 +94,10 @@ class GlobalReader:
         self._thread.start()
         if not self._loaded.wait(LOAD_WAIT_S) or self._error is not None:
             self.close()
-            raise StateError(f"global tables cannot be read: {self._error or 'no response'}")
+            raise StateError(
+                f"global tables cannot be read: {self._error or 'no response'}",
+                hint="an open transaction in their topics also holds this up: flowlog txn list",
+            )
 
     def close(self) -> None:
         """End the thread."""
@@ -141,7 +144,8 @@ class GlobalReader:
                         if part in loading and message.offset() + 1 >= loading[part]:
                             del loading[part]  # A busy partition reports no EOF.
                     elif error.name() == "_PARTITION_EOF":
-                        loading.pop(part, None)
+                        if message.offset() >= loading.get(part, 0):  # Else a transaction is open.
+                            loading.pop(part, None)
                     elif error.fatal():
                         raise StateError(error.str())
                     else:

@@ -11,7 +11,7 @@ Source: PartitionGroup in Kafka Streams.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from flowlog.streams.topology.progress import EVERYTHING
@@ -39,6 +39,7 @@ class InputTopic:
         "is_loading",
         "is_table",
         "name",
+        "partner_offsets",
     )
 
     is_sorted: ClassVar[bool] = False
@@ -62,6 +63,8 @@ class InputTopic:
         """The event times of the first messages, computed on demand."""
         self._at = 0
         self._settled_count = self._seen_count = 0
+        self.partner_offsets: dict[str, int] = {}
+        """The high watermarks of the task's other topics at the last `settle`."""
 
     def __len__(self) -> int:
         """The number of buffered messages."""
@@ -81,6 +84,9 @@ class InputTopic:
     def settle(self) -> None:
         """See `Inputs.settle`."""
         self._settled_count, self._seen_count = self._seen_count, len(self)
+
+    def hold(self) -> None:
+        """Called in place of `settle` while another topic has records that are not visible yet."""
 
     @property
     def settled_count(self) -> int:
@@ -122,10 +128,12 @@ class InputTopic:
         """The next messages, at most `limit`."""
         begin = self._at
         self._at = min(len(self._messages), begin + limit)
-        taken = self._at - begin
-        self._settled_count = max(0, self._settled_count - taken)
-        self._seen_count = max(0, self._seen_count - taken)
+        self._note_taken(self._at - begin)
         return self._messages[begin : self._at]
+
+    def _note_taken(self, count: int) -> None:
+        self._settled_count = max(0, self._settled_count - count)
+        self._seen_count = max(0, self._seen_count - count)
 
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
         """The next message, and those after it up to the first whose time is `end_ms` or later."""
@@ -174,14 +182,29 @@ class Inputs:
         found = self._by_name[topic]
         found.is_at_end = found.is_at_end and found.is_loading
 
-    def settle(self) -> None:
+    def settle(
+        self,
+        high_watermarks: Mapping[str, int] | None = None,
+        has_read: Callable[[str, int], bool] = lambda topic, offset: True,
+    ) -> None:
         """Called periodically: release messages that were already buffered at the last call.
 
         Records written to several topics together are not fetched together. A message processed on
-        arrival, without waiting for the other topics, would join with an older row or none.
+        arrival, without waiting for the other topics, would join with an older row or none. So it
+        also waits until they are read as far as they were written then, open transactions included.
         """
+        ends = {
+            name: offset
+            for name, offset in (high_watermarks or {}).items()
+            if len(self._by_name[name]) < MANY_MESSAGES // 2  # Else it may not be fetched.
+        }
         for topic in self.topics:
-            topic.settle()
+            wanted = topic.partner_offsets.items()
+            if all(has_read(name, min(at, ends.get(name, 0))) for name, at in wanted):
+                topic.settle()
+                topic.partner_offsets = {n: at for n, at in ends.items() if n != topic.name}
+            else:
+                topic.hold()
 
     def clear(self) -> None:
         """Drop all buffered messages."""

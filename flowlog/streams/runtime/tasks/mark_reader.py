@@ -110,6 +110,11 @@ class MarkReader:
         return all(progress.time_ms == EVERYTHING for progress in self.progress.values())
 
     @property
+    def has_silent_writer(self) -> bool:
+        """Whether a writer that kept up has stopped sending marks, and may have records waiting."""
+        return any(merged.has_stalled_writer for merged in self.merged.values())
+
+    @property
     def are_writers_idle(self) -> bool:
         """Whether no writer will move stream time until it gets new input."""
         return self.time is None or self.time.are_writers_idle
@@ -184,7 +189,7 @@ class MarkReader:
     def _warn_of_silence(self, topic: str, writers: Collection[int]) -> None:
         log.warning(
             "%s: task %s stops waiting for %s, which reported no progress for %d s on %s: is a"
-            " worker missing or stuck? Its records will be out of order, and may join newer rows",
+            " worker missing or stuck, or a transaction open in its input? Its records will be out of order, and may join newer rows",
             self._topology.app,
             self._task_id,
             ", ".join(self._name_of(topic, writer) for writer in writers),

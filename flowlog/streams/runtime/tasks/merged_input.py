@@ -128,6 +128,7 @@ class MergedInput(InputTopic):
         "_done",
         "_end_offset",
         "_heard",
+        "_is_held",
         "_last",
         "_next_offset",
         "_rows",
@@ -182,6 +183,8 @@ class MergedInput(InputTopic):
         """For each writer that keeps up: the clock at its last mark, and that mark's timestamp."""
         self._stalled: set[int] = set()
         """The writers that kept up, and count as behind because they are silent."""
+        self._is_held = False
+        """Whether another topic has ever made it wait; see `Inputs.settle`."""
         self._stuck_at = 0
         self._stuck_since_s: float | None = None
 
@@ -245,6 +248,7 @@ class MergedInput(InputTopic):
     def clear(self) -> None:
         self._end_offset = self.next_offset
         self._rows, self._at = [], 0
+        self._settled_count = self._seen_count = 0
         self._last.clear()
         self._heard.clear()
         self._stalled.clear()
@@ -267,9 +271,12 @@ class MergedInput(InputTopic):
     def ready_count(self) -> int:
         return bisect_left(self._rows, (self.until_ms + 1,), self._at) - self._at
 
+    def hold(self) -> None:
+        self._is_held = True
+
     @property
     def settled_count(self) -> int:
-        return len(self)
+        return self._settled_count if self._is_held else len(self)
 
     @property
     def undelayed_count(self) -> int:
@@ -297,6 +304,11 @@ class MergedInput(InputTopic):
             self.progress.forget(writer)
         return timed_out
 
+    @property
+    def has_stalled_writer(self) -> bool:
+        """Whether a writer that kept up is silent."""
+        return bool(self._stalled)
+
     def forget_writers(self) -> None:
         """Expect no further marks: the writers have been asked to stop."""
         self._heard.clear()
@@ -321,6 +333,7 @@ class MergedInput(InputTopic):
     def _take_to(self, end: int) -> Sequence[Any]:
         rows = self._rows[self._at : end]
         self._at += len(rows)
+        self._note_taken(len(rows))
         self._next_offset = None
         for writer, offset in {row[2]: row[1] for row in rows}.items():
             self._done[writer] = offset + 1

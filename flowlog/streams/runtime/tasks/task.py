@@ -145,11 +145,13 @@ class Task:
         self._next_settle_s = -inf
         self._finished, self._finished_s = 0, -inf
         self._end_offsets: dict[str, int] = {}
+        self.external_topics = [topic for topic in topics if topic not in self._own_topics]
+        """Its inputs, except repartition topics."""
         is_alone = len(sub_topology.sources) == 1 and not sub_topology.writes and not self.stores
         self._open_transactions = {
             topic: OpenTransactions(f"{topic}-{partition}")
-            for topic in topics
-            if topic not in self._own_topics and not is_alone  # Marks cover repartition topics.
+            for topic in self.external_topics
+            if not is_alone
         }
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
@@ -316,7 +318,7 @@ class Task:
         if not self._wall_stages:
             return
         now_ms = self.wall_clock()
-        if lag_s < inf and self.upstream.has_everything:
+        if lag_s < inf and self.upstream.has_everything and not self.upstream.has_silent_writer:
             self._wall_due_ms = self._wall_reached_ms = now_ms - round(lag_s * 1000)
         if (late_ms := now_ms - self._wall_reached_ms) > LATE_TIMERS_MS:
             log.warning(_LATE_TIMERS, self.app, self.id, late_ms // 1000, extra=RARELY)
