@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -73,3 +75,26 @@ def test_a_global_table_has_no_aborted_rows(flowlog_broker: Any, tmp_path: Path)
     with RunningWorker(app, bootstrap, tmp_path) as running:
         running.wait_until(lambda: rates.get("yes") == 1, "read")
         assert rates.get("no") is None
+
+
+def test_a_global_table_is_not_loaded_while_a_transaction_hides_rows(flowlog_broker: Any) -> None:
+    bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
+    app, cluster = fl.App(name), Cluster(ClientSettings(bootstrap=bootstrap))
+    app.global_table(name, value=int)
+    create_topic(cluster, NewTopic(name, 1))
+    other = Producer({"bootstrap.servers": bootstrap, "transactional.id": name})
+    other.init_transactions()
+    other.begin_transaction()
+    other.produce(name, "1", "USD")
+    other.flush()
+    with producing(bootstrap) as producer:
+        producer.produce(name, "2", "EUR")
+    [table] = app.topology().global_tables
+    rows = global_tables.GlobalRows([table])
+    with closing(global_tables.GlobalReader(cluster, cluster.settings, rows)) as reader:
+        with ThreadPoolExecutor() as pool:
+            loaded = pool.submit(reader.start)
+            assert not wait([loaded], timeout=1).done
+            other.abort_transaction()
+            loaded.result()
+        assert [rows.reader_of(table)(key) for key in (b"USD", b"EUR")] == [None, 2]

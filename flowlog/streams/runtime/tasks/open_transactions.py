@@ -3,8 +3,9 @@
 A reader of committed records stops at the first open transaction, and the client reports that as the
 end of the partition. A task that believed it would let its other inputs, and stream time, run ahead.
 
-A transactional producer nearly always has a transaction open. So a task waits only for those that it
-finds at its start, and for those that last longer than `SHORT_S`.
+A transactional producer nearly always has a transaction open. So a task counts as behind only for those
+that it finds at its start, and for those that last longer than `SHORT_S`. Single records wait for every
+transaction that could hide a partner; see `Inputs.settle`.
 """
 
 from __future__ import annotations

@@ -145,3 +145,22 @@ def test_cleared_inputs_behave_like_new_ones() -> None:
         assert both.take(1) == ("a", [time_ms])
         assert both.last_ms("a") == time_ms
         both.clear()
+
+
+def test_a_message_waits_for_what_the_other_topic_had_when_it_came() -> None:
+    """Transactions overlap there, so its end never reaches its high watermark."""
+    both = inputs("orders", "customers")
+    both.waits_to_settle = True
+    both.note_end("customers")
+
+    def settle(*, read_to: int, high_watermark: int) -> list[int]:
+        both.settle({"customers": high_watermark}, lambda _, offset: offset <= read_to)
+        return taken(both)
+
+    both.add("orders", [1])
+    assert settle(read_to=0, high_watermark=10) == []
+    both.add("orders", [2])
+    assert settle(read_to=5, high_watermark=20) == []
+    assert settle(read_to=10, high_watermark=30) == [1]
+    assert settle(read_to=29, high_watermark=40) == []
+    assert settle(read_to=30, high_watermark=50) == [2]

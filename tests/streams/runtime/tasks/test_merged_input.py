@@ -304,9 +304,9 @@ def test_other_topics_wait_for_a_writer_that_kept_up_and_is_silent(end: str) -> 
     log.mark(1, 5, NEAR_END)
     topic.add(log.read())
     topic.tick(STALL_S)
-    assert topic.until_ms == EVERYTHING
+    assert (topic.until_ms, topic.has_stalled_writer) == (EVERYTHING, False)
     topic.tick(STALL_S + 0.1)
-    assert topic.until_ms == 5
+    assert (topic.until_ms, topic.has_stalled_writer) == (5, True)
     if end == "mark":
         log.mark(1, 9, AT_END)
         topic.add(log.read(2))
