@@ -113,10 +113,14 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         task_id_of=lambda *_: task.id,
     )
     worker._topics = SimpleNamespace(maybe_check=lambda: False)
-    worker._reader = SimpleNamespace(poll=poll)
+    worker._reader = SimpleNamespace(poll=poll, seen_ends=lambda _: {})
     worker._restorer = SimpleNamespace()
     worker._guard = SimpleNamespace(
-        poll=lambda: None, admit=lambda polled, _: polled, may_idle=lambda _: False, drain_request=0
+        poll=lambda: None,
+        admit=lambda polled, _: polled,
+        may_idle=lambda _: False,
+        held_count=lambda _: 0,
+        drain_request=0,
     )
     worker._outlet = RefusedSender()
     for _ in range(2):
