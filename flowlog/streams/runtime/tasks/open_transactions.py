@@ -29,21 +29,25 @@ _LONG: Final = (
 class OpenTransactions:
     """Watches one input partition of a task."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, is_only_input: bool = False) -> None:
+        """`is_only_input`: waiting holds up no other input, so it need not pause between transactions."""
         self._name = name
+        self._is_only_input = is_only_input
         self._wanted_offset: int | None = None
         """A high watermark that the task has to reach."""
         self._since_s = self._waits_from_s = -inf
+        self._is_waiting = False
 
     def hide_records(self, *, end_offset: int, high_watermark: int, now_s: float) -> bool:
         """Whether the task has to wait, although the client says that it has read to `end_offset`."""
         if self._wanted_offset is None:
             self._wanted_offset, self._since_s = high_watermark, now_s
         elif end_offset >= min(self._wanted_offset, high_watermark):
+            has_waited = now_s - self._since_s > 2 * SHORT_S and self._is_waiting
             self._wanted_offset, self._since_s = high_watermark, now_s
-            self._waits_from_s = now_s + SHORT_S
-        if end_offset >= self._wanted_offset or now_s < self._waits_from_s:
-            return False
-        if now_s - self._since_s > LONG_S:
+            # What is hidden now may be nearly as old as the transaction that has just ended.
+            self._waits_from_s = now_s if has_waited and self._is_only_input else now_s + SHORT_S
+        self._is_waiting = end_offset < self._wanted_offset and now_s >= self._waits_from_s
+        if self._is_waiting and now_s - self._since_s > LONG_S:
             log.warning(_LONG, now_s - self._since_s, self._name, end_offset, extra=RARELY)
-        return True
+        return self._is_waiting

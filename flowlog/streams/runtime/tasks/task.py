@@ -149,7 +149,7 @@ class Task:
         """Its inputs, except repartition topics."""
         is_alone = len(sub_topology.sources) == 1 and not sub_topology.writes and not self.stores
         self._open_transactions = {
-            topic: OpenTransactions(f"{topic}-{partition}")
+            topic: OpenTransactions(f"{topic}-{partition}", is_only_input=len(topics) == 1)
             for topic in self.external_topics
             if not is_alone
         }

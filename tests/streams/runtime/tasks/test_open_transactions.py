@@ -33,3 +33,14 @@ def test_a_long_transaction_is_waited_for_and_reported(caplog: pytest.LogCapture
     assert look(5, 30, 2.0 + LONG_S)
     assert "open for 31 s in orders-0, at offset 5" in caplog.text
     assert not look(5, 5, 3.0 + LONG_S), "the log was truncated"
+
+
+@pytest.mark.parametrize("is_only_input", [True, False])
+def test_a_task_with_one_input_stays_behind_while_long_transactions_overlap(
+    is_only_input: bool,
+) -> None:
+    """Else it tells the tasks after `by` that it has caught up, and they run ahead."""
+    look = partial(waits, OpenTransactions("orders-0", is_only_input=is_only_input))
+    assert look(5, 9, 0.0)
+    assert look(9, 20, 3.0) == is_only_input
+    assert not look(20, 25, 3.1), "transactions are short again"
