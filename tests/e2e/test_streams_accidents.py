@@ -507,6 +507,7 @@ def test_a_join_waits_for_rows_that_an_open_transaction_hides(
         with producing(bootstrap) as producer:
             producer.produce(orders.name, "a book", "ada")
         if not is_running:
+            # It cannot get ready while the transaction keeps its table from loading.
             running.is_ready = lambda: running.worker.own_address != ""  # type: ignore[method-assign]
             stack.enter_context(running)
         running.wait_until(lambda: inputs().get(orders.name) == (1, True), "holding the order")

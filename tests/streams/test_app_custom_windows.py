@@ -220,7 +220,7 @@ def test_a_function_that_contradicts_itself_fails_the_record(
     bounds: Callable[[int], Any], said: str
 ) -> None:
     sums = Sums(fl.custom_windows(bounds, longest=10))
-    with sums.app.test() as t, pytest.raises(ProcessingError, match=said), t.backlog():  # noqa: PT012
+    with sums.app.test() as t, pytest.raises(ProcessingError, match=said), t.backlog():  # noqa: PT012  # The backlog raises at its end.
         t.send(sums.numbers, 1, key="k", timestamp=1)
         t.send(sums.numbers, 1, key="k", timestamp=5)
 
@@ -279,11 +279,11 @@ def test_windows_of_different_functions_are_not_joined() -> None:
 @pytest.mark.parametrize(
     "make",
     [
-        lambda: fl.calendar("days", tz="UTC"),  # type: ignore[arg-type]
+        lambda: fl.calendar("days", tz="UTC"),  # type: ignore[arg-type]  # the mistake
         lambda: fl.calendar("day", tz="Berlin"),
         lambda: fl.calendar("month", tz="UTC", retention="30d"),
         lambda: fl.custom_windows(short_and_long, longest=0),
-        lambda: fl.custom_windows("1d", longest="1d"),  # type: ignore[arg-type]
+        lambda: fl.custom_windows("1d", longest="1d"),  # type: ignore[arg-type]  # the mistake
     ],
 )
 def test_windows_that_make_no_sense_are_refused(make: Any) -> None:

@@ -67,7 +67,7 @@ def act(action: Action, lists: Lists, totals: MutableMapping[str, int], scan: Sc
         case "fail":
             raise ValueError(name)
         case "bad":  # Only the encoding of the second map fails.
-            totals["?"] = "text"  # type: ignore[assignment]
+            totals["?"] = "text"  # type: ignore[assignment]  # wrong on purpose
 
 
 @pytest.mark.parametrize("seed", range(examples(4)))

@@ -70,7 +70,7 @@ def result_of_another_type(w: World) -> None:
 @mistake("seen needs keys of type str, int or bytes", "fl.StateMap[str, Item]")
 def map_without_types(w: World) -> None:
     @w.app.stream(w.names)
-    def note(name: str, seen: fl.StateMap) -> None: ...  # type: ignore[type-arg]
+    def note(name: str, seen: fl.StateMap) -> None: ...  # type: ignore[type-arg]  # the mistake
 
 
 @mistake("asks for the map others, but note has none", "same name")

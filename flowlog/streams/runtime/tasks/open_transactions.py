@@ -30,7 +30,7 @@ class OpenTransactions:
     """Watches one input partition of a task."""
 
     def __init__(self, name: str, *, is_only_input: bool = False) -> None:
-        """`is_only_input`: waiting holds up no other input, so it need not pause between transactions."""
+        """`is_only_input`: the task has no other input that would starve, so it may go on waiting."""
         self._name = name
         self._is_only_input = is_only_input
         self._wanted_offset: int | None = None

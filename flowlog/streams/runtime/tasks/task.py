@@ -502,7 +502,7 @@ class Task:
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
-        """Force a commit even without input, to publish the task's owner."""
+        """Force a commit even without input, to publish the task's owner and producer."""
         self._is_dirty = True
 
     def close(self) -> None:
