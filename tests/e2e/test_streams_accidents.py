@@ -492,7 +492,9 @@ def test_a_join_waits_for_rows_that_an_open_transaction_hides(
 
     def inputs() -> dict[str, tuple[int, bool]]:
         tasks = list(running.worker.running().values())
-        return {one.name: (len(one), one.is_at_end) for t in tasks for one in t.inputs.topics}
+        return {
+            one.name: (len(one), one.watermark.is_behind) for t in tasks for one in t.inputs.topics
+        }
 
     with ExitStack() as stack:
         if is_running:
@@ -503,14 +505,14 @@ def test_a_join_waits_for_rows_that_an_open_transaction_hides(
         with producing(bootstrap) as producer:
             producer.produce(f"{name}-c", "Ada", "ada")
         if is_running:
-            running.wait_until(lambda: inputs()[f"{name}-c"] == (0, False), "waiting")
+            running.wait_until(lambda: inputs()[f"{name}-c"] == (0, True), "waiting")
         with producing(bootstrap) as producer:
             producer.produce(orders.name, "a book", "ada")
         if not is_running:
             # It cannot get ready while the transaction keeps its table from loading.
             running.is_ready = lambda: running.worker.own_address != ""  # type: ignore[method-assign]
             stack.enter_context(running)
-        running.wait_until(lambda: inputs().get(orders.name) == (1, True), "holding the order")
+        running.wait_until(lambda: inputs().get(orders.name) == (1, False), "holding the order")
         other.abort_transaction()
         running.wait_until(lambda: running.table("joined") == {"ada": 1}, "joined")
 

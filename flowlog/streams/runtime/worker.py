@@ -60,7 +60,7 @@ from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
-from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES
+from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
 from flowlog.streams.runtime.tasks.outputs import Sender
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
@@ -104,7 +104,6 @@ BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits
 DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
 IDLE_CHECK_S: Final = 0.2
-SETTLE_S: Final = 0.05  # messages written together to several topics arrive within this time
 IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
 WORK_S: Final = 0.5  # processing time between polls
@@ -413,27 +412,23 @@ class Worker:
                     self._topics.check()  # offsets go back around a rebalance, or in a new topic
                     self._matches.refresh()
                 task.add(part[0], messages)
+                task.inputs[part[0]].note_arrival(now_ms / 1000)
                 if part[0] in task.inputs.loading:
                     self._maybe_end_load(task, part, messages[-1].offset() + 1)
                 self._maybe_pause(part, task.inputs.ready_count(part[0]))
         for part, end_offset in polled.ends.items():
             task = self._task_of(part)
-            if task is not None and not self._waits_for_transaction(task, part, end_offset):
+            if task is not None:
+                self._sample_ends(task)
                 task.note_end(part[0], end_offset)
                 if self._guard.will_admit_more(part):
                     task.inputs.note_more(part[0])
                 self._maybe_pause(part, self._guard.held_count(part))
 
-    def _waits_for_transaction(
-        self, task: Task, part: TopicPart, end_offset: int | None = None
-    ) -> bool:
-        """See `Task.waits_for_transaction`. An end that the version guard has set always counts."""
-        high_watermark = self._reader.seen_ends([part]).get(part)
-        if high_watermark is None or self._guard.held_count(part):
-            return False
-        return task.waits_for_transaction(
-            part[0], end_offset=end_offset, high_watermark=high_watermark, now_s=time.monotonic()
-        )
+    def _sample_ends(self, task: Task) -> None:
+        """Where the version guard holds messages back, the end that it has set counts."""
+        held = [topic for topic in task.topics if self._guard.held_count((topic, task.partition))]
+        self._freshness.sample(task, ignored=held)
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""
@@ -459,7 +454,7 @@ class Worker:
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S
             for task in self._tasks.running.values():
-                task.inputs.settle(self._joined_ends(task), task.has_seen_end)
+                self._sample_ends(task)
         end_s = now_s + WORK_S
         is_busy = self._has_more_work = True
         while is_busy and not self._stop.is_set():
@@ -485,14 +480,6 @@ class Worker:
         for part in [part for part in self._full_parts if self._has_room(part)]:
             self._full_parts.remove(part)
             self._reader.resume([part])
-
-    def _joined_ends(self, task: Task) -> dict[str, int]:
-        """The high watermarks of the external topics that a task reads beside another topic."""
-        if len(task.topics) < 2 or not task.stores:
-            return {}
-        parts = [(topic, task.partition) for topic in task.external_topics]
-        ends = self._reader.seen_ends([p for p in parts if not self._guard.held_count(p)])
-        return {topic: end for (topic, _), end in ends.items()}
 
     def _tasks_to_run(self) -> list[Task]:
         """The running tasks, except those that must wait for others.
@@ -523,9 +510,6 @@ class Worker:
         if not self._guard.drain_request:  # Then idle tasks leave their input unread.
             self._idle_writers.maybe_check(self._tasks.running, now_s)
         for task in self._tasks.running.values():
-            for topic in task.inputs.topics:
-                if topic.is_at_end:
-                    self._waits_for_transaction(task, (topic.name, task.partition))
             task.note_held(now_s, is_restoring=is_restoring)
             if task.marks.sent or task.has_wall_timers:
                 task.marks.is_recent = self._freshness.is_recent(task, now_s)
@@ -790,8 +774,7 @@ class Worker:
             self._tasks.suspend()
 
     def _note_rebalance(self) -> None:
-        if self._tasks.running:
-            self._freshness.note_rebalance(time.monotonic())
+        self._freshness.note_rebalance(self._tasks.running, time.monotonic())
 
     def _on_lost(self) -> None:
         log.warning("%s: lost its partitions", self._topology.app)

@@ -57,6 +57,8 @@ class MockedWorker:
         self.committed: dict[TopicPart, Any] = {}
         self.sent: list[tuple[str, bytes]] = []
         """Topic and value of each output row."""
+        self.hidden: Counter[TopicPart] = Counter()
+        """How many records an open transaction hides at the end of each partition."""
         self._offsets: Counter[TopicPart] = Counter()
         self._restored: list[Any] = []
         mocks = self.mocks = Mock()
@@ -86,7 +88,7 @@ class MockedWorker:
         mocks.reader.configure_mock(
             member_id=lambda: "member",
             last_error_s=0,
-            seen_ends=lambda _: {},
+            seen_ends=lambda parts: {p: self._offsets[p] + self.hidden[p] for p in parts},
             committed=lambda parts: [self.committed[part] for part in parts],
         )
         mocks.sender.configure_mock(transactional_id="producer", send=self._send)

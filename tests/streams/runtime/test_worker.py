@@ -76,6 +76,7 @@ def test_calls_of_a_slow_async_step_still_run_at_the_same_time() -> None:
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
     worker._tasks = SimpleNamespace(running=sandbox.running(), restoring_jobs=list)
     worker._outlet = RefusedSender()
+    worker._reader = SimpleNamespace(seen_ends=lambda _: {})
     worker._pace.note(task.id, 1, 1_000.0)
     worker._pace.note(task.id, 1, 0.05)
     assert worker._pace.limit(task.id) == 1

@@ -303,8 +303,7 @@ def test_a_partition_is_paused_while_too_many_records_wait(
         assert run.calls("pause", "resume") == calls
     assert run.worker.unready_reason(), "the table is loading"
     run.step({OTHER: 1})
-    run.step(after_s=0.06)
-    run.step(after_s=0.01)
+    run.step(after_s=0.04)
     assert run.sent == [], "records wait a moment for rows that were written with them"
     for held, calls in (3, []), (2, ["reader.resume"]), (6, []), (7, ["reader.pause"]):
         run.mocks.guard.held_count = Mock(return_value=held)
@@ -406,7 +405,7 @@ def test_a_writer_is_recent_if_it_reaches_the_last_known_end(
     app.join(rekeyed, app.table("other", value=int), name="add")(lambda left, right: left)
     run = start(app, FIRST)
     run.mocks.reader.seen_ends = lambda parts: {part: end for part in parts if end is not None}
-    for _ in range(2):
+    for _ in range(5):
         run.step(after_s=0.25)
     [task] = run.worker.running().values()
     assert task.marks.is_recent == is_recent
@@ -689,6 +688,74 @@ def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(
     run.mocks.reader.seen_ends = lambda parts: dict.fromkeys(parts, end_offset)
     run.step({("in", 1): 1_000}, after_s=2)
     assert last_mark_state(run) == state
+
+
+def rekeying(topic_count: int) -> fl.App:
+    app = fl.App("app")
+    numbers: Any = app.topic("in", value=int)
+    if topic_count == 2:
+        numbers = numbers.merge(app.topic("other", value=int))
+    numbers.by(str, name="keyed").to_table(name="latest")
+    return app
+
+
+@pytest.mark.parametrize("topic_count", [1, 2])
+def test_a_writer_never_claims_the_end_while_transactions_hide_records(
+    start: Start, topic_count: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    parts = [FIRST, OTHER][:topic_count]
+    run = start(rekeying(topic_count), *parts)
+    run.step(dict.fromkeys(parts, 0))
+    for _ in range(2):
+        run.step(after_s=QUIET_S)
+    assert last_mark_state(run) == IDLE
+    run.hidden[FIRST] = 5
+    for _ in range(2):
+        run.step(after_s=0.11)
+    assert last_mark_state(run) == NEAR_END
+    for count in (0, 0, 1) * 4:  # Each transaction ends when the next has been open for long.
+        run.step({FIRST: count}, after_s=0.3)
+        assert last_mark_state(run) == BEHIND
+    assert (len(run.sent), caplog.text) == (4, "")
+    run.step(after_s=30)
+    assert "a transaction that has been open for 33 s in in-0, at offset 4" in caplog.text
+    run.hidden.clear()
+    run.step({FIRST: 5}, after_s=0.3)
+    for _ in range(2):
+        run.step(after_s=1)
+    assert last_mark_state(run) == IDLE
+
+
+@pytest.mark.parametrize("is_loaded", [True, False], ids=["later", "at the first start"])
+def test_a_record_waits_for_the_rows_that_a_transaction_hides(
+    start: Start, is_loaded: bool
+) -> None:
+    run = start(joining())
+    run.assign(FIRST, OTHER)
+    if is_loaded:
+        run.step({OTHER: 0})
+    run.hidden[OTHER] = 1
+    run.step({FIRST: 1, OTHER: 0}, after_s=0.1)
+    for _ in range(3):
+        run.step(after_s=1)
+    assert (run.sent, run.worker.unready_reason() is None) == ([], is_loaded)
+    run.hidden.clear()
+    run.step({OTHER: 1}, after_s=0.1)
+    assert run.sent == [("out", b"2")]
+
+
+def test_after_a_rebalance_a_record_waits_until_the_other_topic_is_fetched_again(
+    start: Start,
+) -> None:
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: 1})
+    run.assign(SECOND, ("other", 1))
+    run.step({FIRST: 1, SECOND: 0, ("other", 1): 1})
+    run.step({SECOND: 2})
+    run.step(after_s=1)
+    assert len(run.sent) == 2, "the new task was not paused"
+    run.step(after_s=1)
+    assert len(run.sent) == 3
 
 
 def last_mark_state(run: MockedWorker) -> int:

@@ -58,6 +58,9 @@ class Freshness:
         self._called_s = now_s
         self._last_poll_s = self._last_full_poll_s = now_s
         """The last poll that could deliver messages, and the last such poll without a backlog."""
+        self._last_awake_s = now_s
+        """Like `_last_poll_s`, for the tasks that no rebalance has paused."""
+        self._paused: Collection[TaskId] = ()
         self._recency: dict[TaskId, Recency] = {}
 
     def note_poll(self, now_s: float, *, is_behind: bool) -> None:
@@ -68,14 +71,16 @@ class Freshness:
             as_of_s, self._thawed_s = before_s, now_s + THAW_S
         elif now_s < self._thawed_s:
             return
+        self._last_awake_s = as_of_s
         if as_of_s >= self._fetches_again_s:
             self._last_poll_s = as_of_s
             if not is_behind:
                 self._last_full_poll_s = as_of_s
 
-    def note_rebalance(self, now_s: float) -> None:
+    def note_rebalance(self, running: Collection[TaskId], now_s: float) -> None:
         """The client pauses all partitions, so the running tasks only seem to have no input."""
-        self._fetches_again_s = now_s + REBALANCE_PAUSE_S
+        if running:
+            self._fetches_again_s, self._paused = now_s + REBALANCE_PAUSE_S, set(running)
 
     def note_new_tasks(self) -> None:
         """Every task has to show again that it keeps up."""
@@ -89,6 +94,18 @@ class Freshness:
                 return self._last_full_poll_s
         return self._last_poll_s
 
+    def sample(self, task: Task, *, ignored: Collection[str] = ()) -> None:
+        """Give a task the high watermarks that the client saw last; see `Watermark`.
+
+        Nothing counts as hidden in the `ignored` topics, nor in repartition topics: they have marks.
+        """
+        watched = [topic for topic in task.external_topics if topic not in ignored]
+        ends = self._ends(task, watched)
+        as_of_s = self._last_poll_s if task.id in self._paused else self._last_awake_s
+        for topic in task.topics:
+            if topic in ends or topic not in watched:
+                task.note_high_watermark(topic, ends.get(topic, 0), as_of_s)
+
     def is_recent(self, task: Task, now_s: float) -> bool:
         """Called periodically; see `Recency`."""
         topics = task.inputs.unfinished()
@@ -96,7 +113,9 @@ class Freshness:
         if len(ends) < len(topics):
             return False  # nothing was fetched yet
         recency = self._recency.setdefault(task.id, Recency())
-        recency.poll(task.next_offsets, ends, self._last_poll_s)
+        recency.poll(
+            {topic: task.processed_offset(topic) for topic in ends}, ends, self._last_poll_s
+        )
         return recency.is_recent(now_s)
 
     def processed_s(self, task: Task) -> float:

@@ -6,40 +6,50 @@ topics have buffered messages. A topic with an empty buffer blocks the others wh
 fetch; a repartition topic blocks them while an earlier record is in flight. On a task's first
 start, lookup tables are read to their end before anything else.
 
+Records that are written to several topics together are not fetched together, and an open transaction may
+hide some. A message that was processed on arrival would join with an older row, or with none. So it also
+waits until the watermark of every topic with an empty buffer has passed its arrival.
+
 Source: PartitionGroup in Kafka Streams.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, ClassVar, Final
 
 from flowlog.streams.topology.progress import EVERYTHING
 
 from .async_steps import Concurrency
+from .watermark import Watermark
 
 TimeOf = Callable[[Any], int]
 
 FEW_MESSAGES: Final = 8
 MANY_MESSAGES: Final = 50_000
 """Fetching a topic pauses when this many of its messages are buffered."""
+SETTLE_S: Final = 0.05
+"""Messages that are written to several topics together arrive within this time."""
 
 
 class InputTopic:
     """The input buffer of one topic partition."""
 
     __slots__ = (
+        "_arrivals",
         "_at",
         "_messages",
-        "_seen_count",
-        "_settled_count",
+        "_taken_count",
         "_time_of",
         "_times",
         "is_at_end",
         "is_loading",
         "is_table",
         "name",
-        "partner_offsets",
+        "watermark",
     )
 
     is_sorted: ClassVar[bool] = False
@@ -62,9 +72,10 @@ class InputTopic:
         self._times: list[int] = []
         """The event times of the first messages, computed on demand."""
         self._at = 0
-        self._settled_count = self._seen_count = 0
-        self.partner_offsets: dict[str, int] = {}
-        """The high watermarks of the task's other topics at the last `settle`."""
+        self.watermark = Watermark()
+        self._taken_count = 0
+        self._arrivals: deque[tuple[float, int]] = deque()
+        """When buffered messages arrived, and how many had arrived in all by then."""
 
     def __len__(self) -> int:
         """The number of buffered messages."""
@@ -78,20 +89,23 @@ class InputTopic:
 
     def clear(self) -> None:
         self._messages, self._times, self._at = [], [], 0
-        self._settled_count = self._seen_count = 0
+        self._arrivals.clear()
+        self.watermark = Watermark()
         self.is_at_end = False
 
-    def settle(self) -> None:
-        """See `Inputs.settle`."""
-        self._settled_count, self._seen_count = self._seen_count, len(self)
+    def note_arrival(self, now_s: float) -> None:
+        """Messages have just been added."""
+        self._arrivals.append((now_s, self._taken_count + len(self)))
 
-    def hold(self) -> None:
-        """Called in place of `settle` while another topic has records that are not visible yet."""
+    def count_arrived_by(self, time_s: float) -> int:
+        """How many of the buffered messages had arrived at this time."""
+        at = bisect_right(self._arrivals, (time_s, inf))
+        return self._arrivals[at - 1][1] - self._taken_count if at else 0
 
     @property
-    def settled_count(self) -> int:
-        """How many messages need not wait for earlier ones of other topics."""
-        return self._settled_count
+    def is_hiding(self) -> bool:
+        """Whether there are more records, although the client has reported the end."""
+        return self.is_at_end and self.watermark.is_behind
 
     @property
     def undelayed_count(self) -> int:
@@ -132,8 +146,9 @@ class InputTopic:
         return self._messages[begin : self._at]
 
     def _note_taken(self, count: int) -> None:
-        self._settled_count = max(0, self._settled_count - count)
-        self._seen_count = max(0, self._seen_count - count)
+        self._taken_count += count
+        while self._arrivals and self._arrivals[0][1] <= self._taken_count:
+            self._arrivals.popleft()
 
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
         """The next message, and those after it up to the first whose time is `end_ms` or later."""
@@ -162,9 +177,12 @@ class Inputs:
         self.is_held = False
         """Whether the last `take` was blocked by an earlier message still in flight."""
         self.waits_to_settle = False
-        """Whether messages wait a moment where another topic has none; see `settle`."""
+        """Whether messages wait for the watermarks of other topics, and for a `ReorderDelay`."""
         self.is_settling = False
         """Whether the last `take` was blocked only by that wait."""
+
+    def __getitem__(self, topic: str) -> InputTopic:
+        return self._by_name[topic]
 
     def add(self, topic: str, messages: Sequence[Any]) -> None:
         """Buffer fetched messages."""
@@ -181,30 +199,6 @@ class Inputs:
         """The topic has more messages after all; a table's initial load does not wait for them."""
         found = self._by_name[topic]
         found.is_at_end = found.is_at_end and found.is_loading
-
-    def settle(
-        self,
-        high_watermarks: Mapping[str, int] | None = None,
-        has_read: Callable[[str, int], bool] = lambda topic, offset: True,
-    ) -> None:
-        """Called periodically: release messages that were already buffered at the last call.
-
-        Records written to several topics together are not fetched together. A message processed on
-        arrival, without waiting for the other topics, would join with an older row or none. So it
-        also waits until they are read as far as they were written then, open transactions included.
-        """
-        ends = {
-            name: offset
-            for name, offset in (high_watermarks or {}).items()
-            if len(self._by_name[name]) < MANY_MESSAGES // 2  # Else it may not be fetched.
-        }
-        for topic in self.topics:
-            wanted = topic.partner_offsets.items()
-            if all(has_read(name, min(at, ends.get(name, 0))) for name, at in wanted):
-                topic.settle()
-                topic.partner_offsets = {n: at for n, at in ends.items() if n != topic.name}
-            else:
-                topic.hold()
 
     def clear(self) -> None:
         """Drop all buffered messages."""
@@ -236,11 +230,21 @@ class Inputs:
     @property
     def is_idle(self) -> bool:
         """Whether all available input has been processed."""
+        return not self.unfinished()
+
+    @property
+    def is_drained(self) -> bool:
+        """Like `is_idle`, but there may be records that the client cannot deliver yet."""
         return all(topic.is_at_end and not topic for topic in self.topics)
+
+    @property
+    def hidden_s(self) -> float:
+        """For how long the client has not delivered records, although it has reported the end."""
+        return max((topic.watermark.lag_s for topic in self.topics if topic.is_hiding), default=0.0)
 
     def unfinished(self) -> list[str]:
         """The topics that have, or may have, unprocessed messages."""
-        return [topic.name for topic in self.topics if topic or not topic.is_at_end]
+        return [t.name for t in self.topics if t or not t.is_at_end or t.watermark.is_behind]
 
     def take(
         self, limit: int, concurrency: Concurrency | None = None
@@ -268,15 +272,22 @@ class Inputs:
                 return None
         limit = first.widen(limit, concurrency)
         if self.waits_to_settle:
-            limit = min(limit, first.undelayed_count)
-            if len(waiting) < len(self.topics):
-                limit = min(limit, first.settled_count)
+            limit = min(limit, first.undelayed_count, self._settled_count(first))
             if not limit:
                 self.is_settling = True
                 return None
         if end_ms >= EVERYTHING:
             return first.name, first.take(limit)
         return first.name, first.take_until(end_ms, limit)
+
+    def _settled_count(self, first: InputTopic) -> int:
+        """How many messages need not wait for earlier ones of the topics with an empty buffer.
+
+        Between two sorted topics, the marks decide that.
+        """
+        empty = (t for t in self.topics if not t and not (t.is_sorted and first.is_sorted))
+        until_s = min((topic.watermark.time_s for topic in empty), default=inf)
+        return len(first) if until_s == inf else first.count_arrived_by(until_s - SETTLE_S)
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:
         """The time at which `first` must yield to other topics' buffered or in-flight messages.

@@ -41,6 +41,8 @@ LOOP_S: Final = 3.0
 """A task cannot see the records in its loop. After keeping up for this long it assumes none are old."""
 FRESH_S: Final = 0.05
 """After this long without a poll, a task no longer knows that it is at the end of its input."""
+HIDDEN_S: Final = 0.25
+"""A transactional producer nearly always hides its newest records. Older ones count as a backlog."""
 QUIET_S: Final = 10.0
 """A task that keeps up, and has filtered out all records for this long, is not waited for."""
 
@@ -119,6 +121,12 @@ class MarkWriter:
         for loop in self._loops.values():
             loop.is_idle = loop.is_idle and topic in loop.ignored
 
+    def note_hidden_input(self, topic: str) -> None:
+        """An input has records that the task cannot receive yet. They may pass its filters."""
+        if self.is_idle:
+            self._outputs.forget_quiet()
+        self.note_input(topic)
+
     def note_batch(self, topic: str) -> None:
         """The task has taken a batch from this input."""
         if self.progress_topics:
@@ -190,7 +198,7 @@ class MarkWriter:
                     state = self._busy_state()
                 if state in (BEHIND, NEAR_END):
                     processed_ms = self._processed_to_ms(stream_time_ms) - delay_ms
-            if is_direct and self._is_quiet(topic) and self.is_recent and not self.is_waking:
+            if is_direct and self._is_quiet(topic) and self._keeps_up and not self.is_waking:
                 state = IDLE
             if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
                 state = HOLDING
@@ -236,7 +244,12 @@ class MarkWriter:
     @property
     def _is_caught_up(self) -> bool:
         """Whether neither the task nor the tasks before it have a backlog."""
-        return (self.is_recent or self._inputs.is_idle) and self._upstream.has_everything
+        is_drained = self._inputs.is_drained and self._inputs.hidden_s <= HIDDEN_S
+        return (self._keeps_up or is_drained) and self._upstream.has_everything
+
+    @property
+    def _keeps_up(self) -> bool:
+        return self.is_recent and self._inputs.hidden_s <= HIDDEN_S
 
 
 def _needs_signature(topology: Topology, topic: str, writer_count: int) -> bool:

@@ -128,7 +128,6 @@ class MergedInput(InputTopic):
         "_done",
         "_end_offset",
         "_heard",
-        "_is_held",
         "_last",
         "_next_offset",
         "_rows",
@@ -183,8 +182,6 @@ class MergedInput(InputTopic):
         """For each writer that keeps up: the clock at its last mark, and that mark's timestamp."""
         self._stalled: set[int] = set()
         """The writers that kept up, and count as behind because they are silent."""
-        self._is_held = False
-        """Whether another topic has ever made it wait; see `Inputs.settle`."""
         self._stuck_at = 0
         self._stuck_since_s: float | None = None
 
@@ -247,12 +244,11 @@ class MergedInput(InputTopic):
 
     def clear(self) -> None:
         self._end_offset = self.next_offset
-        self._rows, self._at = [], 0
-        self._settled_count = self._seen_count = 0
+        super().clear()
+        self._rows = []
         self._last.clear()
         self._heard.clear()
         self._stalled.clear()
-        self.is_at_end = False
         self.progress.restore(self.worked.pack())
 
     @property
@@ -270,13 +266,6 @@ class MergedInput(InputTopic):
     @property
     def ready_count(self) -> int:
         return bisect_left(self._rows, (self.until_ms + 1,), self._at) - self._at
-
-    def hold(self) -> None:
-        self._is_held = True
-
-    @property
-    def settled_count(self) -> int:
-        return self._settled_count if self._is_held else len(self)
 
     @property
     def undelayed_count(self) -> int:

@@ -82,6 +82,10 @@ class Outputs:
             return 0.0
         return now_s - self._quiet_since_s.setdefault(topic, now_s)
 
+    def forget_quiet(self) -> None:
+        """Let `quiet_s` count from its next call."""
+        self._quiet_since_s.clear()
+
     def drain(self, sender: Sender) -> None:
         """Pass all buffered rows to the sender."""
         refused = []

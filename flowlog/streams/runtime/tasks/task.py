@@ -52,7 +52,6 @@ from .failures import Failures
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
-from .open_transactions import OpenTransactions
 from .outputs import Outputs, OutRow, Refused
 from .stages import (
     AsyncStage,
@@ -71,6 +70,11 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 ALL: Final = 2**31
 LATE_TIMERS_MS: Final = 30_000
 _LATE_TIMERS: Final = "%s: the wall-clock timers of task %s are %d s late: they wait for a backlog"
+LONG_TRANSACTION_S: Final = 30.0
+_LONG_TRANSACTION: Final = (
+    "results wait for a transaction that has been open for %d s in %s-%d, at offset %d; see flowlog"
+    " txn list"
+)
 REPEAT_MARKS_S: Final = 3.0
 """A finished task repeats its marks, for readers that have moved and distrust the old ones. It does
 so rarely, because a rebuild switches only while nothing is in flight."""
@@ -147,12 +151,6 @@ class Task:
         self._end_offsets: dict[str, int] = {}
         self.external_topics = [topic for topic in topics if topic not in self._own_topics]
         """Its inputs, except repartition topics."""
-        is_alone = len(sub_topology.sources) == 1 and not sub_topology.writes and not self.stores
-        self._open_transactions = {
-            topic: OpenTransactions(f"{topic}-{partition}", is_only_input=len(topics) == 1)
-            for topic in self.external_topics
-            if not is_alone
-        }
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
@@ -229,6 +227,7 @@ class Task:
         self._is_dirty |= self.marks.is_waking
         self._finished = 0
         self.inputs.add(topic, messages)
+        self.inputs[topic].watermark.receive(self._next_input[topic])
 
     def has_received(self, topic: str, offset: int) -> bool:
         """Whether the message at this offset, or a later one, was already received."""
@@ -243,6 +242,11 @@ class Task:
         """Whether all of a topic below this offset was received."""
         return end_offset <= max(self._next_input.get(topic, 0), self._end_offsets.get(topic, 0))
 
+    def processed_offset(self, topic: str) -> int:
+        """The offset below which a topic is processed, transaction markers included."""
+        end_offset = 0 if self.inputs.waiting(topic) else self._end_offsets.get(topic, 0)
+        return max(self.next_offsets.get(topic, 0), end_offset)
+
     def forget_input(self) -> None:
         """Drop buffered input; it will be fetched again from the next offset."""
         self._next_input = dict(self.next_offsets)
@@ -250,30 +254,32 @@ class Task:
 
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
+        found = self.inputs[topic]
+        found.watermark.receive(end_offset)
+        self._end_offsets[topic] = end_offset
+        if found.is_loading and found.watermark.is_behind and found.watermark.time_s == -inf:
+            return  # A transaction hides some of the table's first rows.
         self.inputs.note_end(topic)
         self._is_dirty = self._is_dirty or not self.is_loaded
-        self._end_offsets[topic] = end_offset
         self._is_dirty = self._is_dirty or self.marks.has_unreported_end
 
-    def waits_for_transaction(
-        self, topic: str, *, end_offset: int | None = None, high_watermark: int, now_s: float
-    ) -> bool:
-        """Whether the end of a topic does not count, because a transaction hides later records.
+    def note_high_watermark(self, topic: str, offset: int, now_s: float) -> None:
+        """Called periodically: a topic ended at this offset at this time."""
+        found = self.inputs[topic]
+        found.watermark.sample(offset, now_s)
+        if found.is_hiding:
+            self.marks.note_hidden_input(topic)
+            self._is_dirty |= self.marks.is_waking
 
-        Args:
-            end_offset: the end that the client has just reported; else that of the last `note_end`.
-        """
-        if end_offset is None:
-            end_offset = self._end_offsets.get(topic, high_watermark)
-        watch = self._open_transactions.get(topic)
-        if watch is None or not watch.hide_records(
-            end_offset=end_offset, high_watermark=high_watermark, now_s=now_s
-        ):
-            return False
-        self.inputs.note_more(topic)
-        self.marks.note_input(topic)
-        self._is_dirty |= self.marks.is_waking
-        return True
+    def _warn_of_long_transactions(self) -> None:
+        for topic in self.inputs.topics:
+            lag_s, at = topic.watermark.lag_s, self._end_offsets.get(topic.name)
+            if (
+                lag_s > LONG_TRANSACTION_S
+                and at is not None
+                and at >= self._next_input.get(topic.name, 0)
+            ):
+                log.warning(_LONG_TRANSACTION, lag_s, topic.name, self.partition, at, extra=RARELY)
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
@@ -524,6 +530,9 @@ class Task:
         `is_restoring`: some writers may be waiting for their tables to be restored.
         """
         self.marks.note_time(now_s)
+        self._warn_of_long_transactions()
+        if any(topic.is_hiding for topic in self.inputs.topics):
+            self.heartbeat()
         self.upstream.check_writers(self.inputs, now_s, is_restoring=is_restoring)
         if now_s >= self._next_settle_s:
             self._next_settle_s = now_s + SETTLE_S

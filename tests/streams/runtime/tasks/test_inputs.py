@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
+from flowlog.streams.runtime.tasks.inputs import SETTLE_S, Inputs, InputTopic
 
 
 def inputs(*names: str, **options: Any) -> Inputs:
@@ -106,28 +107,29 @@ def test_runs_give_the_order_that_single_steps_give(topics: list[list[int]], lim
         next(times for times in left if times and times[0] == time).pop(0)
 
 
+def arrive(found: Inputs, topic: str, messages: list[int], now_s: float) -> None:
+    found.add(topic, messages)
+    found[topic].note_arrival(now_s)
+
+
 def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
     """Records of two topics that were written together are fetched one after the other."""
     both = inputs("orders", "payments")
     both.waits_to_settle = True
-    for name in ("orders", "payments"):
-        both.note_end(name)
-    both.add("orders", [10, 20])
-    assert both.take(9) is None
-    both.settle()
-    both.add("orders", [30])
+    both.note_end("payments")
+    arrive(both, "orders", [10, 20], 1.0)
+    both["payments"].watermark.sample(0, 1.0 + SETTLE_S / 2)
+    arrive(both, "orders", [30], 2.0)
     assert both.take(9) is None
     assert both.is_settling
-    both.add("payments", [15])
-    assert both.take(9) == ("orders", [10])
-    assert both.take(9) == ("payments", [15])
+    arrive(both, "payments", [15], 2.0)
+    assert taken(both) == [10, 15]
     both.note_end("payments")
-    assert both.take(9) is None
-    both.settle()
-    assert both.take(9) == ("orders", [20]), "it was there at the last call, too"
-    assert both.take(9) is None
-    both.settle()
-    assert both.take(9) == ("orders", [30])
+    assert taken(both) == []
+    both["payments"].watermark.sample(0, 2.0)
+    assert taken(both) == [20]
+    both["payments"].watermark.sample(0, 3.0)
+    assert taken(both) == [30]
     assert not both.is_settling
 
 
@@ -136,31 +138,36 @@ def test_cleared_inputs_behave_like_new_ones() -> None:
     both.waits_to_settle = True
     for time_ms in 9, 1:
         assert (both.unfinished(), both.is_held, both.is_settling) == (["a", "b"], False, False)
-        both.add("a", [time_ms, 20])
+        arrive(both, "a", [time_ms, 20], 1.0)
         for name in "ab":
             both.note_end(name)
-        for _ in range(2):
-            assert (taken(both), both.unfinished()) == ([], ["a"])
-            both.settle()
+        assert (taken(both), both.unfinished()) == ([], ["a"])
+        both["b"].watermark.sample(0, 2.0)
         assert both.take(1) == ("a", [time_ms])
         assert both.last_ms("a") == time_ms
         both.clear()
 
 
-def test_a_message_waits_for_what_the_other_topic_had_when_it_came() -> None:
-    """Transactions overlap there, so its end never reaches its high watermark."""
-    both = inputs("orders", "customers")
-    both.waits_to_settle = True
-    both.note_end("customers")
-
-    def settle(*, read_to: int, high_watermark: int) -> list[int]:
-        both.settle({"customers": high_watermark}, lambda _, offset: offset <= read_to)
-        return taken(both)
-
-    both.add("orders", [1])
-    assert settle(read_to=0, high_watermark=10) == []
-    both.add("orders", [2])
-    assert settle(read_to=5, high_watermark=20) == []
-    assert settle(read_to=10, high_watermark=30) == [1]
-    assert settle(read_to=29, high_watermark=40) == []
-    assert settle(read_to=30, high_watermark=50) == [2]
+@given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 6)), max_size=40))
+def test_topics_are_merged_in_order_however_transactions_hide_them(
+    writes: list[tuple[int, int]],
+) -> None:
+    """A record is written each second, and its transaction stays open for some seconds."""
+    three = inputs("0", "1", "2")
+    three.waits_to_settle = True
+    logs: list[list[int]] = [[], [], []]
+    received, merged = [0, 0, 0], []
+    for now_s in range(len(writes) + 8):
+        if now_s < len(writes):
+            logs[writes[now_s][0]].append(now_s)
+        for number, log in enumerate(logs):
+            visible = list(takewhile(lambda at: at + writes[at][1] <= now_s, log))  # noqa: B023 (used at once)
+            if new := visible[received[number] :]:
+                arrive(three, str(number), new, now_s)
+            received[number] = len(visible)
+            three.note_end(str(number))
+            three[str(number)].watermark.receive(len(visible))
+            three[str(number)].watermark.sample(len(log), now_s)
+        merged += taken(three)
+    assert merged == list(range(len(writes)))
+    assert three.is_idle
