@@ -19,9 +19,10 @@ from confluent_kafka import Producer
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.offsets import Partition
 from flowlog.client.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import NewTopic, create_topic, delete_topic
+from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import take_inventory
 from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
@@ -525,3 +526,21 @@ def test_a_missing_topic_gets_as_many_partitions_as_the_one_it_is_joined_with(
     orders, customers = app.topic(f"{name}-orders", value=str), app.table(f"{name}-c", value=str)
     app.join(orders, customers, name="parcels")(pack)
     assert prepare_topics(cluster, app.topology())[f"{name}-c"] == 3
+
+
+def test_records_that_are_deleted_before_a_running_app_reads_them_are_reported(
+    bootstrap: str, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, cluster = fl.App(name, partitions=1), Cluster(ClientSettings(bootstrap=bootstrap))
+    app.topic(f"{name}-numbers", value=int).count(name="seen")
+    part = f"{name}-numbers", 0
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        send_numbers(bootstrap, name, [1])
+        running.wait_until(lambda: running.table("seen") == {"k": 1}, "counted")
+        running.worker._reader.pause([part])  # As if it had fallen behind.
+        send_numbers(bootstrap, name, [2, 3, 4])
+        delete_records(cluster, {Partition(*part): 3})
+        assert "no longer has" not in caplog.text
+        running.worker._reader.resume([part])
+        running.wait_until(lambda: running.table("seen") == {"k": 2}, "counted the last")
+    assert f"{name}-numbers-0 no longer has offset 1" in caplog.text

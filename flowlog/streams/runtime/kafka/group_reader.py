@@ -7,6 +7,7 @@ so that a task gets all of its inputs. Offsets and metadata are committed by the
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -16,7 +17,7 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.client.errors import ClientError, client_error
-from flowlog.client.settings import ClientSettings
+from flowlog.client.settings import ClientSettings, librdkafka_log
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
@@ -53,6 +54,20 @@ _SETTINGS: Final = {
     "topic.metadata.refresh.fast.interval.ms": 100,
     "metadata.max.age.ms": 60_000,
 }
+_OFFSET_RESET: Final = re.compile(r"(\S+) \[(\d+)\]: offset reset \(at offset (\d+).*out of range")
+
+
+class _ClientLog:
+    """The consumer's log. Only there does it say that it skips records which were deleted."""
+
+    def log(self, level: int, form: str, *arguments: object) -> None:
+        if reset := _OFFSET_RESET.search(form % arguments):
+            log.error(
+                "%s-%s no longer has offset %s, which the app was to read next, so its results may"
+                " lack records. Check the topic's retention",
+                *reset.groups(),
+            )
+        librdkafka_log.log(level, form, *arguments)
 
 
 @dataclass(slots=True)
@@ -103,11 +118,8 @@ class GroupReader:
         """When a broker was last unreachable; the worker's backlog is unknown at such times."""
         self._stop = stop
         self._protocol = protocol
-        self.consumer: Any = Consumer(
-            protocol.librdkafka(
-                settings, {**_SETTINGS, "group.id": group, "error_cb": self._note_error}
-            )
-        )
+        own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": _ClientLog()}
+        self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
         self._tables = tables
         self._from_start = {*tables, *from_start}
         self._before_assigned = before_assigned
