@@ -174,7 +174,8 @@ def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
             f"the rows of {(left if one else right).name} are windows: they can only be joined by"
             " key, with rows of the same windows",
             hint='give both tables the same window=, grace and retention, and call .to_table(name="...")'
-            " on both; look other things up before the window, or in a global table",
+            " on both. To join other tables, pass the windows through @app.stream before to_table: that"
+            " table keeps them for ever",
         )
 
 
