@@ -37,7 +37,6 @@ from flowlog.streams.runtime.kafka.group_reader import (
     BATCH_RECORDS,
     OFFSET_UNKNOWN,
     GroupReader,
-    Polled,
 )
 from flowlog.streams.runtime.kafka.positions import (
     committed_positions,
@@ -60,7 +59,7 @@ from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
-from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
+from flowlog.streams.runtime.tasks.inputs import SETTLE_S
 from flowlog.streams.runtime.tasks.outputs import Sender
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
@@ -77,6 +76,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
+from .intake import Intake
 from .runnable import RunnableApp
 
 GC_THRESHOLDS: Final = (100_000, 50, 100)
@@ -171,7 +171,6 @@ class Worker:
         self._last_step_s = time.monotonic()
         self._last_commit_s = self._last_tick_s = -inf
         self._next_idle_check_s = 0.0
-        self._next_settle_s = 0.0
         self._next_store_flush_s = 0.0
         self._has_new_tasks = False
         self._has_more_work = False
@@ -179,8 +178,6 @@ class Worker:
         self._queries_failing_since_s: float | None = None
         """When the steps' table queries started failing."""
         self._restoring_parts: dict[TaskId, list[TopicPart]] = {}
-        self._full_parts: set[TopicPart] = set()
-        self._load_ends: dict[TopicPart, int] = {}
         self._restart_reason: FlowlogError | None = None
         """An error found while polling that restarts all tasks from the last commit. That poll's
         messages are dropped and read again."""
@@ -195,6 +192,7 @@ class Worker:
         self._topics: TopicWatch
         self._tasks: TaskSet
         self._reader: GroupReader
+        self._intake: Intake
         self._sender: KafkaSender
         self._outlet: Sender
 
@@ -276,6 +274,14 @@ class Worker:
             on_revoked=self._on_revoked,
             on_lost=self._on_lost,
             stop=stop,
+        )
+        self._intake = Intake(
+            self._reader,
+            self._tasks,
+            self._guard,
+            self._freshness,
+            self._idleness,
+            on_repeat=self._check_topics,
         )
         self._standbys = self._make_standbys()
         self._trimmer = Trimmer(self._cluster, self._topology)
@@ -378,7 +384,7 @@ class Worker:
                 self._has_new_tasks = False
                 detect_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
                 self._commit()
-            self._give(self._guard.admit(polled, self._has_task))
+            self._intake.deliver(polled, time.monotonic())
             self._work()
             self._check_idle()
             self._maybe_commit(is_behind=is_behind)
@@ -387,10 +393,9 @@ class Worker:
 
     def _drop_work(self) -> None:
         """Discard all uncommitted work and close the tasks."""
-        self._guard.forget(self._tasks.partitions())
+        self._intake.forget(self._tasks.partitions())
         self._tasks.drop()
         self._sender.roll_back()
-        self._full_parts.clear()
         self._restoring_parts.clear()
 
     def _poll_wait_s(self) -> float:
@@ -401,61 +406,13 @@ class Worker:
             return min(wait_s, max(0.0, commit_s - time.monotonic()))
         return wait_s
 
-    def _give(self, polled: Polled) -> None:
-        """Deliver messages to their tasks; messages without a task will be read again."""
-        now_ms = time.monotonic() * 1000
-        for part, messages in polled.batches.items():
-            task = self._task_of(part)
-            if task is not None:
-                self._idleness.note_input(task.id, now_ms)
-                if task.has_received(part[0], messages[0].offset()):
-                    self._topics.check()  # offsets go back around a rebalance, or in a new topic
-                    self._matches.refresh()
-                task.add(part[0], messages)
-                task.inputs[part[0]].note_arrival(now_ms / 1000)
-                if part[0] in task.inputs.loading:
-                    self._maybe_end_load(task, part, messages[-1].offset() + 1)
-                self._maybe_pause(part, task.inputs.ready_count(part[0]))
-        for part, end_offset in polled.ends.items():
-            task = self._task_of(part)
-            if task is not None:
-                self._sample_ends(task)
-                task.note_end(part[0], end_offset)
-                if self._guard.will_admit_more(part):
-                    task.inputs.note_more(part[0])
-                self._maybe_pause(part, self._guard.held_count(part))
-
-    def _sample_ends(self, task: Task) -> None:
-        """Where the version guard holds messages back, the end that it has set counts."""
-        held = [topic for topic in task.topics if self._guard.held_count((topic, task.partition))]
-        self._freshness.sample(task, ignored=held)
-
-    def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
-        """A busy partition reports no EOF: load a table up to the first end offset seen."""
-        if part not in self._load_ends:
-            self._load_ends.update(self._reader.seen_ends([part]))
-        if next_offset >= self._load_ends.get(part, inf):
-            task.note_end(part[0], next_offset)
-
-    def _maybe_pause(self, part: TopicPart, waiting_count: int) -> None:
-        if waiting_count > MANY_MESSAGES and part not in self._full_parts:
-            self._full_parts.add(part)
-            self._reader.pause([part])
-
-    def _has_task(self, part: TopicPart) -> bool:
-        return self._task_of(part) is not None
-
-    def _task_of(self, part: TopicPart) -> Task | None:
-        return self._tasks.running.get(self._tasks.task_id_of(*part))
+    def _check_topics(self) -> None:
+        self._topics.check()
+        self._matches.refresh()
 
     def _work(self) -> None:
         """Run the tasks in turn until no input is ready or it is time to poll."""
-        now_s = time.monotonic()
-        if now_s >= self._next_settle_s:
-            self._next_settle_s = now_s + SETTLE_S
-            for task in self._tasks.running.values():
-                self._sample_ends(task)
-        end_s = now_s + WORK_S
+        end_s = time.monotonic() + WORK_S
         is_busy = self._has_more_work = True
         while is_busy and not self._stop.is_set():
             is_busy = False
@@ -477,9 +434,7 @@ class Worker:
                     )
                     task.outputs.drain(self._outlet)
         self._has_more_work = False
-        for part in [part for part in self._full_parts if self._has_room(part)]:
-            self._full_parts.remove(part)
-            self._reader.resume([part])
+        self._intake.maybe_resume()
 
     def _tasks_to_run(self) -> list[Task]:
         """The running tasks, except those that must wait for others.
@@ -493,13 +448,6 @@ class Worker:
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
             tasks = [task for task in tasks if not task.queries_tables or task.inputs.is_loading]
         return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
-
-    def _has_room(self, part: TopicPart) -> bool:
-        task = self._task_of(part)
-        waiting_count = 0 if task is None else task.inputs.ready_count(part[0])
-        return task is not None and (
-            waiting_count + self._guard.held_count(part) < MANY_MESSAGES // 2
-        )
 
     def _check_idle(self) -> None:
         now_s = time.monotonic()
@@ -695,8 +643,7 @@ class Worker:
                 for topic in task.topics
             }
         )
-        self._reader.resume(self._full_parts)
-        self._full_parts.clear()
+        self._intake.resume_all()
 
     # The group
 
@@ -765,8 +712,7 @@ class Worker:
         for task_id in gone:
             self._restoring_parts.pop(task_id, None)
         parts = [p for p in self._tasks.partitions() if self._tasks.task_id_of(*p) in gone]
-        self._full_parts.difference_update(parts)
-        self._guard.forget(parts)
+        self._intake.forget(parts)
         if self._protocol.is_incremental:
             self._reader.pause(self._tasks.close(partitions))
             self._note_rebalance()

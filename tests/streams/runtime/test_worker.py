@@ -10,6 +10,7 @@ from unittest.mock import MagicMock
 import pytest
 
 import flowlog as fl
+from flowlog.streams.runtime.intake import Intake
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.sandbox import Message, Sandbox
@@ -76,7 +77,7 @@ def test_calls_of_a_slow_async_step_still_run_at_the_same_time() -> None:
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
     worker._tasks = SimpleNamespace(running=sandbox.running(), restoring_jobs=list)
     worker._outlet = RefusedSender()
-    worker._reader = SimpleNamespace(seen_ends=lambda _: {})
+    worker._intake = MagicMock()
     worker._pace.note(task.id, 1, 1_000.0)
     worker._pace.note(task.id, 1, 0.05)
     assert worker._pace.limit(task.id) == 1
@@ -124,6 +125,8 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         drain_request=0,
     )
     worker._outlet = RefusedSender()
+    parts = worker._reader, worker._tasks, worker._guard, worker._freshness, worker._idleness
+    worker._intake = Intake(*parts, on_repeat=lambda: None)
     for _ in range(2):
         worker._step()
     assert task.inputs.waiting("left") == 2_000, "right may still have something earlier"
@@ -154,7 +157,7 @@ def test_backlogs_are_checked_again_after_a_rollback(monkeypatch: pytest.MonkeyP
     check = MagicMock()
     monkeypatch.setattr("flowlog.streams.runtime.worker.detect_backlogs", check)
     worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
-    for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender":
+    for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender", "_intake":
         setattr(worker, part, MagicMock())
     worker._step()
     check.assert_not_called()

@@ -16,6 +16,7 @@ import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
 from flowlog.streams.errors import TableMovingError
+from flowlog.streams.runtime import intake
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
@@ -295,7 +296,7 @@ def test_changed_topics_are_noticed(start: Start) -> None:
 def test_a_partition_is_paused_while_too_many_records_wait(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MANY_MESSAGES", 6)
+    monkeypatch.setattr(intake, "MANY_MESSAGES", 6)
     run = start(joining(), FIRST, OTHER)
     assert run.mocks.GroupReader.call_args.kwargs["tables"] == {"other"}
     for count, calls in (6, []), (1, ["reader.pause"]), (1, []):
@@ -507,7 +508,7 @@ def test_what_a_worker_reports_about_standbys(start: Start) -> None:
 def test_a_restarted_task_can_be_paused_again(
     start: Start, monkeypatch: pytest.MonkeyPatch, event: str
 ) -> None:
-    monkeypatch.setattr(module, "MANY_MESSAGES", 2)
+    monkeypatch.setattr(intake, "MANY_MESSAGES", 2)
     run = start(joining(), FIRST, OTHER)
     run.step({FIRST: 3})
     resumed: list[Any] = []
@@ -718,7 +719,7 @@ def test_a_writer_never_claims_the_end_while_transactions_hide_records(
         assert last_mark_state(run) == BEHIND
     assert (len(run.sent), caplog.text) == (4, "")
     run.step(after_s=30)
-    assert "a transaction that has been open for 33 s in in-0, at offset 4" in caplog.text
+    assert "waited 33 s for the records of in-0 from offset 4" in caplog.text
     run.hidden.clear()
     run.step({FIRST: 5}, after_s=0.3)
     for _ in range(2):

@@ -72,8 +72,8 @@ LATE_TIMERS_MS: Final = 30_000
 _LATE_TIMERS: Final = "%s: the wall-clock timers of task %s are %d s late: they wait for a backlog"
 LONG_TRANSACTION_S: Final = 30.0
 _LONG_TRANSACTION: Final = (
-    "results wait for a transaction that has been open for %d s in %s-%d, at offset %d; see flowlog"
-    " txn list"
+    "results have waited %d s for the records of %s-%d from offset %d: is a transaction open there?"
+    " See flowlog txn list"
 )
 REPEAT_MARKS_S: Final = 3.0
 """A finished task repeats its marks, for readers that have moved and distrust the old ones. It does
@@ -273,12 +273,8 @@ class Task:
 
     def _warn_of_long_transactions(self) -> None:
         for topic in self.inputs.topics:
-            lag_s, at = topic.watermark.lag_s, self._end_offsets.get(topic.name)
-            if (
-                lag_s > LONG_TRANSACTION_S
-                and at is not None
-                and at >= self._next_input.get(topic.name, 0)
-            ):
+            lag_s, at = topic.watermark.lag_s, self._end_offsets.get(topic.name, -1)
+            if lag_s > LONG_TRANSACTION_S and not self.has_received(topic.name, at):
                 log.warning(_LONG_TRANSACTION, lag_s, topic.name, self.partition, at, extra=RARELY)
 
     def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:

@@ -1,0 +1,108 @@
+"""Hands polled messages to their tasks, and pauses the partitions whose buffers are full."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from math import inf
+
+from flowlog.streams.runtime.kafka.group_reader import GroupReader, Polled
+from flowlog.streams.runtime.tasks.freshness import Freshness
+from flowlog.streams.runtime.tasks.idleness import Idleness
+from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.tasks.task_set import TaskSet, TopicPart
+from flowlog.streams.runtime.versions.guard import VersionGuard
+
+
+class Intake:
+    """Stands between a worker's consumer and its tasks."""
+
+    def __init__(
+        self,
+        reader: GroupReader,
+        tasks: TaskSet,
+        guard: VersionGuard,
+        freshness: Freshness,
+        idleness: Idleness,
+        *,
+        on_repeat: Callable[[], None],
+    ) -> None:
+        """`on_repeat`: called when offsets go back, around a rebalance or in a recreated topic."""
+        self._reader = reader
+        self._tasks = tasks
+        self._guard = guard
+        self._freshness = freshness
+        self._idleness = idleness
+        self._on_repeat = on_repeat
+        self._full: set[TopicPart] = set()
+        self._load_ends: dict[TopicPart, int] = {}
+        self._next_sample_s = 0.0
+
+    def deliver(self, polled: Polled, now_s: float) -> None:
+        """Buffer what the version guard admits. Messages without a task will be read again."""
+        polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
+        for part, messages in polled.batches.items():
+            if (task := self._task_of(part)) is None:
+                continue
+            topic = part[0]
+            self._idleness.note_input(task.id, now_s * 1000)
+            if task.has_received(topic, messages[0].offset()):
+                self._on_repeat()
+            task.add(topic, messages)
+            task.inputs[topic].note_arrival(now_s)
+            if task.inputs[topic].is_loading:
+                self._maybe_end_load(task, part, messages[-1].offset() + 1)
+            self._maybe_pause(part, task.inputs.ready_count(topic))
+        for part, end_offset in polled.ends.items():
+            if (task := self._task_of(part)) is None:
+                continue
+            self._sample_ends(task)
+            task.note_end(part[0], end_offset)
+            if self._guard.will_admit_more(part):
+                task.inputs.note_more(part[0])
+            self._maybe_pause(part, self._guard.held_count(part))
+        if now_s >= self._next_sample_s:
+            self._next_sample_s = now_s + SETTLE_S
+            for task in self._tasks.running.values():
+                self._sample_ends(task)
+
+    def maybe_resume(self) -> None:
+        """Fetch the paused partitions again whose buffers are half empty."""
+        for part in [part for part in self._full if self._has_room(part)]:
+            self._full.remove(part)
+            self._reader.resume([part])
+
+    def resume_all(self) -> None:
+        """The tasks have dropped their buffers."""
+        self._reader.resume(self._full)
+        self._full.clear()
+
+    def forget(self, parts: Collection[TopicPart]) -> None:
+        """The tasks of these partitions end; what was held back for them will be read again."""
+        self._full.difference_update(parts)
+        self._guard.forget(parts)
+
+    def _task_of(self, part: TopicPart) -> Task | None:
+        return self._tasks.running.get(self._tasks.task_id_of(*part))
+
+    def _sample_ends(self, task: Task) -> None:
+        """Where the version guard holds messages back, the end that it has set counts."""
+        held = [topic for topic in task.topics if self._guard.held_count((topic, task.partition))]
+        self._freshness.sample(task, ignored=held)
+
+    def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
+        """A busy partition reports no EOF: load a table up to the first end offset seen."""
+        if part not in self._load_ends:
+            self._load_ends.update(self._reader.seen_ends([part]))
+        if next_offset >= self._load_ends.get(part, inf):
+            task.note_end(part[0], next_offset)
+
+    def _maybe_pause(self, part: TopicPart, waiting_count: int) -> None:
+        if waiting_count > MANY_MESSAGES and part not in self._full:
+            self._full.add(part)
+            self._reader.pause([part])
+
+    def _has_room(self, part: TopicPart) -> bool:
+        if (task := self._task_of(part)) is None:
+            return False
+        return task.inputs.ready_count(part[0]) + self._guard.held_count(part) < MANY_MESSAGES // 2
