@@ -6,6 +6,7 @@ import gc
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any
 from unittest.mock import ANY, Mock, call
@@ -743,6 +744,36 @@ def test_a_record_waits_for_the_rows_that_a_transaction_hides(
     run.hidden.clear()
     run.step({OTHER: 1}, after_s=0.1)
     assert run.sent == [("out", b"2")]
+
+
+def test_a_task_keeps_up_with_a_partition_that_gets_only_aborted_transactions(start: Start) -> None:
+    run = start(rekeying(1), FIRST)
+    [task] = run.worker.running().values()
+    for end_offset in range(2, 20, 2):
+        run.hidden[FIRST] = end_offset + 1
+        run.mocks.guard.admit = Mock(return_value=Polled(ends={FIRST: end_offset}))
+        run.step(after_s=0.21)
+    assert task.marks.is_recent
+
+
+def test_a_topic_that_was_not_fetched_yet_has_no_watermark(start: Start) -> None:
+    run = start(joining())
+    run.assign(FIRST, OTHER)
+    run.mocks.reader.seen_ends = lambda parts: {part: 0 for part in parts if part == FIRST}
+    run.step(after_s=1)
+    [task] = run.worker.running().values()
+    assert [one.watermark.time_s for one in task.inputs.topics] == [-inf, run.now_s]
+
+
+@pytest.mark.parametrize("held_count", [0, 3])
+def test_records_that_a_rebuild_holds_back_do_not_keep_a_task_from_finishing(
+    start: Start, held_count: int
+) -> None:
+    run = start(counting(), FIRST)
+    run.mocks.guard.configure_mock(drain_request=7, held_count=lambda _: held_count)
+    run.hidden[FIRST] = 3
+    run.step({FIRST: 0}, after_s=1)
+    assert run.position(FIRST).finished == (7 if held_count else 0)
 
 
 def test_after_a_rebalance_a_record_waits_until_the_other_topic_is_fetched_again(
