@@ -638,3 +638,44 @@ def test_windows_are_joined_only_if_all_can_match(size: str, within: Any, messag
     app.join(hours, hours, within="1h")
     with pytest.raises(ConfigError, match=message):
         app.join(hours, other, within=within)
+
+
+@pytest.mark.parametrize("has_own_time", [False, True])
+def test_windows_on_the_changes_of_a_joined_table_need_their_own_time(
+    has_own_time: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("app")
+    prices = app.table("prices", value=int)
+    app.join(app.topic("orders", value=int), prices, name="bills")(lambda count, price: count)
+
+    @app.stream(prices)
+    def changes(price: int) -> int:
+        return price
+
+    own = changes.repartition(name="own") if has_own_time else changes
+    own.count(name="seen", window=fl.tumbling("1s"), emit="close").to("closed")
+    with app.test(partitions=2) as t:
+        for timestamp in 0, 5_000:
+            t.send(prices, timestamp, key="pen", timestamp=timestamp)
+        assert len(t.read("closed")) == has_own_time
+    assert ("seen gets only the changes of a table" in caplog.text) != has_own_time
+
+
+@pytest.mark.parametrize("has_by", [False, True])
+def test_idle_close_ends_the_grace_of_a_join_while_its_table_changes(has_by: bool) -> None:
+    app = fl.App("app")
+    amounts, rates = app.topic("amounts", value=int), app.table("rates", value=int)
+    left = amounts.by(lambda _: "usd", name="keyed") if has_by else amounts
+
+    @app.join(left, rates, history="1d", grace="1m", idle_close="3s", to="euros")
+    def convert(amount: int, rate: int) -> int:
+        return amount * rate
+
+    with app.test() as t:
+        t.send(rates, 2, key="usd", timestamp=0)
+        t.send(amounts, 10, key="usd", timestamp=1)
+        for second in range(3):
+            assert t.read("euros") == []
+            t.send(rates, second, key="gbp", timestamp=second)
+            t.advance("1s")
+        assert [record.value for record in t.read("euros")] == [20]

@@ -414,3 +414,37 @@ def test_a_declared_topic_may_be_given_by_name() -> None:
         assert [record.value for record in t.read("open")] == [5]
         assert (t.table(spent)["ada"], t.table(refunded)[True]) == (20, 7)
         assert len(t.windows(sizes, "ada")) == 1
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+def test_a_step_may_change_a_value_that_a_generator_yields_twice(has_state: bool) -> None:
+    app = fl.App("app")
+    posts = app.topic("posts", value=list[str])
+
+    def twice(post: list[str]) -> Iterator[list[str]]:
+        yield from (post, post)
+
+    def twice_with_state(post: list[str], _: fl.State[int]) -> Iterator[list[str]]:
+        yield from (post, post)
+
+    @app.stream(app.stream(posts)(twice_with_state if has_state else twice), to="out")
+    def signed(post: list[str]) -> int:
+        post.append("ada")
+        return len(post)
+
+    with app.test() as t:
+        t.send(posts, ["news"], key="k")
+        assert [record.value for record in t.read("out")] == [2, 2]
+
+
+def test_an_async_step_without_an_await_can_start_a_task() -> None:
+    app = fl.App("app")
+    numbers, started = app.topic("numbers", value=int), []
+
+    @app.stream(numbers)
+    async def notify(_: int) -> None:
+        started.append(asyncio.create_task(asyncio.sleep(0)))
+
+    with app.test() as t:
+        t.send(numbers, 1)
+    assert len(started) == 1

@@ -45,7 +45,7 @@ class Intake:
             if (task := self._task_of(part)) is None:
                 continue
             topic = part[0]
-            self._idleness.note_input(task.id, now_s * 1000)
+            self._idleness.note_input(task.id, now_s * 1000, topic)
             if task.has_received(topic, messages[0].offset()):
                 self._on_repeat()
             task.add(topic, messages)

@@ -196,7 +196,6 @@ class Sandbox:
         self._give_messages(task)
         if not task.process(limit):
             return False
-        self._idleness.note_input(task.id, self._now_ms)
         task.outputs.drain(self)
         return True
 
@@ -373,6 +372,7 @@ class Sandbox:
                 if messages:
                     self._given[name, task.partition] = len(log)
                     task.add(name, list(map(copy, messages)))
+                    self._idleness.note_input(task.id, self._now_ms, name)
             task.inputs.note_end(name)
 
     def _process_once(self) -> bool:

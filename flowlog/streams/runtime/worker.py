@@ -78,6 +78,7 @@ from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .intake import Intake
 from .runnable import RunnableApp
+from .watchdog import Watchdog
 
 GC_THRESHOLDS: Final = (100_000, 50, 100)
 
@@ -193,6 +194,7 @@ class Worker:
         self._tasks: TaskSet
         self._reader: GroupReader
         self._intake: Intake
+        self._watchdog: Watchdog
         self._sender: KafkaSender
         self._outlet: Sender
 
@@ -289,6 +291,7 @@ class Worker:
         self.owners = Owners(self._quick_cluster(), self._topology.app, self._topology)
         tables = RoutedTables(self)
         self._app.set_query_service(tables)
+        self._watchdog = Watchdog(runner, stop)
         try:
             if self._http_address is not None and self._server is None:
                 server = HttpServer(self, tables, self._http_address, self._settings.addresses())
@@ -305,6 +308,7 @@ class Worker:
         finally:
             if not self._matches.has_changed:  # Across a restart, the address stays the same.
                 self._stop_queries()
+            self._watchdog.close()
             self._reader.close()
             self._tasks.drop()
             if self._standbys is not None:
@@ -423,10 +427,7 @@ class Worker:
                 if self._pace.is_slow(task.id) and any(map(len, task.inputs.topics)):
                     self._commit()
                     started_s = time.monotonic()
-                count = task.process(
-                    self._pace.limit(task.id), fills_steps=self._pace.may_fill_steps(task.id)
-                )
-                if count:
+                if count := self._process(task, started_s):
                     self._pace.note(task.id, count, time.monotonic() - started_s)
                     is_busy = True
                     self._queries_failing_since_s = (
@@ -435,6 +436,14 @@ class Worker:
                     task.outputs.drain(self._outlet)
         self._has_more_work = False
         self._intake.maybe_resume()
+
+    def _process(self, task: Task, now_s: float) -> int:
+        limit, fills_steps = self._pace.limit(task.id), self._pace.may_fill_steps(task.id)
+        self._watchdog.batch = task.id, now_s
+        try:
+            return task.process(limit, fills_steps=fills_steps)
+        finally:
+            self._watchdog.batch = None
 
     def _tasks_to_run(self) -> list[Task]:
         """The running tasks, except those that must wait for others.
@@ -459,29 +468,29 @@ class Worker:
             self._idle_writers.maybe_check(self._tasks.running, now_s)
         for task in self._tasks.running.values():
             task.note_held(now_s, is_restoring=is_restoring)
-            if task.marks.sent or task.has_wall_timers:
+            if task.marks.sent or task.has_wall_timers or self._idleness.has_idle_close(task):
                 task.marks.is_recent = self._freshness.is_recent(task, now_s)
             if task.has_wall_timers and self._may_fire_timers(task, now_s):
                 task.note_wall_time(lag_s=now_s - self._freshness.processed_s(task))
-        idle = [
-            task
-            for task in self._tasks.running.values()
-            if task.inputs.is_idle and self._guard.may_idle(task)
-        ]
-        for task in idle:
-            polled_ms = self._freshness.polled_s(task) * 1000
-            if self._misses_broker(now_s):
-                self._idleness.note_input(task.id, now_s * 1000)
-            elif self._idleness.idle_ms(task.id, polled_ms) >= IDLE_AFTER_MS:
-                task.note_idle()
-            elif not self._guard.drain_request:
-                task.heartbeat()
-            for _, tables in self._idleness.idle_tables([task], polled_ms):
-                task.close_idle_windows(tables)
-                task.outputs.drain(self._outlet)
+            if self._guard.may_idle(task):
+                self._check_idle_task(task, now_s)
         if self._guard.drain_request:
             for task in self._tasks.running.values():
                 task.finish(self._guard.drain_request, now_s)
+
+    def _check_idle_task(self, task: Task, now_s: float) -> None:
+        if self._misses_broker(now_s):
+            self._idleness.note_input(task.id, now_s * 1000)
+            return
+        processed_ms = self._freshness.processed_s(task) * 1000
+        if task.inputs.is_idle:
+            if self._idleness.idle_ms(task.id, processed_ms) >= IDLE_AFTER_MS:
+                task.note_idle()
+            elif not self._guard.drain_request:
+                task.heartbeat()
+        for _, tables in self._idleness.idle_tables([task], processed_ms):
+            task.close_idle_windows(tables)
+            task.outputs.drain(self._outlet)
 
     def _misses_broker(self, now_s: float) -> bool:
         """Whether a broker was unreachable just now, so that it may have more input."""

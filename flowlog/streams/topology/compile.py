@@ -6,6 +6,7 @@ connected is a sub-topology: it reads all its topics together, partition by part
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import is_dataclass
 from typing import Any, Final
@@ -25,6 +26,7 @@ from .delays import (
     is_awaited,
     needs_order,
     output_delay_ms,
+    waits_for_time,
 )
 from .fuse import Fuser
 from .loops import check_loops, late_joins, warn_of_order
@@ -65,6 +67,8 @@ from .topology import (
 
 Root = SourceNode | TableSourceNode
 Repartitions = Mapping[Node, Topic[Any, Any]]
+
+log: Final = logging.getLogger("flowlog.streams.topology")
 
 _ANY_TIME: Final = {
     "message.timestamp.type": "CreateTime",
@@ -395,6 +399,8 @@ def _sub_topology(
         root: _moves_time(readers.get(root, root) if isinstance(root, SourceNode) else root, nodes)
         for root in roots
     }
+    if not all(moves_time.values()):
+        _warn_of_borrowed_time(nodes)
     sources = tuple(
         Source(
             root,
@@ -435,6 +441,16 @@ def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
     A table is loaded first. Customers that were written today would make all older orders late.
     """
     return _has_stream(origin) or not any(map(_has_stream, nodes))
+
+
+def _warn_of_borrowed_time(nodes: Sequence[Node]) -> None:
+    for node in nodes:
+        if waits_for_time(node) and not _has_stream(node):
+            log.warning(
+                "%s gets only the changes of a table, but a stream that meets the table moves its time:"
+                ' it stands still while that stream is quiet. Put .repartition(name="...") before it',
+                node.name,
+            )
 
 
 def _has_stream(node: Node) -> bool:

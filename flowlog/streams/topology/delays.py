@@ -88,6 +88,13 @@ def check_idle_close(stores: Sequence[StoreNode]) -> None:
                 )
 
 
+def reaches(node: Node, other: Node) -> bool:
+    """Whether a step's results flow into another. A join with a history only looks its table up."""
+    if isinstance(node, TableSourceNode):
+        return any(reaches(c, other) for c in node.children if not isinstance(c, AsOfJoinNode))
+    return node is other or any(reaches(child, other) for child in node.children)
+
+
 def _leads_to(node: Node, other: Node) -> bool:
     return node is other or any(_leads_to(child, other) for child in node.children)
 

@@ -351,6 +351,8 @@ class Fuser(CodeWriter):
         """Emit what a function returned: a value, `fl.rec`, a tombstone, or None for nothing."""
         depth = self._indent
         cursor = replace(cursor, raw=None, serde=node.value_serde, may_delete=True)
+        if node.function.form is Form.GENERATOR:  # It may yield one object, or a part, again.
+            cursor = replace(cursor, is_shared=True)
         if node.children:
             self._open(f"if {cursor.value} is not None:")
             cursor = self._unpack_rec(node, cursor)

@@ -321,6 +321,10 @@ class StreamTime:
         """Whether nothing more is on its way."""
         return all(writers.are_idle for writers in self._writers.values())
 
+    def busy_topics(self) -> list[str]:
+        """The topics whose writers are not all idle."""
+        return [topic for topic, writers in self._writers.items() if not writers.are_idle]
+
     @property
     def are_writers_holding(self) -> bool:
         """Whether an idle writer holds results back."""

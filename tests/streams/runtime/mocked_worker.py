@@ -34,6 +34,7 @@ CLASSES = {
     "TopicWatch": "topics",
     "TransactionalSender": "sender",
     "Trimmer": "trimmer",
+    "Watchdog": "watchdog",
 }
 FUNCTIONS = (
     "check_start",
@@ -66,7 +67,9 @@ class MockedWorker:
             getattr(mocks, name).return_value = getattr(mocks, instance)
         for name in (*CLASSES, *FUNCTIONS):
             patch.setattr(module, name, getattr(mocks, name))
-        time = SimpleNamespace(monotonic=lambda: self.now_s, time_ns=lambda: int(self.now_s * 1e9))
+        time = self.time = SimpleNamespace(
+            monotonic=lambda: self.now_s, time_ns=lambda: int(self.now_s * 1e9)
+        )
         patch.setattr(module, "time", time)
         patch.setattr(task_set, "time", time)
         patch.setattr(freshness, "GAP_S", inf)  # A jump in time stands for polls without messages.

@@ -77,7 +77,7 @@ def test_calls_of_a_slow_async_step_still_run_at_the_same_time() -> None:
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
     worker._tasks = SimpleNamespace(running=sandbox.running(), restoring_jobs=list)
     worker._outlet = RefusedSender()
-    worker._intake = MagicMock()
+    worker._intake = worker._watchdog = MagicMock()
     worker._pace.note(task.id, 1, 1_000.0)
     worker._pace.note(task.id, 1, 0.05)
     assert worker._pace.limit(task.id) == 1
@@ -107,7 +107,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         return Polled({("left", 0): [Message("left", 0, n, row) for n in range(2_000)]})
 
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
-    worker._idle_writers = MagicMock()
+    worker._idle_writers = worker._watchdog = MagicMock()
     worker._tasks = SimpleNamespace(
         running=sandbox.running(),
         restoring_jobs=list,

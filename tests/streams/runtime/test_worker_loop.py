@@ -342,6 +342,29 @@ def test_windows_close_when_their_task_has_been_idle(start: Start) -> None:
     assert run.sent == [("out", ANY)]
 
 
+@pytest.mark.parametrize("table", ["at its end", "busy", "behind", "counted"])
+def test_updates_of_a_joined_table_do_not_keep_windows_open(start: Start, table: str) -> None:
+    app = fl.App("app")
+    rows = app.table("other", value=int)
+    sums: Any = app.join(app.topic("in", value=int), rows, name="add")(lambda left, right: left)
+    if table == "counted":
+        sums = sums.merge(app.stream(rows, name="changes")(lambda row: row))
+    sums.count(name="seen", window=fl.tumbling("1m"), emit="close", idle_close="5s").to("out")
+    run = start(app, FIRST, OTHER)
+    run.step({FIRST: 1, OTHER: 1})
+    run.step(after_s=0.1)
+    [task] = run.worker.running().values()
+    for second in range(8):
+        assert run.sent == [] or second >= 4
+        run.hidden[OTHER] = 100 * (table == "behind")
+        if table == "busy":  # It never reports its end.
+            task.inputs.note_end = Mock()
+        run.step({OTHER: 1}, after_s=1)
+        if table != "busy":
+            run.step(after_s=0.25)
+    assert len(run.sent) == (table in ("at its end", "busy"))
+
+
 @pytest.mark.parametrize("obstacle", ["", "backlog", "broker", "rebalance", "freeze"])
 def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(
     start: Start, obstacle: str, monkeypatch: pytest.MonkeyPatch
@@ -451,6 +474,7 @@ def test_only_an_orderly_stop_commits_but_any_closes_everything(
     assert run.mocks.sender.roll_back.called == bool(error)
     closed = "reader standbys restorer sender guard runner global_reader"
     assert set(run.calls("close", "stop")) == {
+        "watchdog.close",
         "server.stop",
         *(f"{name}.close" for name in closed.split()),
     }

@@ -106,7 +106,7 @@ class GroupReader:
             on_assigned: called with these; returns the ones that are not to be read yet.
             stop: a broker that is away is waited for until this is set.
         """
-        from confluent_kafka import Consumer
+        from confluent_kafka import Consumer, KafkaException
 
         self.is_assigned = not topics  # A pattern may match nothing yet.
         self.membership: Any = None
@@ -119,7 +119,10 @@ class GroupReader:
         self._stop = stop
         self._protocol = protocol
         own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": _ClientLog()}
-        self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
+        try:
+            self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
+        except KafkaException as error:
+            raise client_error(error.args[0], "start the worker's consumer") from None
         self._tables = tables
         self._from_start = {*tables, *from_start}
         self._before_assigned = before_assigned

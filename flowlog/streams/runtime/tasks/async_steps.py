@@ -23,15 +23,16 @@ Call = tuple[bytes | None, tuple[Any, ...]]
 """The key of the record, for order, and the function's arguments."""
 
 _SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
+_NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
 STOP_WAIT_S: Final = 5.0
 
 
 def may_suspend(function: AsyncFunction) -> bool:
-    """Whether the function's code has an `await`, `async for` or `async with` in it."""
+    """Whether the function's code has an `await`, `async for` or `async with`, or needs a loop."""
     code = getattr(function, "__code__", None)
-    return code is None or any(
-        instruction.opname in _SUSPENDING for instruction in dis.get_instructions(code)
-    )
+    if code is None or not _NEED_A_LOOP.isdisjoint(code.co_names):
+        return True
+    return any(instruction.opname in _SUSPENDING for instruction in dis.get_instructions(code))
 
 
 def run_at_once(function: AsyncFunction, calls: Sequence[Call]) -> list[Any]:
@@ -82,6 +83,8 @@ class AsyncRunner:
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self.awaited: AsyncFunction | None = None
+        """The function whose calls are running."""
 
     def run(
         self, function: AsyncFunction, calls: Sequence[Call], concurrency: Concurrency
@@ -89,7 +92,11 @@ class AsyncRunner:
         """Results or exceptions, in the order of the calls."""
         loop = self._started()
         batch = _run_all(function, calls, concurrency)
-        return asyncio.run_coroutine_threadsafe(batch, loop).result()
+        self.awaited = function
+        try:
+            return asyncio.run_coroutine_threadsafe(batch, loop).result()
+        finally:
+            self.awaited = None
 
     def close(self) -> None:
         """Stop the loop and wait for its thread."""

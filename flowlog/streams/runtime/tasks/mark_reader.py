@@ -119,6 +119,16 @@ class MarkReader:
         """Whether no writer will move stream time until it gets new input."""
         return self.time is None or self.time.are_writers_idle
 
+    def are_idle_except(self, lookups: Collection[str]) -> bool:
+        """Like `are_writers_idle`, but the writers of these topics only have to keep up."""
+        busy = [] if self.time is None else self.time.busy_topics()
+        return all(
+            topic in lookups
+            and topic in self.progress
+            and self.progress[topic].time_ms == EVERYTHING
+            for topic in busy
+        )
+
     def apply(self, topic: str, message: Any, now_ms: int) -> int:
         """Apply a mark; return the new stream time."""
         if topic in self.progress:
