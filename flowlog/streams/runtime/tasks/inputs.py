@@ -33,6 +33,8 @@ MANY_MESSAGES: Final = 50_000
 """Fetching a topic pauses when this many of its messages are buffered."""
 SETTLE_S: Final = 0.05
 """Messages that are written to several topics together arrive within this time."""
+SKEW_S: Final = 2.0
+"""A message waits this long for a busy topic whose timestamps are behind, perhaps for good."""
 
 
 class InputTopic:
@@ -41,6 +43,7 @@ class InputTopic:
     __slots__ = (
         "_arrivals",
         "_at",
+        "_complete_s",
         "_messages",
         "_taken_count",
         "_time_of",
@@ -74,8 +77,10 @@ class InputTopic:
         self._at = 0
         self.watermark = Watermark()
         self._taken_count = 0
-        self._arrivals: deque[tuple[float, int]] = deque()
-        """When buffered messages arrived, and how many had arrived in all by then."""
+        self._complete_s = -inf
+        """The last time at which nothing was known to be on its way."""
+        self._arrivals: deque[tuple[float, int, float]] = deque()
+        """When buffered messages arrived, how many had arrived in all, and `_complete_s` then."""
 
     def __len__(self) -> int:
         """The number of buffered messages."""
@@ -90,17 +95,27 @@ class InputTopic:
     def clear(self) -> None:
         self._messages, self._times, self._at = [], [], 0
         self._arrivals.clear()
-        self.watermark = Watermark()
+        self.watermark, self._complete_s = Watermark(), -inf
         self.is_at_end = False
+
+    def before_add(self) -> None:
+        """Messages are about to be added."""
+        if self.is_at_end and self.until_ms == EVERYTHING:
+            self._complete_s = self.watermark.time_s
 
     def note_arrival(self, now_s: float) -> None:
         """Messages have just been added."""
-        self._arrivals.append((now_s, self._taken_count + len(self)))
+        self._arrivals.append((now_s, self._taken_count + len(self), self._complete_s))
 
     def count_arrived_by(self, time_s: float) -> int:
         """How many of the buffered messages had arrived at this time."""
         at = bisect_right(self._arrivals, (time_s, inf))
         return self._arrivals[at - 1][1] - self._taken_count if at else 0
+
+    @property
+    def taken_s(self) -> float:
+        """All that was written before this time has been taken, unless `until_ms` says otherwise."""
+        return self._arrivals[0][2] if self._arrivals else -inf
 
     @property
     def is_hiding(self) -> bool:
@@ -186,6 +201,7 @@ class Inputs:
 
     def add(self, topic: str, messages: Sequence[Any]) -> None:
         """Buffer fetched messages."""
+        self._by_name[topic].before_add()
         self._by_name[topic].add(messages)
 
     def note_end(self, topic: str) -> None:
@@ -270,15 +286,28 @@ class Inputs:
             if first.head_ms >= end_ms:
                 self.is_held = True
                 return None
-        limit = first.widen(limit, concurrency)
+        most, limit = limit, first.widen(limit, concurrency)
         if self.waits_to_settle:
             limit = min(limit, first.undelayed_count, self._settled_count(first))
             if not limit:
                 self.is_settling = True
-                return None
+                return self._take_overdue(most)
         if end_ms >= EVERYTHING:
             return first.name, first.take(limit)
         return first.name, first.take_until(end_ms, limit)
+
+    def _take_overdue(self, limit: int) -> tuple[str, Sequence[Any]] | None:
+        """Messages that would wait for ever, as another topic always has a new one that is earlier."""
+        if any(topic.until_ms < EVERYTHING for topic in self.topics):
+            return None
+        waiting = sorted((topic for topic in self.topics if topic), key=lambda one: one.head_ms)
+        for at, topic in enumerate(waiting[1:], 1):
+            until_s = min(earlier.taken_s for earlier in waiting[:at]) - SKEW_S
+            count = min(limit, topic.undelayed_count, self._settled_count(topic))
+            if count := min(count, topic.count_arrived_by(until_s)):
+                end_ms = min((later.head_ms for later in waiting[at + 1 :]), default=EVERYTHING)
+                return topic.name, topic.take_until(end_ms, count)
+        return None
 
     def _settled_count(self, first: InputTopic) -> int:
         """How many messages need not wait for earlier ones of the topics with an empty buffer.

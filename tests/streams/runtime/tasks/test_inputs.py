@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -171,3 +172,21 @@ def test_topics_are_merged_in_order_however_transactions_hide_them(
         merged += taken(three)
     assert merged == list(range(len(writes)))
     assert three.is_idle
+
+
+@pytest.mark.parametrize("is_backlog", [False, True], ids=["live", "backlog"])
+def test_a_busy_topic_whose_times_are_behind_does_not_starve_another(is_backlog: bool) -> None:
+    """Its newest message is always the earliest, and always waits for the empty topic."""
+    four = inputs("ahead", "also ahead", "behind", "empty")
+    four.waits_to_settle = True
+    arrive(four, "ahead", [1_000, 1_002], 0)
+    arrive(four, "also ahead", [1_001], 0)
+    merged = []
+    for now_s in range(6):
+        arrive(four, "behind", [now_s], now_s)
+        for topic in four.topics:
+            topic.watermark.sample(0, now_s)
+            if not (is_backlog and topic.name == "behind"):
+                four.note_end(topic.name)
+        merged += taken(four)
+    assert merged == ([0, 1, 2, 3, 4] if is_backlog else [0, 1, 2, 1_000, 1_001, 1_002, 3, 4])
