@@ -49,14 +49,14 @@ class Intake:
             if task.has_received(topic, messages[0].offset()):
                 self._on_repeat()
             task.add(topic, messages)
-            task.inputs[topic].note_arrival(now_s)
+            task.inputs[topic].note_arrival(task.received_offsets[topic], now_s)
             if task.inputs[topic].is_loading:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
             self._maybe_pause(part, task.inputs.ready_count(topic))
         for part, end_offset in polled.ends.items():
             if (task := self._task_of(part)) is None:
                 continue
-            self._sample_ends(task)
+            self._sample_ends(task, now_s)
             task.note_end(part[0], end_offset)
             if self._guard.will_admit_more(part):
                 task.inputs.note_more(part[0])
@@ -64,7 +64,7 @@ class Intake:
         if now_s >= self._next_sample_s:
             self._next_sample_s = now_s + SETTLE_S
             for task in self._tasks.running.values():
-                self._sample_ends(task)
+                self._sample_ends(task, now_s)
 
     def maybe_resume(self) -> None:
         """Fetch the paused partitions again whose buffers are half empty."""
@@ -85,10 +85,17 @@ class Intake:
     def _task_of(self, part: TopicPart) -> Task | None:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
 
-    def _sample_ends(self, task: Task) -> None:
-        """Where the version guard holds messages back, the end that it has set counts."""
-        held = [topic for topic in task.topics if self._guard.held_count((topic, task.partition))]
-        self._freshness.sample(task, ignored=held)
+    def _sample_ends(self, task: Task, now_s: float) -> None:
+        """Give a task the high watermarks that the client saw last.
+
+        It does not wait for records beyond the version guard's limit, nor for open transactions in
+        repartition topics: those have marks.
+        """
+        as_of_s = self._freshness.fetched_s(task)
+        for part, end in self._reader.seen_ends([(t, task.partition) for t in task.topics]).items():
+            task.inputs[part[0]].write_times.sample(end, now_s)
+            limit = self._guard.limit(part) if part[0] in task.external_topics else 0
+            task.note_high_watermark(part[0], end if limit is None else min(end, limit), as_of_s)
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""

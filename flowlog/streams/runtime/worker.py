@@ -186,7 +186,7 @@ class Worker:
         self._idleness = Idleness(self._topology)
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
-        self._guard = VersionGuard(self._cluster, self._topology)
+        self._guard = VersionGuard(self._cluster, self._topology, self._running_parts)
         self._matches = MatchWatch(self._cluster, self._topology)
         self._server: HttpServer | None = None
         self._protocol: GroupProtocol
@@ -320,6 +320,10 @@ class Worker:
             runner.close()
             global_reader.close()
             log.info("%s: worker stopped", self._topology.app)
+
+    def _running_parts(self) -> list[TopicPart]:
+        tasks = self._tasks.running.values() if hasattr(self, "_tasks") else ()
+        return [(topic, task.partition) for task in tasks for topic in task.topics]
 
     def _quick_cluster(self) -> Cluster:
         """A cluster client with a short timeout."""

@@ -84,6 +84,7 @@ class MockedWorker:
             wrap_sender=lambda sender: sender,
             admit=lambda polled, _: polled,
             held_count=lambda _: 0,
+            limit=lambda _: None,
             query_refusal_reason=lambda: None,
             will_admit_more=lambda _: False,
             drain_request=0,

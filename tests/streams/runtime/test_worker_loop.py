@@ -789,15 +789,31 @@ def test_a_topic_that_was_not_fetched_yet_has_no_watermark(start: Start) -> None
     assert [one.watermark.time_s for one in task.inputs.topics] == [-inf, run.now_s]
 
 
-@pytest.mark.parametrize("held_count", [0, 3])
-def test_records_that_a_rebuild_holds_back_do_not_keep_a_task_from_finishing(
-    start: Start, held_count: int
+@pytest.mark.parametrize("limit", [0, 3])
+def test_in_a_rebuild_a_task_finishes_when_nothing_is_hidden_below_its_limit(
+    start: Start, limit: int
 ) -> None:
     run = start(counting(), FIRST)
-    run.mocks.guard.configure_mock(drain_request=7, held_count=lambda _: held_count)
+    run.mocks.guard.configure_mock(drain_request=7, limit=lambda _: limit)
     run.hidden[FIRST] = 3
     run.step({FIRST: 0}, after_s=1)
-    assert run.position(FIRST).finished == (7 if held_count else 0)
+    assert run.position(FIRST).finished == (0 if limit else 7)
+
+
+def test_a_backlog_does_not_wait_for_transactions_that_began_after_it_was_written(
+    start: Start,
+) -> None:
+    run = start(joining(), FIRST, OTHER)
+    run.hidden[FIRST] = 3  # They are not fetched yet.
+    run.step({OTHER: 1}, after_s=0.1)
+    run.step(after_s=0.1)
+    run.hidden[OTHER] = 1
+    run.step(after_s=0.1)
+    run.hidden[FIRST] = 0
+    run.step({FIRST: 3}, after_s=0.1)
+    run.step({FIRST: 1}, after_s=0.1)
+    run.step(after_s=1)
+    assert len(run.sent) == 3
 
 
 def test_after_a_rebalance_a_record_waits_until_the_other_topic_is_fetched_again(

@@ -94,17 +94,9 @@ class Freshness:
                 return self._last_full_poll_s
         return self._last_poll_s
 
-    def sample(self, task: Task, *, ignored: Collection[str] = ()) -> None:
-        """Give a task the high watermarks that the client saw last; see `Watermark`.
-
-        Nothing counts as hidden in the `ignored` topics, nor in repartition topics: they have marks.
-        """
-        watched = [topic for topic in task.external_topics if topic not in ignored]
-        ends = self._ends(task, watched)
-        as_of_s = self._last_poll_s if task.id in self._paused else self._last_awake_s
-        for topic in task.topics:
-            if topic in ends or topic not in watched:
-                task.note_high_watermark(topic, ends.get(topic, 0), as_of_s)
+    def fetched_s(self, task: Task) -> float:
+        """When the client last could fetch the task's partitions."""
+        return self._last_poll_s if task.id in self._paused else self._last_awake_s
 
     def is_recent(self, task: Task, now_s: float) -> bool:
         """Called periodically; see `Recency`."""

@@ -8,7 +8,7 @@ start, lookup tables are read to their end before anything else.
 
 Records that are written to several topics together are not fetched together, and an open transaction may
 hide some. A message that was processed on arrival would join with an older row, or with none. So it also
-waits until the watermark of every topic with an empty buffer has passed its arrival.
+waits until the watermark of every topic with an empty buffer has passed the time it was written.
 
 Source: PartitionGroup in Kafka Streams.
 """
@@ -24,7 +24,7 @@ from typing import Any, ClassVar, Final
 from flowlog.streams.topology.progress import EVERYTHING
 
 from .async_steps import Concurrency
-from .watermark import Watermark
+from .watermark import Watermark, WriteTimes
 
 TimeOf = Callable[[Any], int]
 
@@ -53,6 +53,7 @@ class InputTopic:
         "is_table",
         "name",
         "watermark",
+        "write_times",
     )
 
     is_sorted: ClassVar[bool] = False
@@ -75,12 +76,12 @@ class InputTopic:
         self._times: list[int] = []
         """The event times of the first messages, computed on demand."""
         self._at = 0
-        self.watermark = Watermark()
+        self.watermark, self.write_times = Watermark(), WriteTimes()
         self._taken_count = 0
         self._complete_s = -inf
         """The last time at which nothing was known to be on its way."""
         self._arrivals: deque[tuple[float, int, float]] = deque()
-        """When buffered messages arrived, how many had arrived in all, and `_complete_s` then."""
+        """When buffered messages were written, how many had arrived in all, and `_complete_s` then."""
 
     def __len__(self) -> int:
         """The number of buffered messages."""
@@ -95,7 +96,7 @@ class InputTopic:
     def clear(self) -> None:
         self._messages, self._times, self._at = [], [], 0
         self._arrivals.clear()
-        self.watermark, self._complete_s = Watermark(), -inf
+        self.watermark, self.write_times, self._complete_s = Watermark(), WriteTimes(), -inf
         self.is_at_end = False
 
     def before_add(self) -> None:
@@ -103,12 +104,13 @@ class InputTopic:
         if self.is_at_end and self.until_ms == EVERYTHING:
             self._complete_s = self.watermark.time_s
 
-    def note_arrival(self, now_s: float) -> None:
-        """Messages have just been added."""
-        self._arrivals.append((now_s, self._taken_count + len(self), self._complete_s))
+    def note_arrival(self, next_offset: int, now_s: float) -> None:
+        """Messages below this offset have just been added."""
+        written_s = self.write_times.written_s(next_offset, now_s)
+        self._arrivals.append((written_s, self._taken_count + len(self), self._complete_s))
 
-    def count_arrived_by(self, time_s: float) -> int:
-        """How many of the buffered messages had arrived at this time."""
+    def count_written_by(self, time_s: float) -> int:
+        """How many of the buffered messages had been written at this time."""
         at = bisect_right(self._arrivals, (time_s, inf))
         return self._arrivals[at - 1][1] - self._taken_count if at else 0
 
@@ -304,7 +306,7 @@ class Inputs:
         for at, topic in enumerate(waiting[1:], 1):
             until_s = min(earlier.taken_s for earlier in waiting[:at]) - SKEW_S
             count = min(limit, topic.undelayed_count, self._settled_count(topic))
-            if count := min(count, topic.count_arrived_by(until_s)):
+            if count := min(count, topic.count_written_by(until_s)):
                 end_ms = min((later.head_ms for later in waiting[at + 1 :]), default=EVERYTHING)
                 return topic.name, topic.take_until(end_ms, count)
         return None
@@ -316,7 +318,7 @@ class Inputs:
         """
         empty = (t for t in self.topics if not t and not (t.is_sorted and first.is_sorted))
         until_s = min((topic.watermark.time_s for topic in empty), default=inf)
-        return len(first) if until_s == inf else first.count_arrived_by(until_s - SETTLE_S)
+        return len(first) if until_s == inf else first.count_written_by(until_s - SETTLE_S)
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:
         """The time at which `first` must yield to other topics' buffered or in-flight messages.

@@ -52,3 +52,27 @@ class Watermark:
         while self._samples and self._samples[0][0] <= self._received_offset:
             _, self.time_s = self._samples.popleft()
             self.lag_s = self._samples[-1][1] - self.time_s if self._samples else 0.0
+
+
+class WriteTimes:
+    """When a partition's records were written at the latest; on a backlog that is long before they arrive."""
+
+    __slots__ = ("_samples",)
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[int, float]] = deque()
+        """High watermarks, each with the first time it was seen."""
+
+    def sample(self, high_watermark: int, now_s: float) -> None:
+        """The partition ends here now."""
+        samples = self._samples
+        while samples and (samples[-1][0] > high_watermark or len(samples) >= SAMPLES_MAX):
+            samples.pop()
+        if not samples or samples[-1][0] < high_watermark:
+            samples.append((high_watermark, now_s))
+
+    def written_s(self, next_offset: int, now_s: float) -> float:
+        """When the records below this offset, which have just arrived, were all there."""
+        while self._samples and self._samples[0][0] < next_offset:
+            self._samples.popleft()
+        return self._samples[0][1] if self._samples else now_s

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition, end_offsets
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.group_reader import Polled
@@ -109,8 +110,14 @@ class HeldBack:
 class VersionGuard:
     """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
 
-    def __init__(self, cluster: Cluster, topology: Topology) -> None:
-        """Nothing connects yet."""
+    def __init__(
+        self,
+        cluster: Cluster,
+        topology: Topology,
+        running_parts: Callable[[], Collection[TopicPart]] = tuple,
+    ) -> None:
+        """Nothing connects yet. `running_parts`: the partitions of the worker's running tasks."""
+        self._running_parts = running_parts
         self._cluster = cluster
         self._app, self._version = name_and_version(topology.app)
         self._log = VersionLog(cluster, self._app)
@@ -127,6 +134,8 @@ class VersionGuard:
         """The followed partitions whose limit was fetched, after the live version loaded them."""
         self._idle: set[TopicPart] = set()
         """The followed partitions where the live version was idle at that offset."""
+        self._stop_offsets: dict[TopicPart, int] = {}
+        """Where the live version stops reading, once it is asked to finish."""
         self._next_follow_s = 0.0
         self._follower: Any = None
 
@@ -180,7 +189,7 @@ class VersionGuard:
         """The newly polled and previously held messages that may be processed now."""
         if not self._held and not self._role.followed and not self._role.drain_request:
             return polled
-        admitted = self._held.admit(polled, self._limit, has_task)
+        admitted = self._held.admit(polled, self.limit, has_task)
         for part in admitted.ends.keys() - self._has_limit:
             if part[0] in self._role.followed and part in self._held:
                 del admitted.ends[part]  # A table would count as loaded while it is still empty.
@@ -200,6 +209,8 @@ class VersionGuard:
     def forget(self, parts: Collection[TopicPart]) -> None:
         """Drop these partitions' held messages; they will be read again, here or elsewhere."""
         self._held.drop(parts)
+        for part in parts:  # Its next task may already count as finished, so it must read nothing.
+            self._stop_offsets.pop(part, None)
 
     def may_idle(self, task: Task) -> bool:
         """Whether a task without input may report idle, so that others stop waiting for it.
@@ -212,7 +223,7 @@ class VersionGuard:
             return not self._role.drain_request and not self._held
         parts = [(topic, task.partition) for topic in task.topics]
         for part in parts:
-            self._limit(part)  # also follow partitions that never had a record
+            self.limit(part)  # also follow partitions that never had a record
         return all(
             part in self._idle if part[0] in self._role.followed else part not in self._held
             for part in parts
@@ -226,13 +237,13 @@ class VersionGuard:
         """
         return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
 
-    def _limit(self, part: TopicPart) -> int | None:
+    def limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit."""
         if part[0] in self._own_topics:
             return None
         if part[0] in self._role.followed:
             return self._limits.setdefault(part, 0)
-        return 0 if self._role.drain_request else None
+        return self._stop_offsets.get(part, 0) if self._role.drain_request else None
 
     def _follow(self) -> None:
         """Periodically fetch the live version's committed offsets."""
@@ -300,9 +311,27 @@ class VersionGuard:
         if self._role.is_live and not before.is_live:
             log.info("version %d of %s is live", self._version, self._app)
             self._stop_following()
+        if self._role.is_live and self._log.versions.step == "stopping":
+            self._choose_stop_offsets()
         if self._role.drain_request and not before.drain_request:
             self._draining_since_s = self._next_follow_s = time.monotonic()
             log.info("version %d of %s is finishing its in-flight work", self._version, self._app)
+
+    def _choose_stop_offsets(self) -> None:
+        """Finish with all that has been written so far, also what open transactions still hide.
+
+        If each topic stopped wherever it was, one would be ahead of the records that the other leaves
+        to the new version.
+        """
+        parts = [Partition(*part) for part in self._running_parts() if part[0] in self._sources]
+        try:
+            ends = end_offsets(self._cluster, parts) if parts else {}
+        except ClientError as error:
+            log.warning(
+                "stops reading at once, so records at the switch may be out of order: %s", error
+            )
+            ends = {}
+        self._stop_offsets = {(part.topic, part.number): end for part, end in ends.items()}
 
     def _maybe_resume(self) -> None:
         if time.monotonic() < self._draining_since_s + DRAIN_TIMEOUT_S:

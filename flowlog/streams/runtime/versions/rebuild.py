@@ -450,7 +450,7 @@ class Rebuild:
         live_left = now.live.behind(now.live.ends)
         return (
             f"version {self.version} has {left:,} records to read; the switch also waits for"
-            f" version {versions.live}, which has {live_left:,}"
+            f" version {versions.live}, which has {live_left:,}, counting those in open transactions"
         )
 
     def _topics_read_by(self, app: str) -> set[str]:

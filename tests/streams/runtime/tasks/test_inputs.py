@@ -110,7 +110,7 @@ def test_runs_give_the_order_that_single_steps_give(topics: list[list[int]], lim
 
 def arrive(found: Inputs, topic: str, messages: list[int], now_s: float) -> None:
     found.add(topic, messages)
-    found[topic].note_arrival(now_s)
+    found[topic].note_arrival(0, now_s)
 
 
 def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:

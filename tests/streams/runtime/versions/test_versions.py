@@ -238,3 +238,22 @@ def test_a_table_is_not_loaded_before_the_live_versions_offset_is_known() -> Non
         guard._follower.committed.return_value, guard._next_follow_s = [entry], 0
         guard._follow()
         assert guard.admit(Polled(), bool).ends == ends
+
+
+def test_the_live_version_finishes_with_what_was_written_when_it_was_asked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    app = fl.App("shop")
+    app.table("orders", value=int)
+    ends = Mock(side_effect=lambda _, parts: dict.fromkeys(parts, 2))
+    monkeypatch.setattr("flowlog.streams.runtime.versions.guard.end_offsets", ends)
+    guard = VersionGuard(Mock(), app.topology(), lambda: [ORDERS_0])
+    guard._log = Mock(versions=Versions(live=1).then(next=2, step="stopping"))
+    guard.poll()
+    polled = Polled({ORDERS_0: [Message(at) for at in range(3)]})
+    assert guard.admit(polled, bool).ends == {ORDERS_0: 2}
+    guard._log.versions = guard._log.versions.then(step="handover")
+    guard.poll()
+    assert (ends.call_count, guard.limit(ORDERS_0), guard.limit(("orders", 1))) == (1, 2, 0)
+    guard.forget([ORDERS_0])
+    assert guard.limit(ORDERS_0) == 0, "another worker may have reported the task as finished"
