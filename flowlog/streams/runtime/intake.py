@@ -37,6 +37,8 @@ class Intake:
         self._full: set[TopicPart] = set()
         self._load_ends: dict[TopicPart, int] = {}
         self._next_sample_s = 0.0
+        self._role = guard.role
+        """As of the last samples: another role has other limits."""
 
     def deliver(self, polled: Polled, now_s: float) -> None:
         """Buffer what the version guard admits. Messages without a task will be read again."""
@@ -61,8 +63,8 @@ class Intake:
             if self._guard.will_admit_more(part):
                 task.inputs.note_more(part[0])
             self._maybe_pause(part, self._guard.held_count(part))
-        if now_s >= self._next_sample_s:
-            self._next_sample_s = now_s + SETTLE_S
+        if now_s >= self._next_sample_s or self._guard.role != self._role:
+            self._next_sample_s, self._role = now_s + SETTLE_S, self._guard.role
             for task in self._tasks.running.values():
                 self._sample_ends(task, now_s)
 
@@ -95,7 +97,7 @@ class Intake:
         for part, end in self._reader.seen_ends([(t, task.partition) for t in task.topics]).items():
             task.inputs[part[0]].write_times.sample(end, now_s)
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0
-            task.note_high_watermark(part[0], end if limit is None else min(end, limit), as_of_s)
+            task.note_high_watermark(part[0], end, as_of_s, limit)
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""

@@ -123,6 +123,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         may_idle=lambda _: False,
         held_count=lambda _: 0,
         drain_request=0,
+        role=None,
     )
     worker._outlet = RefusedSender()
     parts = worker._reader, worker._tasks, worker._guard, worker._freshness, worker._idleness

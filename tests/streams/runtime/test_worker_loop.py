@@ -800,6 +800,24 @@ def test_in_a_rebuild_a_task_finishes_when_nothing_is_hidden_below_its_limit(
     assert run.position(FIRST).finished == (0 if limit else 7)
 
 
+def test_after_a_rebuild_records_wait_for_what_is_hidden_beyond_the_old_limit(start: Start) -> None:
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: 1}, after_s=0.1)
+    run.mocks.guard.limit = {FIRST: 0, OTHER: 1}.get
+    run.hidden.update({FIRST: 1, OTHER: 1})
+    for _ in range(3):
+        run.step(after_s=0.1)
+    run.mocks.guard.configure_mock(limit=lambda _: None, role="live")
+    run.hidden[FIRST] = 0
+    row = b"k", b"1", 5, None, None
+    run.mocks.guard.admit = Mock(return_value=Polled({FIRST: [Message(*FIRST, 0, row)]}))
+    run.step()
+    assert run.sent == []
+    run.mocks.guard.admit.return_value = Polled(ends={OTHER: 2})
+    run.step(after_s=0.1)
+    assert len(run.sent) == 1
+
+
 def test_a_backlog_does_not_wait_for_transactions_that_began_after_it_was_written(
     start: Start,
 ) -> None:

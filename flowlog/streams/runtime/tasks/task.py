@@ -263,10 +263,10 @@ class Task:
         self._is_dirty = self._is_dirty or not self.is_loaded
         self._is_dirty = self._is_dirty or self.marks.has_unreported_end
 
-    def note_high_watermark(self, topic: str, offset: int, now_s: float) -> None:
-        """Called periodically: a topic ended at this offset at this time."""
+    def note_high_watermark(self, topic: str, offset: int, now_s: float, limit: int | None) -> None:
+        """Called periodically; see `Watermark.sample`."""
         found = self.inputs[topic]
-        found.watermark.sample(offset, now_s)
+        found.watermark.sample(offset, now_s, limit)
         if found.is_hiding:
             self.marks.note_hidden_input(topic)
             self._is_dirty |= self.marks.is_waking

@@ -18,7 +18,7 @@ SAMPLES_MAX: Final = 1_000
 class Watermark:
     """Follows one input partition. Times are in seconds, on the monotonic clock."""
 
-    __slots__ = ("_received_offset", "_samples", "_started_s", "lag_s", "time_s")
+    __slots__ = ("_limit", "_received_offset", "_samples", "_started_s", "lag_s", "time_s")
 
     def __init__(self) -> None:
         self.time_s = -inf
@@ -27,6 +27,7 @@ class Watermark:
         """For how long a record may have been missing, as of the last sample."""
         self._started_s = inf
         self._received_offset = 0
+        self._limit: int | None = None
         self._samples: deque[tuple[int, float]] = deque()
         """The high watermarks that are not reached yet, each with the last time it was seen."""
 
@@ -35,9 +36,17 @@ class Watermark:
         """Whether the partition is known to have records that are not received yet."""
         return bool(self._samples)
 
-    def sample(self, high_watermark: int, now_s: float) -> None:
-        """The partition ends here now; that may be lower than before, after a truncation."""
+    def sample(self, high_watermark: int, now_s: float, limit: int | None = None) -> None:
+        """The partition ends here now; that may be lower than before, after a truncation.
+
+        `limit`: records from this offset on do not count, for as long as it stays the same.
+        """
         samples = self._samples
+        if limit != self._limit:
+            self._limit, self.time_s, self._started_s = limit, -inf, inf
+            samples.clear()
+        if limit is not None:
+            high_watermark = min(high_watermark, limit)
         while samples and (samples[-1][0] >= high_watermark or len(samples) >= SAMPLES_MAX):
             samples.pop()
         samples.append((high_watermark, now_s))

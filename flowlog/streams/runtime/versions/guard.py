@@ -141,6 +141,11 @@ class VersionGuard:
 
     # What the version may do
 
+    @property
+    def role(self) -> VersionRole:
+        """What the version may do now."""
+        return self._role
+
     def check(self) -> None:
         """Read the version log to its end.
 
