@@ -23,6 +23,10 @@ RECORD_BYTES_MIN: Final = 7
 """Length, attributes, two deltas, null key, null value, no headers: a byte each."""
 JOINED_BYTES_MAX: Final = 64 * 1024
 """A record up to this size is read in one piece."""
+PLAIN_BYTES_MAX: Final = 8 * 1024
+"""Smaller lengths take two bytes at most."""
+NULL_SIZE: Final = 1
+"""The length -1, encoded."""
 
 
 def scan_records(chunks: Iterable[Buffer], record_count: int) -> Iterator[Scanned]:
@@ -80,6 +84,32 @@ def check_first_records(data: Buffer, position: int, count: int) -> int:
             raise CorruptBatchError(f"record {offset_delta} has the wrong offset delta")
         position = end
     return position
+
+
+def is_plain_record(data: Buffer, position: int) -> bool:
+    """Whether the rest of `data` is one well-formed first record of the most common form.
+
+    That is: under 8 KiB, with a value, no headers, and a key of under 64 bytes or none. False says
+    nothing about other records. A length is stored doubled, with 7 bits in each byte.
+    """
+    last = len(data) - 1
+    if not RECORD_BYTES_MIN - 1 <= last - position < PLAIN_BYTES_MAX or data[last]:
+        return False
+    size = data[position]
+    if size >= 0x80:
+        position += 1
+        size += (data[position] - 1) << 7
+    if size != 2 * (last - position) or data[position + 2] or data[position + 3]:  # the deltas
+        return False
+    key_size = data[position + 4]
+    position += 5 + (key_size >> 1)
+    if key_size >= 0x80 or (key_size & 1 and key_size != NULL_SIZE) or position >= last:
+        return False
+    value_size = data[position]
+    if value_size >= 0x80:
+        position += 1
+        value_size += (data[position] - 1) << 7
+    return value_size == 2 * (last - position - 1)
 
 
 def timestamp_of(batch: RecordBatchView, timestamp_delta: int) -> int:

@@ -16,17 +16,20 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from crc32c import crc32c
 from kio.schema.errors import ErrorCode
 
 from flowlog.errors import KafkaError
 from flowlog.records.record_scan import (
     RECORD_BYTES_MIN,
     check_first_records,
+    is_plain_record,
     scan_records,
     timestamp_of,
 )
 
 from .batch import (
+    ATTRIBUTES_POSITION,
     BATCH_LENGTH_MIN,
     CODEC_MASK,
     CONTROL_BIT,
@@ -86,6 +89,33 @@ def validate_batch(
         KafkaError: CORRUPT_MESSAGE, INVALID_RECORD, MESSAGE_TOO_LARGE, INVALID_TIMESTAMP or
             UNSUPPORTED_COMPRESSION_TYPE, as Kafka answers them.
     """
+    if view.record_count != 1 or not _is_valid_single(view, limits, now_ms):
+        _validate_any(view, limits, now_ms, zstd_allowed)
+
+
+def _is_valid_single(view: RecordBatchView, limits: BatchLimits, now_ms: int) -> bool:
+    """Whether a batch of one plain record passes `_validate_any`, at half the cost.
+
+    False leaves the decision to that. A new rule belongs in both; a property test compares them.
+    """
+    data = view.buffer
+    return (
+        view.attributes == view.base_offset == view.last_offset_delta == 0
+        and view.magic == MAGIC
+        and len(data) == view.size_bytes <= limits.max_message_bytes
+        and (view.producer_id < 0 or (view.base_sequence >= 0 and view.producer_epoch >= 0))
+        and now_ms - view.base_timestamp_ms <= limits.timestamp_before_max_ms
+        and view.base_timestamp_ms
+        <= view.max_timestamp_ms
+        <= now_ms + limits.timestamp_after_max_ms
+        and is_plain_record(data, HEADER_BYTES)
+        and crc32c(data[ATTRIBUTES_POSITION:]) == view.crc
+    )
+
+
+def _validate_any(
+    view: RecordBatchView, limits: BatchLimits, now_ms: int, zstd_allowed: bool
+) -> None:
     _validate_extent(view, limits)
     attributes = view.attributes
     if attributes & CODEC_MASK >= ZSTD:
