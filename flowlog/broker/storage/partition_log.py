@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
@@ -53,13 +54,16 @@ from .log_reader import LogReader
 from .lost_segments import ClosedSegment, encode_closed
 from .producer_snapshots import SnapshotStore, aborted_of, rebuild_producers
 from .producer_state import CachedBatch, ProducerStateTable
-from .record_reading import conform_in_thread, conform_inline, in_thread
+from .record_reading import NeedsThreadError, conform_in_thread, conform_inline, in_thread
 from .segment_policy import Reason, SegmentFacts, deletable, must_roll
 
 BATCH_BYTES_MAX: Final = 2**31 - 1
 NEVER_CLEAN: Final = -1
 
-_Checked = tuple[RecordBatchView, EndTransactionMarker | None]
+_Markers = dict[int, EndTransactionMarker | None]
+"""Of control batches, by offset."""
+
+_max_timestamp_ms: Final = attrgetter("max_timestamp_ms")
 
 logger = logging.getLogger(__name__)
 
@@ -243,21 +247,10 @@ class PartitionLog:
             self.check_open()
             self._health.check()
         config = self.config
-        batch = _view(batches)
         if origin is CLIENT:
-            try:
-                validate_batch(batch, config.batch_limits, now_ms=now_ms, zstd_allowed=zstd_allowed)
-            except KafkaError as error:
-                if error.error_code is ErrorCode.invalid_timestamp and not is_conformed:
-                    conform_inline(batch, config, now_ms)  # Names the records.
-                raise
-            reads_records = is_small_compressed(batch) or (
-                config.may_read_records and config.reads_records(batch)
-            )
-            if reads_records and not is_conformed:
-                batch = conform_inline(batch, config, now_ms)
-        elif config.codec is not None and not batch.is_control:
-            batch = _compressed(batch, config.codec)
+            batch = _client_batch(batches, config, now_ms, zstd_allowed, is_conformed)
+        else:
+            batch = _own_batch(batches, config)
         marker = None
         if batch.producer_id >= 0:
             if batch.is_control:
@@ -273,21 +266,80 @@ class PartitionLog:
                 ErrorCode.record_list_too_large,
                 f"the batch has {batch.size_bytes} bytes, segment.bytes is {config.segment_bytes}",
             )
-        if self._free_space is not None and origin is CLIENT:
-            try:
-                self._free_space.take(batch.size_bytes, now_ms)
-            except OSError as error:  # Full, or the whole directory is gone.
-                self.was_full = True
-                raise self.errors.translate("append to", error) from error
+        if origin is CLIENT:
+            self._take_space(batch.size_bytes, now_ms)
         base_offset = self.log_end_offset
         last_offset = base_offset + batch.last_offset_delta
         buffers = rewriting.assign_offset(batch, base_offset=base_offset, leader_epoch=leader_epoch)
-        self._write(batch, buffers, last_offset, leader_epoch, now_ms)
+        self._write((batch,), buffers, now_ms)
         if batch.producer_id >= 0:
             self._note_producer(batch, marker, base_offset, now_ms)
         append_time_ms = now_ms if config.takes_append_time else -1
         fields = base_offset, last_offset, append_time_ms, self.log_start_offset, False
         return tuple.__new__(AppendResult, fields)  # half the time of `AppendResult(...)`
+
+    def append_together(
+        self, batches: Sequence[bytes], *, leader_epoch: int, now_ms: int, zstd_allowed: bool
+    ) -> list[int | None]:
+        """As `append_as_leader` for several clients' batches, with one write; their base offsets.
+
+        None for a batch that was not written, and is left to `append_as_leader`: it is refused,
+        transactional, a duplicate or its producer's second one here, or a new segment is due.
+
+        Raises:
+            KafkaError: the log is closed.
+            StorageError: disk I/O failed or is full; nothing was appended.
+        """
+        self.check_open()
+        self._health.check()
+        config, end_offset = self.config, self.log_end_offset
+        base_offsets: list[int | None] = []
+        accepted: list[RecordBatchView] = []
+        buffers: list[Buffer] = []
+        producer_ids: set[int] = set()
+        for encoded in batches:
+            try:
+                batch = _client_batch(encoded, config, now_ms, zstd_allowed, False)
+                is_plain = batch.producer_id < 0 or self._is_next_of_producer(batch, producer_ids)
+            except (KafkaError, NeedsThreadError):
+                is_plain = False
+            if not is_plain:
+                base_offsets.append(None)
+                continue
+            if config.takes_append_time:
+                batch = rewriting.with_append_time(batch, now_ms)
+            buffers += rewriting.assign_offset(
+                batch, base_offset=end_offset, leader_epoch=leader_epoch
+            )
+            accepted.append(batch)
+            base_offsets.append(end_offset)
+            end_offset += batch.last_offset_delta + 1
+        joined = b"".join(buffers)
+        if not accepted or not self._fit_in_segment(accepted, len(joined), now_ms):
+            return [None] * len(batches)
+        self._take_space(len(joined), now_ms)
+        self._write(accepted, (joined,), now_ms)
+        if producer_ids:
+            for batch in accepted:
+                if batch.producer_id >= 0:
+                    self._note_producer(batch, None, batch.base_offset, now_ms)
+        return base_offsets
+
+    def _is_next_of_producer(self, batch: RecordBatchView, seen_ids: set[int]) -> bool:
+        """Whether the batch follows its producer's last one in the log. Raises KafkaError."""
+        if batch.producer_id in seen_ids:
+            return False
+        seen_ids.add(batch.producer_id)
+        return not batch.is_transactional and self.producers.check(batch) is None
+
+    def _take_space(self, size_bytes: int, now_ms: int) -> None:
+        """Raises StorageError if the disk is too full for a client's write."""
+        if self._free_space is not None:
+            try:
+                self._free_space.take(size_bytes, now_ms)
+            except OSError as error:  # Full, or the whole directory is gone.
+                self.was_full = True
+                raise self.errors.translate("append to", error) from error
 
     async def conform(self, batches: Buffer, *, now_ms: int) -> Buffer:
         """Validate and convert a client's batch in a thread; return the bytes to append.
@@ -352,7 +404,8 @@ class PartitionLog:
                 raise self.errors.translate("append to", error) from error
         base_offset = self.log_end_offset
         end_offset = base_offset
-        checked: list[_Checked] = []
+        checked: list[RecordBatchView] = []
+        markers: _Markers = {}
         try:
             try:
                 for batch in iter_batches(batches):
@@ -361,72 +414,61 @@ class PartitionLog:
                         raise CorruptBatchError(
                             f"batch at {batch.base_offset} in a log that ends at {end_offset}"
                         )
-                    is_control = batch.attributes & CONTROL_BIT
-                    checked.append((batch, _read_marker(batch) if is_control else None))
+                    if batch.attributes & CONTROL_BIT:
+                        markers[batch.base_offset] = _read_marker(batch)
+                    checked.append(batch)
                     end_offset = batch.base_offset + batch.last_offset_delta + 1
             finally:
-                self._write_checked(checked, now_ms)
+                self._write_checked(checked, markers, now_ms)
         except CorruptBatchError as error:
             raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
         return AppendResult(base_offset, self.log_end_offset - 1, -1, self.log_start_offset, False)
 
-    def _write_checked(self, checked: Sequence[_Checked], now_ms: int) -> None:
+    def _write_checked(
+        self, checked: Sequence[RecordBatchView], markers: _Markers, now_ms: int
+    ) -> None:
         """Write a leader's batches: with one system call if the active segment takes them all."""
-        together = self._together(checked, now_ms) if len(checked) > 1 else None
-        for batch, marker in checked:
-            last_offset = batch.base_offset + batch.last_offset_delta
-            if together is None or not batch.position:
-                buffers = (together or batch.encoded,)
-                self._write(batch, buffers, last_offset, batch.leader_epoch, now_ms)
-            else:
-                self._index_written(batch, last_offset)
+        is_written = False
+        if len(checked) > 1:
+            last = checked[-1]
+            joined = memoryview(last.buffer)[: last.position + last.size_bytes]
+            if is_written := self._fit_in_segment(checked, len(joined), now_ms):
+                self._write(checked, (joined,), now_ms)
+        for batch in checked:
+            if not is_written:
+                self._write((batch,), (batch.encoded,), now_ms)
             if batch.producer_id >= 0:
+                marker = markers.get(batch.base_offset)
                 self._note_producer(batch, marker, batch.base_offset, now_ms)
 
-    def _index_written(self, batch: RecordBatchView, last_offset: int) -> None:
-        """Add a batch whose bytes were written together with those of an earlier one."""
-        self.segments.active.append(
-            (),
-            size_bytes=batch.size_bytes,
-            last_offset=last_offset,
-            max_timestamp_ms=batch.max_timestamp_ms,
-            index_interval_bytes=self.config.index_interval_bytes,
-        )
-        if batch.leader_epoch > self.epochs.latest_epoch:
-            self.epochs.assign(batch.leader_epoch, batch.base_offset)
-        self.log_end_offset = last_offset + 1
-
-    def _together(self, checked: Sequence[_Checked], now_ms: int) -> memoryview | None:
-        """The bytes of all batches; None if the segment might roll between them."""
-        last, segment = checked[-1][0], self.segments.active
-        size_bytes = last.position + last.size_bytes
-        if not segment.size_bytes or must_roll(
+    def _fit_in_segment(
+        self, batches: Sequence[RecordBatchView], size_bytes: int, now_ms: int
+    ) -> bool:
+        """Whether the active segment is begun, and takes all the batches without rolling."""
+        segment = self.segments.active
+        return segment.size_bytes > 0 and not must_roll(
             segment,
             self.config,
             incoming_bytes=size_bytes,
-            last_offset=last.last_offset,
-            max_timestamp_ms=max([batch.max_timestamp_ms for batch, _ in checked]),
+            last_offset=batches[-1].last_offset,
+            max_timestamp_ms=max(map(_max_timestamp_ms, batches)),
             now_ms=now_ms,
-        ):
-            return None
-        return memoryview(last.buffer)[:size_bytes]
+        )
 
     def _write(
         self,
-        batch: RecordBatchView,
-        buffers: tuple[Buffer, ...],
-        last_offset: int,
-        leader_epoch: int,
+        batches: Sequence[RecordBatchView],
+        buffers: Sequence[Buffer],
         now_ms: int,
         *,
         must_roll_now: bool = False,
     ) -> None:
         """Put a batch at the end of the log, in a new segment if the old one is full.
 
-        `buffers` may also hold later batches, which then go to `_index_written`.
+        Or several, if they `_fit_in_segment`. `buffers` have the bytes of them all.
         """
-        config = self.config
-        size_bytes = batch.size_bytes
+        config, first = self.config, batches[0]
+        last_offset = first.base_offset + first.last_offset_delta
         segment = self.segments.active
         file = segment.log.descriptor
         if file is not None and file.size_bytes() < segment.size_bytes:
@@ -436,34 +478,29 @@ class PartitionLog:
             if must_roll_now or must_roll(
                 segment,
                 config,
-                incoming_bytes=size_bytes,
+                incoming_bytes=first.size_bytes,
                 last_offset=last_offset,
-                max_timestamp_ms=batch.max_timestamp_ms,
+                max_timestamp_ms=first.max_timestamp_ms,
                 now_ms=now_ms,
             ):
                 segment = self.roll()
                 if not segment.has_room_for(last_offset):
                     raise CorruptBatchError(f"offset {last_offset} is too far ahead of the log")
-            segment.append(
-                buffers,
-                size_bytes=size_bytes,
-                last_offset=last_offset,
-                max_timestamp_ms=batch.max_timestamp_ms,
-                index_interval_bytes=config.index_interval_bytes,
-            )
+            segment.append(buffers, batches, index_interval_bytes=config.index_interval_bytes)
         except OSError as error:
             with suppress(OSError):  # The next append overwrites what this one left anyway.
                 segment.log.truncate(segment.size_bytes)
             if error.errno == errno.EFBIG and segment.size_bytes and not must_roll_now:
                 # `ulimit -f` or the file system limits files to less than segment.bytes.
-                self._write(batch, buffers, last_offset, leader_epoch, now_ms, must_roll_now=True)
+                self._write(batches, buffers, now_ms, must_roll_now=True)
                 return
             if self._free_space is not None and error.errno in NO_SPACE:
                 self._free_space.ran_out()
             raise self.errors.translate("append to", error) from error
-        if leader_epoch > self.epochs.latest_epoch:
-            self.epochs.assign(leader_epoch, last_offset - batch.last_offset_delta)
-        self.log_end_offset = last_offset + 1
+        for batch in batches:
+            if batch.leader_epoch > self.epochs.latest_epoch:
+                self.epochs.assign(batch.leader_epoch, batch.base_offset)
+        self.log_end_offset = segment.next_offset
         self.last_used_ms = segment.modified_ms = now_ms
 
     def roll(self) -> LogSegment:
@@ -801,17 +838,33 @@ def new_log(
     )
 
 
-def _compressed(batch: RecordBatchView, codec: Codec) -> RecordBatchView:
-    """Compress a coordinator's batch, which arrives uncompressed, with the topic's codec."""
+def _own_batch(batches: Buffer, config: LogConfig) -> RecordBatchView:
+    """A coordinator's batch, which arrives uncompressed, with the topic's codec."""
+    batch = RecordBatchView(batches)
+    if config.codec is None or batch.is_control:
+        return batch
     assert batch.codec is Codec.NONE, batch.codec
-    return recompressed(batch, codec, (batch.records_blob,), max_bytes=BATCH_BYTES_MAX)
+    return recompressed(batch, config.codec, (batch.records_blob,), max_bytes=BATCH_BYTES_MAX)
 
 
-def _view(batches: Buffer) -> RecordBatchView:
+def _client_batch(
+    batches: Buffer, config: LogConfig, now_ms: int, zstd_allowed: bool, is_conformed: bool
+) -> RecordBatchView:
+    """A client's batch, checked and in the topic's form. Raises KafkaError or NeedsThreadError."""
     try:
-        return RecordBatchView(batches)
+        batch = RecordBatchView(batches)
     except CorruptBatchError as error:
         raise KafkaError(ErrorCode.invalid_record, f"incomplete batch: {error}") from None
+    try:
+        validate_batch(batch, config.batch_limits, now_ms=now_ms, zstd_allowed=zstd_allowed)
+    except KafkaError as error:
+        if error.error_code is ErrorCode.invalid_timestamp and not is_conformed:
+            conform_inline(batch, config, now_ms)  # Names the records.
+        raise
+    reads_records = is_small_compressed(batch) or (
+        config.may_read_records and config.reads_records(batch)
+    )
+    return conform_inline(batch, config, now_ms) if reads_records and not is_conformed else batch
 
 
 def _read_marker(batch: RecordBatchView) -> EndTransactionMarker | None:

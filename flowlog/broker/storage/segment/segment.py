@@ -21,7 +21,7 @@ from flowlog.broker.storage.files.names import (
     TRANSACTION_INDEX,
     file_name,
 )
-from flowlog.records.batch import NO_TIMESTAMP, Buffer, CorruptBatchError
+from flowlog.records.batch import NO_TIMESTAMP, Buffer, CorruptBatchError, RecordBatchView
 
 from .aborted_transactions import SegmentTransactions
 from .batch_scan import Located, walk_headers
@@ -145,37 +145,34 @@ class LogSegment:
     def append(
         self,
         buffers: Sequence[Buffer],
+        batches: Sequence[RecordBatchView],
         *,
-        size_bytes: int,
-        last_offset: int,
-        max_timestamp_ms: int,
         index_interval_bytes: int,
-    ) -> int:
-        """Write one batch (its offset and epoch set) in one or more buffers; return its position.
-
-        Without buffers it was written with the batch before it, and is only noted.
+    ) -> None:
+        """Write `buffers`, which hold exactly these batches with their offsets and epochs set.
 
         Raises:
             OSError: nothing was appended; any bytes past the end are overwritten next time.
         """
-        assert last_offset >= self.next_offset, (last_offset, self)
+        assert batches[0].base_offset >= self.next_offset, (batches[0].base_offset, self)
         assert not self.is_sealed, self
         position = self.size_bytes
         if len(buffers) == 1:
             self.log.pwrite(buffers[0], position)
-        elif buffers:
+        else:
             self.log.pwritev(buffers, position)
-        if self._bytes_since_index > index_interval_bytes:
-            self._add_index_entry(last_offset, max_timestamp_ms, position)
-        elif self._largest is None or max_timestamp_ms > self._largest[0]:
-            self._largest = max_timestamp_ms, last_offset
-        self._bytes_since_index += size_bytes
-        self.size_bytes = position + size_bytes
-        self.next_offset = last_offset + 1
-        self.recent.append(self.next_offset, self.size_bytes)
+        for batch in batches:
+            last_offset = batch.base_offset + batch.last_offset_delta
+            if self._bytes_since_index > index_interval_bytes:
+                self._add_index_entry(last_offset, batch.max_timestamp_ms, position)
+            elif self._largest is None or batch.max_timestamp_ms > self._largest[0]:
+                self._largest = batch.max_timestamp_ms, last_offset
+            self._bytes_since_index += batch.size_bytes
+            position += batch.size_bytes
+            self.recent.append(last_offset + 1, position)
+        self.size_bytes, self.next_offset = position, last_offset + 1
         if self.first_timestamp_ms is None:
-            self.first_timestamp_ms = max_timestamp_ms
-        return position
+            self.first_timestamp_ms = batches[0].max_timestamp_ms
 
     def _add_index_entry(self, last_offset: int, max_timestamp_ms: int, position: int) -> None:
         if self._largest is None or max_timestamp_ms > self._largest[0]:
