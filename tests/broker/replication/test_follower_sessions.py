@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
@@ -16,6 +17,7 @@ from flowlog.broker.controller.records import PartitionChangeRecord, PartitionRe
 from flowlog.broker.handlers import fetch
 from flowlog.broker.handlers.common.context import Client
 from flowlog.broker.handlers.common.parked import Parked
+from flowlog.broker.handlers.common.replica_fetch import GATHERING_PASSES
 from flowlog.broker.replication.follower_sessions import REVIEW_MS, SESSION_ID
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
@@ -173,8 +175,17 @@ async def test_a_closed_session_does_not_wait_for_commits(leader: Leader) -> Non
 async def test_an_append_between_two_fetches_is_not_missed(leader: Leader) -> None:
     leader.append(2)
     response = leader.fetch({})
-    assert not isinstance(response, Parked)
-    assert rows_of(response) == [(2, 0, [0])]
+    leader.append(2)
+    for _ in range(GATHERING_PASSES + 1):
+        await asyncio.sleep(0)
+    assert response.is_due
+    assert rows_of(response) == [(2, 0, [0, 1])], "a small response includes what came meanwhile"
+
+
+async def test_a_throttled_response_is_read_only_once(leader: Leader) -> None:
+    leader.throttle.applies_to, leader.throttle.available_bytes = lambda *_: True, lambda: 1000
+    leader.append(2)
+    assert not isinstance(leader.fetch({}), Parked)
 
 
 async def test_a_wake_without_new_records_does_not_end_the_watch(leader: Leader) -> None:

@@ -50,6 +50,13 @@ class Parked(Generic[R]):
             self.on_due()
             self.on_due = None
 
+    def end_after_passes(self, count: int) -> None:
+        """End the wait once the event loop has polled its sockets so many more times."""
+        if count:
+            asyncio.get_running_loop().call_soon(self.end_after_passes, count - 1)
+        else:
+            self.end_wait()
+
     def __await__(self) -> Generator[Any, None, R]:
         """For a request that has a task already."""
         due = asyncio.Event()

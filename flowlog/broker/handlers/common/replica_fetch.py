@@ -35,6 +35,10 @@ if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster
 
 METADATA_TOPIC_ID: Final = UUID(int=1)
+SMALL_BYTES: Final = 16 * 1024
+GATHERING_PASSES: Final = 2
+"""A small response waits for the requests that are ready, and includes their records: a fetch costs
+as much as many small writes. On an idle event loop that takes microseconds."""
 
 R = TypeVar("R")
 logger = logging.getLogger(__name__)
@@ -74,7 +78,8 @@ def fetch_for_follower(
     """
     session = _session_of(request, context)
     rows, size_bytes = _read_partitions(session, request, context, is_new=True)
-    if size_bytes >= request.min_bytes or request.max_wait_ms <= 0:
+    has_enough = size_bytes >= request.min_bytes
+    if request.max_wait_ms <= 0 or (has_enough and not _is_small(rows, request, context)):
         return respond(session.changes(rows), session.session_id)
 
     def answer() -> R:
@@ -83,8 +88,25 @@ def fetch_for_follower(
         return respond(session.changes(rows), session.session_id)
 
     wait_ms = min(request.max_wait_ms, context.services.fetch_max_wait_ms)
-    session.waiter = parked = Parked([], answer, timeout_ms=wait_ms)
+    parked = Parked([], answer, timeout_ms=wait_ms)
+    if has_enough:
+        parked.end_after_passes(GATHERING_PASSES)
+    else:
+        session.waiter = parked
     return parked
+
+
+def _is_small(rows: list[Row], request: FetchRequest, context: RequestContext) -> bool:
+    """Whether these are a few records of one partition. A throttle would count them twice."""
+    if len(rows) != 1:
+        return False
+    [(one, row)] = rows
+    partition, throttle = one.partition, context.cluster.leader_throttle
+    return (
+        partition is not None
+        and 0 < len(row.records or b"") < SMALL_BYTES
+        and not throttle.applies_to(partition.topic, partition.index, request.replica_id)
+    )
 
 
 def _session_of(request: FetchRequest, context: RequestContext) -> FollowerSession:
