@@ -5,6 +5,8 @@ brought its last byte: no task, no queue. One that waits is finished by a task o
 by a callback if it is `Parked`. The requests behind it wait in the connection, as Kafka serves one
 request of a connection at a time. Only Produce requests go ahead while earlier ones wait for followers,
 so that the leader and its followers work at the same time.
+A small Produce request on an idle connection is appended together with those of other connections
+(`SmallProduces`); requests that follow it are treated as behind any other that waits.
 A client that does not read its responses, or sends faster than it is served, is paused.
 
 A response of many records (`StoredRecords`) leaves in pieces, each read from its file when the
@@ -18,7 +20,7 @@ import logging
 import select
 import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -27,6 +29,7 @@ from flowlog.broker.handlers.api_versions import unknown_api_versions_body
 from flowlog.broker.handlers.common.context import Client, RequestContext, Services
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
+from flowlog.broker.small_produces import SMALL_BYTES_MAX, ProduceGroup, SmallProduces, Spawn
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
@@ -40,6 +43,7 @@ from flowlog.wire.framing import (
 )
 from flowlog.wire.framing import frame as size_before
 from flowlog.wire.primitives import ProtocolError
+from flowlog.wire.small_produce import SmallProduceReader
 
 from .handlers.common.context import Api, Body
 
@@ -71,7 +75,6 @@ FETCH: Final = 1
 FORWARDED: Final = frozenset({19, 20, 33, 37, 43, 44, 45, 46, 49, 55, 57, 64, 80, 81})
 """Sent to the active controller: metadata changes, and reassignment and quorum queries."""
 
-Spawn = Callable[[Callable[[Any], Coroutine[Any, Any, None]], Any], None]
 Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
 """A request in progress, its pending response, and the function that encodes the response."""
 
@@ -82,6 +85,7 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         services: Services,
+        small_produces: SmallProduces,
         *,
         spawn: Spawn,
         on_open: Callable[[Connection], bool],
@@ -94,6 +98,11 @@ class Connection(asyncio.Protocol):
         self._on_close = on_close
         self._headers = HeaderReader()
         self._frames = FrameReader(services.config.integer("socket.request.max.bytes"))
+        self._small_produces = small_produces
+        small_bytes_max = min(SMALL_BYTES_MAX, self._frames.max_frame_bytes)
+        self._small_reader = SmallProduceReader(0 if services.is_joining else small_bytes_max)
+        self._group: ProduceGroup | None = None
+        """Set while a small Produce request is unanswered. It comes before all `_in_progress`."""
         self._waiting: deque[memoryview] = deque()
         self._responses: list[Buffer] = []
         self._response_bytes = 0
@@ -127,7 +136,7 @@ class Connection(asyncio.Protocol):
         peer = transport.get_extra_info("peername") or ("", 0)
         local = transport.get_extra_info("sockname") or ("", 0)
         self.client = Client(peer[0], peer[1], local[0], local[1])
-        self._context = RequestContext(self._services, self.client, -1, None)
+        self.context = RequestContext(self._services, self.client, -1, None)
         self._parked = ParkedWaiter(self._finish_parked)
         self._loop = asyncio.get_running_loop()
         if not self._on_open(self):
@@ -135,6 +144,19 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.was_active = True
+        if self._group is not None:
+            self._append_small()
+        is_idle = not (self._busy or self._write_paused or self._frames.pending_bytes)
+        if not is_idle or (request := self._small_reader.read(data)) is None:
+            self._receive(data)
+            return
+        is_alone = self._services.last_client is self.client  # Then it has nobody to wait for.
+        self._services.last_client, self._busy = self.client, True
+        self._group = self._small_produces.add(self, request, schedules=not is_alone)
+        if is_alone:
+            self._small_produces.append_all()
+
+    def _receive(self, data: bytes) -> None:
         try:
             for frame in self._frames.split(data):
                 if self._arriving_since_ms:
@@ -173,6 +195,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Stay open while requests with acks=0 wait: their producer will not send them again."""
+        self._append_small()
         self._flush()
         self._is_at_eof = True
         self._waiting = deque(filter(self._needs_no_response, self._waiting))
@@ -181,6 +204,9 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._waiting.clear()
+        self._append_small()
+        if self._group is not None:
+            self._group.leave()
         self._drop_unsent()
         if self._write_paused:
             self._services.slow_readers -= 1
@@ -247,7 +273,30 @@ class Connection(asyncio.Protocol):
         """Close now."""
         self._transport.abort()
 
+    # What a `ProduceGroup` calls.
+
+    def answer_small(self, response: bytes) -> None:
+        """Send the response to the small Produce request, then go on with those behind it."""
+        self._group, self._busy = None, False
+        if self._responses:
+            self._flush()
+        if not self._transport.is_closing():
+            self._transport.write(response)
+        self._resume()
+
+    def serve_alone(self, framed: bytes) -> None:
+        """Serve the small Produce request like any other: its group did not write it."""
+        self._group, self._busy = None, False
+        if not self._transport.is_closing():
+            self._receive(framed)
+            self._resume()
+
     # Serving.
+
+    def _append_small(self) -> None:
+        """Append the small Produce request now, so that nothing overtakes it."""
+        if self._group is not None and not self._group.is_appended:
+            self._small_produces.append_all()
 
     def _serve_waiting(self) -> None:
         try:
@@ -280,11 +329,13 @@ class Connection(asyncio.Protocol):
 
     def _serve_ahead(self) -> None:
         """Append the next Produce requests if all before them are appended. Raises ProtocolError."""
-        while self._waiting and 0 < len(self._in_progress) < PIPELINED_MAX:
-            (api, _, response, _), _ = self._in_progress[-1]
-            next_key = int.from_bytes(self._waiting[0][:2])
-            is_pipelined = api.key == next_key == PRODUCE and isinstance(response, Parked)
-            if not is_pipelined or self._transport.is_closing():
+        small_count = 0 if self._group is None else 1
+        while self._waiting and 0 < small_count + len(self._in_progress) < PIPELINED_MAX:
+            if self._in_progress:
+                (api, _, response, _), _ = self._in_progress[-1]
+                if api.key != PRODUCE or not isinstance(response, Parked):
+                    return
+            if int.from_bytes(self._waiting[0][:2]) != PRODUCE or self._transport.is_closing():
                 return
             self._serve(self._waiting.popleft())
 
@@ -354,10 +405,10 @@ class Connection(asyncio.Protocol):
             turns.enqueue(self._begin_turn)
             return
         body = frame[body_start:]
-        context = self._context
+        context = self.context
         if context.version != version or context.client_id != header.client_id:
             context = RequestContext(self._services, self.client, version, header.client_id)
-            self._context = context
+            self.context = context
         if len(body) <= long_requests.LONG_BYTES and api.name not in long_requests.LONG_ANSWERS:
             request = api.read(version, body)
             if api.name in long_requests.ONCE:
@@ -378,7 +429,7 @@ class Connection(asyncio.Protocol):
             return
         if hasattr(response, "__await__"):  # `inspect.isawaitable` costs three calls more
             self._begin_waiting(frame, (api, header, response, api.write))
-        elif self._in_progress:
+        elif self._in_progress or self._group is not None:
             self._begin_waiting(frame, (api, header, _ready(response), api.write))
         else:
             self._send(header, api.write(version, response))

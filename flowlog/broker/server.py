@@ -14,6 +14,7 @@ import random
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -46,6 +47,7 @@ from flowlog.broker.node import Node
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.fetch_sessions import FetchSessions
 from flowlog.broker.request_memory import RequestMemory
+from flowlog.broker.small_produces import SmallProduces
 from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.clock import Clock, SystemClock
@@ -242,9 +244,13 @@ class BrokerServer:
             else ClusterGate(self._cluster, coordinators.transactions),
         )
 
-    def _connect(self) -> Connection:
+    def _connect(self, small_produces: SmallProduces) -> Connection:
         return Connection(
-            self._services, spawn=self._spawn, on_open=self._on_open, on_close=self._on_close
+            self._services,
+            small_produces,
+            spawn=self._spawn,
+            on_open=self._on_open,
+            on_close=self._on_close,
         )
 
     async def _listen(self) -> Listener:
@@ -253,7 +259,7 @@ class BrokerServer:
         quota = ConnectionQuota(
             self._connections_max(), self.config.integer("max.connections.per.ip")
         )
-        listener = Listener(self._connect, quota)
+        listener = Listener(partial(self._connect, SmallProduces(self._spawn)), quota)
         try:
             await listener.open(endpoint.host, endpoint.port)
         except OSError as error:

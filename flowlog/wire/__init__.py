@@ -1,6 +1,6 @@
 """Kafka's wire protocol: bytes to messages and back; no sockets, no decisions.
 
-`messages` names the message classes, `codec` reads and writes them, `framing` wraps them, `produce`, `fetch` and `follower_fetch` are the hand-written codecs of the hot path.
+`messages` names the message classes, `codec` reads and writes them, `framing` wraps them, `produce`, `small_produce`, `fetch` and `follower_fetch` are the hand-written codecs of the hot path.
 """
 
 from __future__ import annotations

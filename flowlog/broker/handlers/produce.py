@@ -10,6 +10,7 @@ A batch whose records have to be read (the topic is compacted, or has a codec of
 a thread unless it is small. The connection's next request waits, so a producer's batches stay in order.
 OUT_OF_ORDER_SEQUENCE_NUMBER makes a producer fail or change its epoch, which can duplicate records. So
 unlike in Kafka, the leader of a replicated partition returns it only after checking that it still leads.
+Most small requests for one partition are served by `small_produces.py`: a new rule belongs there too.
 Source: ProduceRequest.json in apache/kafka.
 """
 
@@ -21,11 +22,12 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
-from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.context import RequestContext, Services
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
 from flowlog.broker.handlers.common.parked import Parked, ParkedProduce
 from flowlog.broker.handlers.common.transaction_gate import (
@@ -228,13 +230,18 @@ def _answer_committed(
 ) -> Results | None:
     """The wait is over: only what is committed is acknowledged."""
     for partition, end_offset, row in appended:
-        if not partition.is_led_here:
-            row.error_code, row.base_offset = ErrorCode.not_leader_or_follower, -1
-        elif not partition.is_committed(end_offset):
-            row.error_code, row.base_offset = ErrorCode.request_timed_out, -1
-        elif partition.lacks_replicas:
-            row.error_code, row.base_offset = ErrorCode.not_enough_replicas_after_append, -1
+        if (error_code := replication_error(partition, end_offset)) is not None:
+            row.error_code, row.base_offset = error_code, -1
     return _answer(request, context, results)
+
+
+def replication_error(partition: Partition, end_offset: int) -> ErrorCode | None:
+    """Why a write with acks=all cannot be acknowledged after its wait; None if it can."""
+    if not partition.is_led_here:
+        return ErrorCode.not_leader_or_follower
+    if not partition.is_committed(end_offset):
+        return ErrorCode.request_timed_out
+    return ErrorCode.not_enough_replicas_after_append if partition.lacks_replicas else None
 
 
 def _answer(request: ProduceRequest, context: RequestContext, results: Results) -> Results | None:
@@ -268,8 +275,7 @@ def _append_topic(
             partition = _find(topic, index, request, context)
             if records is None:
                 raise KafkaError(ErrorCode.invalid_record, "no records")
-            if partition.lacks_replicas and request.acks == ALL:
-                raise KafkaError(ErrorCode.not_enough_replicas)
+            check_replicas(partition, request.acks)
             if is_transactional(records):
                 if request.transactional_id is None:
                     raise KafkaError(ErrorCode.transactional_id_authorization_failed)
@@ -318,14 +324,26 @@ def _find(
 ) -> Partition:
     if request.acks not in (-1, 0, 1):
         raise KafkaError(ErrorCode.invalid_required_acks, f"acks={request.acks}")
-    partitions = context.services.partitions
-    if topic.name is None:
-        partition = partitions.find_by_id(topic.topic_id, index)
+    return find_partition(context.services, topic.name, topic.topic_id, index)
+
+
+def find_partition(
+    services: Services, topic: str | None, topic_id: UUID | None, index: int
+) -> Partition:
+    """The partition, if this broker leads it and clients may write to it. Raises KafkaError."""
+    if topic is None:
+        partition = services.partitions.find_by_id(topic_id, index)
     else:
-        partition = partitions.find(topic.name, index)
+        partition = services.partitions.find(topic, index)
     if partition.topic in INTERNAL_TOPICS:
         raise KafkaError(ErrorCode.invalid_topic_exception, f"{partition.topic} is internal")
     return partition
+
+
+def check_replicas(partition: Partition, acks: int) -> None:
+    """Raises KafkaError for acks=all while the ISR is smaller than `min.insync.replicas`."""
+    if partition.lacks_replicas and acks == ALL:
+        raise KafkaError(ErrorCode.not_enough_replicas)
 
 
 def _append(

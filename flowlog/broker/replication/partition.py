@@ -7,7 +7,7 @@ replicas have it (`Replicas`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import Protocol
 from uuid import UUID
@@ -253,12 +253,27 @@ class Partition:
         )
         if verification is not None:
             self._verifications.end(RecordBatchView(batches).producer_id)
+        self._after_append()
+        return result
+
+    def append_together(
+        self, batches: Sequence[bytes], *, now_ms: int, zstd_allowed: bool
+    ) -> list[int | None]:
+        """As `PartitionLog.append_together`. Raises KafkaError or OSError; nothing was written."""
+        if not self.is_led_here:
+            raise KafkaError(ErrorCode.not_leader_or_follower)
+        base_offsets = self.log.append_together(
+            batches, leader_epoch=self.leader_epoch, now_ms=now_ms, zstd_allowed=zstd_allowed
+        )
+        self._after_append()
+        return base_offsets
+
+    def _after_append(self) -> None:
         is_alone = self.replicas is None or len(self.replicas.isr) == 1
         if is_alone and not self.log.flusher.must_flush_before_ack:
             self._advance_high_watermark()
         if self._append_waiters:
             self._wake_followers()
-        return result
 
     def begin_verification(self, batch: RecordBatchView, *, is_implicit: bool) -> Verification:
         """Begin verifying a client's transactional batch; `ONGOING` if its transaction is open.

@@ -34,9 +34,7 @@ PLANTED_BUGS: Final[Mapping[str, Callable[[], AbstractContextManager[Any]]]] = {
         "read_all",
         lambda log: (one for one in _read_all(log) if isinstance(one, CoordinatorRecord)),
     ),
-    "a deposed leader acknowledges": _replacing(
-        produce, "_answer_committed", lambda _request, _context, results, _appended: results
-    ),
+    "a deposed leader acknowledges": _replacing(produce, "replication_error", lambda *_: None),
     "open transactions are readable": _replacing(
         Partition, "readable_end", lambda partition, _: partition.high_watermark
     ),

@@ -1,0 +1,212 @@
+"""Small Produce requests of many connections, appended together.
+
+With one record a request, the work around the record costs more than the record. So the requests
+that arrive in one pass of the event loop are grouped by partition. Each batch gets all its checks,
+but a group has one lookup, one write, one wake-up of the readers and one wait for the commit.
+
+Only the common case is handled here. A request that is refused, repeats a batch or begins a segment
+goes back to its connection unchanged, and `handlers/produce.py` serves it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final, Protocol
+
+import msgspec
+from kio.schema.errors import ErrorCode
+
+from flowlog.broker.handlers import produce
+from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.leader_hints import add_leader_hints
+from flowlog.broker.handlers.common.parked import ParkedProduce, ParkedWaiter
+from flowlog.broker.replication.partition import Partition
+from flowlog.errors import KafkaError
+from flowlog.wire.framing import response_start
+from flowlog.wire.produce import ProducePartitionResult, ProduceTopicResult, write_produce_response
+from flowlog.wire.small_produce import ProduceTemplate, SmallProduce
+
+SMALL_BYTES_MAX: Final = 16 * 1024
+"""The batches of a group are copied into one buffer."""
+
+Spawn = Callable[[Callable[[Any], Coroutine[Any, Any, None]], Any], None]
+
+logger = logging.getLogger(__name__)
+
+
+class Sender(Protocol):
+    """The connection of a request. It gets one call of `answer_small` or `serve_alone`."""
+
+    context: RequestContext
+
+    def answer_small(self, response: bytes) -> None: ...
+
+    def serve_alone(self, framed: bytes) -> None: ...
+
+    def abort(self) -> None: ...
+
+
+class Written(msgspec.Struct):
+    """The requests of a group whose batches are in the log, below `end_offset`."""
+
+    partition: Partition
+    end_offset: int
+    append_time_ms: int
+    log_start_offset: int
+    requests: list[tuple[Sender, SmallProduce, int]]
+    """With their base offsets."""
+
+    def acknowledge(self) -> None:
+        append_time_ms, log_start_offset = self.append_time_ms, self.log_start_offset
+        for sender, request, base_offset in self.requests:
+            sender.answer_small(
+                request.template.response(request, base_offset, append_time_ms, log_start_offset)
+            )
+
+    def answer_committed(self) -> None:
+        """The wait is over: only what is committed is acknowledged."""
+        error_code = produce.replication_error(self.partition, self.end_offset)
+        if error_code is None:
+            self.acknowledge()
+        else:
+            self.fail(error_code)
+
+    def fail(self, error_code: ErrorCode) -> None:
+        for sender, request, _ in self.requests:
+            template, version = request.template, request.template.version
+            row = ProducePartitionResult(
+                request.index, error_code, -1, self.append_time_ms, self.log_start_offset
+            )
+            topics = [ProduceTopicResult(template.topic, template.topic_id, [row])]
+            endpoints = add_leader_hints(topics, sender.context)
+            body = write_produce_response(version, topics, node_endpoints=endpoints)
+            start = response_start(produce.API_KEY, version, request.correlation_id, len(body))
+            sender.answer_small(start + body)
+
+
+class ProduceGroup:
+    """Requests for one partition with the same version, acks and timeout; one for each sender."""
+
+    def __init__(self, template: ProduceTemplate, index: int, spawn: Spawn) -> None:
+        self._template, self._index, self._spawn = template, index, spawn
+        self.requests: list[tuple[Sender, SmallProduce]] = []
+        self.is_appended = False
+        self._wait: tuple[ParkedProduce[None], ParkedWaiter] | None = None
+        self._waiting_count = 0
+
+    def append(self) -> None:
+        """Write the batches; answer now, or once the disk and the followers have them."""
+        self.is_appended = True
+        self._abort_on_bug(self._append)
+
+    def leave(self) -> None:
+        """A waiting sender has disconnected. The wait ends when the last one has."""
+        self._waiting_count -= 1
+        if self._wait is not None and not self._waiting_count:
+            self._wait[0].end_wait()
+
+    def _append(self) -> None:
+        template, services = self._template, self.requests[0][0].context.services
+        now_ms = services.clock.now_ms()
+        try:
+            partition = produce.find_partition(
+                services, template.topic, template.topic_id, self._index
+            )
+            produce.check_replicas(partition, template.acks)
+            base_offsets = partition.append_together(
+                [request.batch for _, request in self.requests],
+                now_ms=now_ms,
+                zstd_allowed=template.version >= produce.ZSTD_SINCE,
+            )
+        except (KafkaError, OSError):
+            for sender, request in self.requests:
+                sender.serve_alone(request.framed)
+            return
+        log = partition.log
+        append_time_ms = now_ms if log.config.takes_append_time else -1
+        written = Written(partition, log.log_end_offset, append_time_ms, log.log_start_offset, [])
+        for (sender, request), base_offset in zip(self.requests, base_offsets, strict=True):
+            if base_offset is None:
+                sender.serve_alone(request.framed)
+            else:
+                written.requests.append((sender, request, base_offset))
+        self._waiting_count = len(written.requests)
+        if partition.is_committed(written.end_offset) or not written.requests:
+            written.acknowledge()
+        elif partition.waits_for_disk:
+            self._spawn(self._wait_for_disk, written)
+        else:
+            self._wait_for_followers(written)
+
+    async def _wait_for_disk(self, written: Written) -> None:
+        step = partial(self._wait_for_followers, written)
+        try:
+            await written.partition.wait_kept(written.end_offset)
+        except OSError:  # Storage has logged it.
+            step = partial(written.fail, ErrorCode.kafka_storage_error)
+        except KafkaError as error:  # The topic was deleted meanwhile.
+            step = partial(written.fail, error.error_code)
+        except Exception:
+            self._abort()
+            return
+        self._abort_on_bug(step)
+
+    def _wait_for_followers(self, written: Written) -> None:
+        """The leader has the records. With acks=all the answers wait until they are committed."""
+        if self._template.acks != produce.ALL:
+            written.acknowledge()
+            return
+        parked = ParkedProduce([], written.answer_committed, timeout_ms=self._template.timeout_ms)
+        if self._waiting_count and parked.watch([(written.partition, written.end_offset, None)]):
+            waiter = ParkedWaiter(self._finish)
+            self._wait = parked, waiter
+            waiter.wait(parked)
+        else:
+            written.answer_committed()
+
+    def _finish(self) -> None:
+        assert self._wait is not None
+        (parked, waiter), self._wait = self._wait, None
+        waiter.close()
+        self._abort_on_bug(parked.answer)
+
+    def _abort_on_bug(self, step: Callable[[], None]) -> None:
+        try:
+            step()
+        except Exception:
+            self._abort()
+
+    def _abort(self) -> None:
+        """Log a bug, and leave no sender waiting for ever: they retry after reconnecting."""
+        logger.exception("Produce failed")
+        for sender, _ in self.requests:
+            sender.abort()
+
+
+class SmallProduces:
+    """Collects the groups of one pass of the event loop; shared by all connections."""
+
+    def __init__(self, spawn: Spawn) -> None:
+        self._spawn = spawn
+        self._loop = asyncio.get_running_loop()
+        self._groups: dict[tuple[bytes, int], ProduceGroup] = {}
+
+    def add(self, sender: Sender, request: SmallProduce, *, schedules: bool) -> ProduceGroup:
+        """Add a request to its group. With `schedules` false, the caller must call `append_all`."""
+        key = request.template.key, request.index
+        group = self._groups.get(key)
+        if group is None:
+            if schedules and not self._groups:
+                self._loop.call_soon(self.append_all)
+            group = self._groups[key] = ProduceGroup(request.template, request.index, self._spawn)
+        group.requests.append((sender, request))
+        return group
+
+    def append_all(self) -> None:
+        """Append the requests collected so far."""
+        groups, self._groups = self._groups, {}
+        for group in groups.values():
+            group.append()
