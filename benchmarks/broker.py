@@ -10,6 +10,7 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 from benchmarks import report
@@ -30,13 +31,20 @@ from flowlog.ports import free_port
 PROCESS = "the process"
 
 
-def measure(servers: Sequence[Server], loads: Sequence[Load], size: Size, rounds: int) -> Results:
-    """Start the servers, run every load on each in turn `rounds` times, stop them."""
+def measure(
+    servers: Sequence[Server], loads: Sequence[Load], size: Size, rounds: int, *, warm_up: int = 0
+) -> Results:
+    """Start the servers, run every load on each in turn `rounds` times, stop them.
+
+    `warm_up`: how often each load runs unmeasured first; a JVM takes minutes to reach its full rate.
+    """
     results = Results([server.name for server in servers])
     try:
         for name in ("first start until it answers", *["start again until it answers"] * rounds):
             for server in servers:
                 _measure_start(server, name, results)
+        for server, _, load in product(servers, range(warm_up), loads):
+            list(load.run(server, size))
         for number in range(rounds):
             for load in loads:
                 # The order turns round by round: neither server is always the first.
@@ -106,7 +114,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     loads = [load for load in LOADS if options.only in f"{load.area}, {load.name}"]
     size = QUICK if options.quick else FULL
     print(report.machine(), flush=True)
-    results = measure(servers, loads, size, 1 if options.quick else options.rounds)
+    rounds = 1 if options.quick else options.rounds
+    results = measure(servers, loads, size, rounds, warm_up=options.warm_up)
     for area, table in results.tables():
         print(f"\n### {area[0].upper()}{area[1:]}\n\n{table}")
     return 0
@@ -123,6 +132,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     shape.add_argument("--brokers", type=int, default=1, help="3: clusters with three copies")
     shape.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
+    parser.add_argument("--warm-up", type=int, default=0, help="unmeasured rounds before those")
     parser.add_argument("--only", default="", help="loads whose area and name contain this")
     parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")
     return parser.parse_args(arguments)
