@@ -194,11 +194,15 @@ class Connection(asyncio.Protocol):
             self._serve_waiting()
 
     def eof_received(self) -> bool:
-        """Stay open while requests with acks=0 wait: their producer will not send them again."""
+        """Stay open while requests with acks=0 wait: their producer will not send them again.
+
+        The other Produce requests among them are appended too, so that the log has no holes.
+        """
         self._append_small()
         self._flush()
         self._is_at_eof = True
-        self._waiting = deque(filter(self._needs_no_response, self._waiting))
+        writes = [frame for frame in self._waiting if int.from_bytes(frame[:2]) == PRODUCE]
+        self._waiting = deque(writes if any(map(self._needs_no_response, writes)) else ())
         self.client.leave()
         return bool(self._waiting)
 
@@ -305,6 +309,10 @@ class Connection(asyncio.Protocol):
             self._serve_ahead()
         except ProtocolError as error:
             self._refuse(error)
+        except Exception:  # The event loop would only log it, and the client would wait for ever.
+            logger.exception("closing %s:%s: a request failed", self.client.host, self.client.port)
+            self._waiting.clear()
+            self._close()
         self._flush()
         if self._is_at_eof and not self._waiting:
             self.drain()
@@ -530,8 +538,11 @@ class Connection(asyncio.Protocol):
             self._serve_waiting()
 
     def _send(self, header: RequestHeader, body: Body) -> None:
-        """Queue a response (size, header, body) for `_flush`; do nothing if `body` is None."""
-        if body is None:
+        """Queue a response (size, header, body) for `_flush`; do nothing if `body` is None.
+
+        After the client's EOF some responses are left out, so no later one may follow.
+        """
+        if body is None or self._is_at_eof:
             return
         size = len(body[0]) if len(body) == 1 else sum(map(len, body))
         start = response_start(header.api_key, header.api_version, header.correlation_id, size)

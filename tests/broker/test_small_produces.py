@@ -252,3 +252,26 @@ async def test_a_bug_disconnects_the_senders(scene: Scene) -> None:
         sockets = [scene.send(request()) for _ in range(2)]
         await settle()
     assert all(socket.is_closed for socket in sockets)
+
+
+async def test_after_a_half_close_all_writes_are_appended_and_no_response_is_skipped(
+    scene: Scene,
+) -> None:
+    scene.add_follower()
+    acks = [*[-1] * PIPELINED_MAX, 1, 0]
+    socket = scene.send(b"".join(request(number=n, acks=one) for n, one in enumerate(acks)))
+    assert socket.connection.eof_received()
+    scene.replicate(scene.partition.log.log_end_offset)
+    await settle()
+    assert (scene.partition.log.log_end_offset, socket.answers) == (1 + len(acks), [])
+
+
+async def test_a_waiting_request_that_fails_unexpectedly_closes_its_connection(
+    scene: Scene,
+) -> None:
+    scene.add_follower()
+    socket = scene.send(request(), frame(10) + struct.pack(">hhih", METADATA, 1, 1, -1))
+    with patch.object(socket.connection, "_serve", side_effect=OSError(errno.EMFILE, "full")):
+        scene.replicate(2)
+        await settle()
+    assert (socket.answers, socket.is_closed) == ([(0, ErrorCode.none, 1)], True)
