@@ -54,7 +54,8 @@ def rebuild_command(
     one takes over output and queries, the old workers stop, and their state is deleted.
     """
     from flowlog.streams.runtime.versions.rebuild import Rebuild
-    from flowlog.streams.topology.nodes import StatefulNode
+    from flowlog.streams.topology.nodes import FoldNode, StatefulNode
+    from flowlog.streams.windows.kinds import SessionWindow
 
     parse_http(http)
     if ":" not in app and not app.endswith(".py"):
@@ -83,6 +84,15 @@ def rebuild_command(
             chosen.note(
                 f"{step.name} has timers: if their times have changed, those pending at the switch"
                 " are written twice or never. Reset the app in that case"
+            )
+        elif (
+            isinstance(step, FoldNode)
+            and step.emits_on_close
+            and isinstance(step.window, SessionWindow)
+        ):
+            chosen.note(
+                f"{step.name} has sessions: if other records reach it now, or their keys have changed, those"
+                " open at the switch are written twice or never. Reset the app in that case"
             )
     warn_of_deleted_records(chosen, (*plan.sources, *plan.new_sources))
     if dry_run:

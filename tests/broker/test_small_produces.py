@@ -270,7 +270,7 @@ async def test_a_waiting_request_that_fails_unexpectedly_closes_its_connection(
     scene: Scene,
 ) -> None:
     scene.add_follower()
-    socket = scene.send(request(), frame(10) + struct.pack(">hhih", METADATA, 1, 1, -1))
+    socket = scene.send(request() + frame(10) + struct.pack(">hhih", METADATA, 1, 1, -1))
     with patch.object(socket.connection, "_serve", side_effect=OSError(errno.EMFILE, "full")):
         scene.replicate(2)
         await settle()

@@ -11,6 +11,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.runtime.sandbox import Sandbox
 
 
 @dataclass
@@ -679,3 +680,34 @@ def test_idle_close_ends_the_grace_of_a_join_while_its_table_changes(has_by: boo
             t.send(rates, second, key="gbp", timestamp=second)
             t.advance("1s")
         assert [record.value for record in t.read("euros")] == [20]
+
+
+@pytest.mark.parametrize("is_computed", [False, True])
+def test_a_table_made_of_the_changes_of_another_is_up_to_date_or_reported(
+    is_computed: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("app")
+    orders, prices = app.topic("orders", value=int), app.table("prices", value=int)
+    sums = app.table(prices, by=lambda _: "all", name="sums", agg=fl.agg(n=fl.sum(int)))
+
+    @app.stream(prices.filter(bool, name="known") if is_computed else prices)
+    def doubled(price: int) -> int:
+        return 2 * price
+
+    @app.join(orders, doubled.to_table(name="doubles"), to="bills")
+    def bill(count: int, price: int) -> int:
+        return count * price
+
+    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
+    sandbox.start()
+    sandbox.run()
+    for time_ms, topic in enumerate(["prices", "orders", "prices", "orders"], 1):
+        sandbox.write(topic, (b"pen", b"%d" % time_ms, time_ms, None, None))
+    sandbox.run()
+    bills = [message.value() for message in sandbox.topic("bills")[0]]
+    assert (bills == [b"4", b"24"]) != is_computed
+    assert ("bill looks up doubles" in caplog.text) == is_computed
+    assert sandbox.topic(f"app-{sums.name}-changelog")[0][-2].value().endswith(b"\3"), (
+        "old rows were taken back"
+    )
+    sandbox.close()

@@ -55,6 +55,23 @@ class SourceTable:
                 latest[key] = (value, timestamp_ms)
                 decoded.pop(key, None)
 
+    def process_each(self, rows: Iterable[Row]) -> list[Any]:
+        """Like `process`, but return an update for each row; ignore those of `flush` then."""
+        updates = []
+        for row in rows:
+            key, value, timestamp_ms, _, _ = row
+            if key is not None:
+                before = None
+                if self._keeps_old:
+                    before, _ = (
+                        self._latest.get(key) or self._looked_up.get(key) or self._look_up(key)
+                    )
+                updates.append(
+                    (key, Tombstone if value is None else value, timestamp_ms, value, before)
+                )
+            self.process((row,))
+        return updates
+
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The latest value and its timestamp, committed or not; see `Lookup`.
 

@@ -29,6 +29,7 @@ from .delays import (
     waits_for_time,
 )
 from .fuse import Fuser
+from .lookups import update_joined_tables_at_once
 from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, dlq_topic, repartition_topic
 from .nodes import (
@@ -101,6 +102,7 @@ def compile_topology(
     _check_merges(nodes)
     _check_state_fields(list(_with_side_stores(nodes)))
     _check_own_topics(nodes)
+    update_joined_tables_at_once(nodes)
     policies = [on_error, *(node.on_error for node in nodes)]
     dead_letters = {one.topic or dlq_topic(app) for one in policies if isinstance(one, Dlq)}
     _check_partitioners([*nodes, *global_tables], declared, dead_letters)

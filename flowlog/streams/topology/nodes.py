@@ -180,9 +180,13 @@ class StateMapNode(SideStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class TableSourceNode(StoreNode):
-    """Keeps the latest value of each key of a topic."""
+    """Keeps the latest value of each key of a topic.
+
+    emits_each_row: at once, and not each changed key at the commit; see `lookups`.
+    """
 
     topic: Topic[Any, Any]
+    emits_each_row: bool = False
 
     @property
     def as_of_joins(self) -> list[Node]:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import struct
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import Headers
@@ -41,6 +41,11 @@ _HOLDING: Final = 128
 
 pack_mark = _MARK.pack
 read_mark = _MARK.unpack
+
+
+def is_idle_mark(message: Any) -> bool:
+    """Whether a message of a repartition topic only says that its writer has nothing to send."""
+    return message.key() is None and read_mark(message.value())[2] in (IDLE, HOLDING)
 
 
 RECENT_S: Final = 1.0

@@ -716,6 +716,24 @@ def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(
     assert last_mark_state(run) == state
 
 
+@pytest.mark.parametrize("busy", [OTHER, FIRST], ids=["table", "stream"])
+def test_a_writer_that_gets_only_the_rows_of_a_table_counts_as_idle(
+    start: Start, busy: tuple[str, int]
+) -> None:
+    app = fl.App("app")
+
+    @app.join(app.topic("in", value=int), app.table("other", value=int), history="1d")
+    def nothing(left: int, right: int) -> int | None:
+        return None
+
+    nothing.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
+    run = start(app, FIRST, OTHER)
+    for _ in range(4 * int(QUIET_S) + 4):
+        run.step({FIRST: 0, OTHER: 0, busy: 1}, after_s=0.125)
+        run.step(after_s=0.125)
+    assert (last_mark_state(run) == IDLE) == (busy == OTHER)
+
+
 def rekeying(topic_count: int) -> fl.App:
     app = fl.App("app")
     numbers: Any = app.topic("in", value=int)

@@ -57,6 +57,7 @@ from flowlog.streams.topology.nodes import (
     SubscriptionsNode,
     TableJoinNode,
     TableKeyNode,
+    TableSourceNode,
     UserStateNode,
     window_of_rows,
 )
@@ -76,6 +77,7 @@ from .failures import AFTER_TIMER, PARTLY_LATE, LateWarning, log
 from .stages import (
     AsyncStage,
     Continue,
+    EachRowStage,
     ExpiringStage,
     ForeignKeyJoinStage,
     HistoryStage,
@@ -163,7 +165,8 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
         cache_entries=task.cache_entries,
         keeps_old=emits_old_values(node),
     )
-    return TableStage(source, then)
+    emits_each_row = isinstance(node, TableSourceNode) and node.emits_each_row
+    return (EachRowStage if emits_each_row else TableStage)(source, then)
 
 
 def build_side_store(app: str, node: SideStoreNode, store: Store) -> Schedule | StateMaps:

@@ -120,6 +120,14 @@ class InputTopic:
         return self._arrivals[0][2] if self._arrivals else -inf
 
     @property
+    def may_get_earlier(self) -> bool:
+        """Whether a message that is still to come could be due before all buffered ones."""
+        return not self
+
+    def note_passed(self, other: InputTopic) -> None:
+        """Messages of another topic have just been taken."""
+
+    @property
     def is_hiding(self) -> bool:
         """Whether there are more records, although the client has reported the end."""
         return self.is_at_end and self.watermark.is_behind
@@ -296,7 +304,11 @@ class Inputs:
                 return self._take_overdue(most)
         if end_ms >= EVERYTHING:
             return first.name, first.take(limit)
-        return first.name, first.take_until(end_ms, limit)
+        messages = first.take_until(end_ms, limit)
+        if not first.is_table:
+            for topic in self.topics:
+                topic.note_passed(first)
+        return first.name, messages
 
     def _take_overdue(self, limit: int) -> tuple[str, Sequence[Any]] | None:
         """Messages that would wait for ever, as another topic always has a new one that is earlier."""
@@ -312,12 +324,15 @@ class Inputs:
         return None
 
     def _settled_count(self, first: InputTopic) -> int:
-        """How many messages need not wait for earlier ones of the topics with an empty buffer.
+        """How many messages need not wait for earlier ones of the other topics.
 
         Between two sorted topics, the marks decide that.
         """
-        empty = (t for t in self.topics if not t and not (t.is_sorted and first.is_sorted))
-        until_s = min((topic.watermark.time_s for topic in empty), default=inf)
+        others = (
+            t for t in self.topics if t is not first and not (t.is_sorted and first.is_sorted)
+        )
+        awaited = (t for t in others if (not t if first.is_table else t.may_get_earlier))
+        until_s = min((topic.watermark.time_s for topic in awaited), default=inf)
         return len(first) if until_s == inf else first.count_written_by(until_s - SETTLE_S)
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:

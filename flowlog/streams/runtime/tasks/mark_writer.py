@@ -86,6 +86,8 @@ class MarkWriter:
         self._partition_counts = partition_counts
         self._writes = sub_topology.writes
         self._reads_loop = bool(loop_inputs(topology, sub_topology))
+        self._tables = {s.topic.name for s in sub_topology.sources if not s.moves_time}
+        self._stream_input_s = -inf
         self._processed_ms = -1
         self._batch_count = 0
         self._numbers: dict[str, int] = {}
@@ -116,6 +118,8 @@ class MarkWriter:
 
     def note_input(self, topic: str) -> None:
         """The task has received messages."""
+        if topic not in self._tables and self._now_s is not None:
+            self._stream_input_s = self._now_s
         self.is_waking |= self.is_idle and self._is_awaited
         self.is_idle = False
         for loop in self._loops.values():
@@ -198,7 +202,8 @@ class MarkWriter:
                     state = self._busy_state()
                 if state in (BEHIND, NEAR_END):
                     processed_ms = self._processed_to_ms(stream_time_ms) - delay_ms
-            if is_direct and self._is_quiet(topic) and self._keeps_up and not self.is_waking:
+            is_quiet = self._is_quiet(topic) if is_direct else self._gets_only_rows(topic)
+            if is_quiet and self._keeps_up and not self.is_waking:
                 state = IDLE
             if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
                 state = HOLDING
@@ -219,6 +224,14 @@ class MarkWriter:
 
     def _is_quiet(self, topic: str) -> bool:
         return self._now_s is not None and self._outputs.quiet_s(topic, self._now_s) >= QUIET_S
+
+    def _gets_only_rows(self, topic: str) -> bool:
+        """Whether the task is quiet, and has long had input only for tables, which move no time."""
+        if not self._tables or topic in self._loops or not self._is_quiet(topic):
+            return False
+        is_long = (self._now_s or 0) - self._stream_input_s >= QUIET_S
+        has_no_stream = self._tables.issuperset(self._inputs.unfinished())
+        return is_long and has_no_stream and self._upstream.are_idle_except(self._tables)
 
     def _holds_results(self, written: Repartition, is_holding: Callable[[Node], bool]) -> bool:
         """Whether results for a topic are held until time advances, here or upstream."""

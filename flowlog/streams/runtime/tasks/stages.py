@@ -141,6 +141,22 @@ class TableStage(StoreStage):
         return None if key is None else self.table.value_of(key)[0]
 
 
+class EachRowStage(TableStage):
+    """The table of a topic that emits each row at once."""
+
+    def __init__(self, table: Any, then: Continue) -> None:
+        super().__init__(table, lambda updates: None)  # A commit has nothing left to emit.
+        self._emit_now = then
+
+    def _take(self, side: int, rows: Sequence[Row]) -> None:
+        updates = []
+        for row in rows:
+            if row[0] is not None and self.history is not None and self.history.is_needed():
+                self.history.table.keep(row[0], row[2])
+            updates += self.table.process_each((row,))
+        self._emit_now(updates)
+
+
 class HistoryStage(StoreStage):
     """Keeps a table's earlier rows while records for it may still be in flight."""
 

@@ -64,6 +64,7 @@ from .stages import (
     TaskStage,
     TimedStage,
 )
+from .table_input import TableInput
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -690,6 +691,8 @@ class Task:
             return self.upstream.add_merged_input(name, is_table=is_table, offset=offset, done=done)
         is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
         is_loading = is_source_table and (is_new or name in position.loading)
+        if is_source_table and not source.moves_time:
+            return TableInput(name, _time_of(source), is_loading=is_loading)
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
 
     def _on_refused(self, topic: str, refused: Refused) -> None:

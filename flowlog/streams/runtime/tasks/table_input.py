@@ -1,0 +1,66 @@
+"""Orders the rows of a table's topic among the records that are joined with them.
+
+A partition is read in order, but its timestamps need not be in order. A row with a later time must not
+keep the rows behind it from a record that needs them. So each row counts as being as old as the oldest
+row after it in the buffer, and records wait until that buffer is complete or long enough.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Final
+
+from flowlog.logs import RARELY
+
+from .inputs import MANY_MESSAGES, InputTopic, TimeOf
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+LOOK_AHEAD: Final = MANY_MESSAGES * 2 // 5
+"""Few enough rows that fetching resumes."""
+_TOO_FAR: Final = (
+    "%s has rows that are older than %d rows before them, so joins on this backlog have missed them."
+    " Reset the app, or write the topic in timestamp order"
+)
+
+
+class TableInput(InputTopic):
+    """One partition of a table's topic, beside a stream."""
+
+    __slots__ = ("_passed_ms",)
+
+    def __init__(self, name: str, time_of: TimeOf, *, is_loading: bool = False) -> None:
+        super().__init__(name, time_of, is_table=True, is_loading=is_loading)
+        self._passed_ms = -1
+        """The latest record that was processed while the rest of a backlog was not buffered."""
+
+    @property
+    def may_get_earlier(self) -> bool:
+        return len(self) < LOOK_AHEAD
+
+    @property
+    def last_ms(self) -> int:
+        return self._times[self._at - 1] if self._at <= len(self._times) else super().last_ms
+
+    def note_passed(self, other: InputTopic) -> None:
+        if len(self) >= LOOK_AHEAD and self.watermark.is_behind:
+            self._passed_ms = max(self._passed_ms, other.last_ms)
+
+    def before_add(self) -> None:
+        super().before_add()
+        if self.is_at_end or not self.watermark.is_behind:  # The backlog is over.
+            self._passed_ms = -1
+
+    def _next_times(self, limit: int) -> Sequence[int]:
+        times = self._times
+        if len(times) < len(self._messages):
+            newest_first = map(self._time_of, reversed(self._messages[len(times) :]))
+            added = [*accumulate(newest_first, min)][::-1]
+            if added[0] < self._passed_ms:
+                log.warning(_TOO_FAR, self.name, LOOK_AHEAD, extra=RARELY)
+            at = bisect_right(times, added[0])
+            times[at:] = [added[0]] * (len(times) - at) + added
+        return times[self._at : self._at + limit]

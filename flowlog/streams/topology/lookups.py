@@ -1,0 +1,55 @@
+"""Keeps the tables that streams are joined with up to date.
+
+A table emits its changes once per commit, so a table that is made of those changes lags by as much. On a
+backlog that may be days of event time.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from .nodes import FoldNode, MapNode, Node, StoreNode, TableJoinNode, TableKeyNode, TableSourceNode
+
+log: Final = logging.getLogger("flowlog.streams.topology")
+
+
+def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
+    """Have a topic's table emit each row where a joined table needs that; warn of other tables."""
+    for join in nodes:
+        if not isinstance(join, MapNode) or join.table is None:
+            continue
+        late: list[Node] = []
+        for origin in _origins_of(join.table):
+            if isinstance(origin, TableSourceNode):
+                origin.emits_each_row = True
+            else:
+                late.append(origin)
+        if late:
+            log.warning(
+                "%s looks up %s, which gets the changes of %s only once per commit: at the first start"
+                " and on a backlog it may find an older row, or none",
+                join.name,
+                join.table.name,
+                late[0].name,
+            )
+
+
+def _origins_of(table: StoreNode) -> Iterator[Node]:
+    """The steps whose updates a lookup in this table depends on."""
+    if isinstance(table, TableJoinNode):  # A lookup computes its row.
+        for side in table.tables:
+            yield from _origins_of(side)
+    elif isinstance(table, FoldNode):
+        yield from _tables_before(table)
+    elif not isinstance(table, TableSourceNode):
+        yield table
+
+
+def _tables_before(node: Node) -> Iterator[Node]:
+    for parent in node.parents:
+        if isinstance(parent, TableKeyNode) or (isinstance(parent, StoreNode) and parent.is_table):
+            yield parent
+        else:
+            yield from _tables_before(parent)

@@ -1,0 +1,59 @@
+"""Rows whose timestamps are out of order, beside the records that need them."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flowlog.streams.runtime.tasks import table_input
+from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
+from flowlog.streams.runtime.tasks.table_input import TableInput
+
+from .test_inputs import arrive, taken
+
+
+def joined() -> Inputs:
+    """Rows are even numbers and records odd ones, each its own timestamp."""
+    both = Inputs([InputTopic("orders", int), TableInput("prices", int)])
+    both.waits_to_settle = True
+    return both
+
+
+@given(
+    st.lists(st.lists(st.integers(0, 20).map(lambda n: 2 * n), min_size=1), min_size=1),
+    st.lists(st.integers(0, 20).map(lambda n: 2 * n + 1), min_size=1).map(sorted),
+)
+def test_a_record_comes_after_every_older_row_and_no_more_than_it_must(
+    fetches: list[list[int]], orders: list[int]
+) -> None:
+    both, rows = joined(), [row for fetch in fetches for row in fetch]
+    arrive(both, "orders", orders, 0)
+    both.note_end("orders")
+    both["orders"].watermark.sample(0, 1)
+    both["prices"].watermark.sample(len(fetches), 1)
+    merged = []
+    for count, fetch in enumerate(fetches, 1):
+        arrive(both, "prices", fetch, 0)
+        both["prices"].watermark.receive(count)
+        merged += taken(both)
+    both.note_end("prices")
+    merged += taken(both)
+    for order in orders:
+        needed = max((at + 1 for at, row in enumerate(rows) if row < order), default=0)
+        assert [one for one in merged[: merged.index(order)] if one % 2 == 0] == rows[:needed]
+
+
+@pytest.mark.parametrize("last_row", [0, 10])
+def test_a_row_that_was_too_far_behind_is_reported(
+    last_row: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(table_input, "LOOK_AHEAD", 2)
+    both = joined()
+    both["prices"].watermark.sample(3, 1)
+    arrive(both, "orders", [1, 21], 0)
+    arrive(both, "prices", [4, 6], 0)
+    assert taken(both) == [1, 4, 6]
+    arrive(both, "prices", [last_row], 0)
+    assert taken(both) == [last_row]
+    assert ("have missed them" in caplog.text) == (last_row == 0)
