@@ -20,19 +20,16 @@ def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
     for join in nodes:
         if not isinstance(join, MapNode) or join.table is None:
             continue
-        late: list[Node] = []
-        for origin in _origins_of(join.table):
-            if isinstance(origin, TableSourceNode):
-                origin.emits_each_row = True
-            else:
-                late.append(origin)
-        if late:
+        origins = list(_origins_of(join.table))
+        topic_tables = [one for one in origins if isinstance(one, TableSourceNode)]
+        for table in topic_tables:
+            table.emits_each_row = True
+        if len(topic_tables) < len(origins):
             log.warning(
-                "%s looks up %s, which gets the changes of %s only once per commit: at the first start"
-                " and on a backlog it may find an older row, or none",
+                "%s looks up %s, which changes only once per commit: at the first start and on a"
+                " backlog it may find an older row, or none. Join two tables where that matters",
                 join.name,
                 join.table.name,
-                late[0].name,
             )
 
 

@@ -868,5 +868,6 @@ def test_after_a_rebalance_a_record_waits_until_the_other_topic_is_fetched_again
 
 def last_mark_state(run: MockedWorker) -> int:
     """Of the task that reads partition 0."""
-    marks = [read_mark(call.args[2][-1][1]) for call in run.mocks.sender.send_to.mock_calls]
+    last_rows = [call.args[2][-1] for call in run.mocks.sender.send_to.mock_calls if call.args[2]]
+    marks = [read_mark(row[1]) for row in last_rows if row[0] is None]
     return int([state for writer, _, state in marks if writer == 0][-1])
