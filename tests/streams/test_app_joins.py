@@ -711,3 +711,34 @@ def test_a_table_made_of_the_changes_of_another_is_up_to_date_or_reported(
         "old rows were taken back"
     )
     sandbox.close()
+
+
+def test_a_foreign_key_join_gets_one_change_for_each_commit_whoever_else_reads_its_table() -> None:
+    app = fl.App("app")
+    products, vendors = app.table("products", value=str), app.table("vendors", value=int)
+
+    @app.join(products, vendors, fk=lambda vendor: vendor, to="catalog")
+    def listed(vendor: str, _: int) -> str:
+        return vendor
+
+    @app.stream(products)
+    def sizes(vendor: str | None) -> int:
+        return len(vendor or "")
+
+    app.join(app.topic("orders", value=int), sizes.to_table(name="known"), name="bills")(
+        lambda count, size: count
+    )
+    sandbox = Sandbox(app.topology(), partitions=4, now_ms=0)
+    sandbox.start()
+    names = [b"%d" % number for number in range(8)]
+    for name in names:
+        sandbox.write("vendors", (name, b"1", 1, None, None))
+        sandbox.write("products", (name, name, 1, None, None))
+    sandbox.run()
+    for name, vendor in zip(names, reversed(names), strict=True):
+        for value in None, vendor:
+            sandbox.write("products", (name, value, 2, None, None))
+    sandbox.run()
+    catalog = {one.key(): one.value() for log in sandbox.topic("catalog") for one in log}
+    assert catalog == dict(zip(names, reversed(names), strict=True))
+    sandbox.close()

@@ -12,7 +12,6 @@ from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet, TopicPart
 from flowlog.streams.runtime.versions.guard import VersionGuard
-from flowlog.streams.topology.stream_time import is_idle_mark
 
 
 class Intake:
@@ -48,8 +47,8 @@ class Intake:
             if (task := self._task_of(part)) is None:
                 continue
             topic = part[0]
-            is_idle = topic in task.upstream.writers and all(map(is_idle_mark, messages))
-            self._idleness.note_input(task.id, now_s * 1000, topic, has_records=not is_idle)
+            if not task.upstream.are_repeated_marks(topic, messages):
+                self._idleness.note_input(task.id, now_s * 1000, topic)
             if task.has_received(topic, messages[0].offset()):
                 self._on_repeat()
             task.add(topic, messages)

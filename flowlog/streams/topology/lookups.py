@@ -8,9 +8,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, TypeGuard
 
-from .nodes import FoldNode, MapNode, Node, StoreNode, TableJoinNode, TableKeyNode, TableSourceNode
+from .nodes import (
+    FoldNode,
+    MapNode,
+    Node,
+    StoreNode,
+    SubscribeNode,
+    TableJoinNode,
+    TableKeyNode,
+    TableSourceNode,
+)
 
 log: Final = logging.getLogger("flowlog.streams.topology")
 
@@ -21,7 +30,7 @@ def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
         if not isinstance(join, MapNode) or join.table is None:
             continue
         origins = list(_origins_of(join.table))
-        topic_tables = [one for one in origins if isinstance(one, TableSourceNode)]
+        topic_tables = [one for one in origins if _may_emit_each_row(one)]
         for table in topic_tables:
             table.emits_each_row = True
         if len(topic_tables) < len(origins):
@@ -31,6 +40,12 @@ def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
                 join.name,
                 join.table.name,
             )
+
+
+def _may_emit_each_row(node: Node) -> TypeGuard[TableSourceNode]:
+    """A foreign-key join orders a row's changes by their commit, so it needs one change in each."""
+    is_left_side = any(isinstance(child, SubscribeNode) for child in node.children)
+    return isinstance(node, TableSourceNode) and not is_left_side
 
 
 def _origins_of(table: StoreNode) -> Iterator[Node]:

@@ -27,7 +27,14 @@ from flowlog.streams.runtime.tasks.mark_writer import QUIET_S
 from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.runtime.tasks.task_set import Assigned
 from flowlog.streams.state.memory import MemoryStore
-from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, read_mark
+from flowlog.streams.topology.stream_time import (
+    AT_END,
+    BEHIND,
+    IDLE,
+    NEAR_END,
+    pack_mark,
+    read_mark,
+)
 from tests.streams.runtime.mocked_worker import MockedWorker
 
 FIRST, SECOND, OTHER = ("in", 0), ("in", 1), ("other", 0)
@@ -732,6 +739,28 @@ def test_a_writer_that_gets_only_the_rows_of_a_table_counts_as_idle(
         run.step({FIRST: 0, OTHER: 0, busy: 1}, after_s=0.125)
         run.step(after_s=0.125)
     assert (last_mark_state(run) == IDLE) == (busy == OTHER)
+
+
+@pytest.mark.parametrize("state", [IDLE, AT_END])
+def test_marks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(
+    start: Start, state: int
+) -> None:
+    app = fl.App("app")
+    first = app.topic("in", value=int).by(str, name="first").count(name="counts")
+
+    @app.stream(first)
+    def again(count: int) -> int:
+        return count
+
+    again.by(str, name="second").count(name="seen")
+    part = ("app-first-repartition", 0)
+    run = start(app, part)
+    for offset in range(0, 16, 2):
+        rows = [(None, pack_mark(writer, 5, state), 5, None, None) for writer in (0, 1)]
+        marks = [Message(*part, offset + at, row) for at, row in enumerate(rows)]
+        run.mocks.guard.admit = Mock(return_value=Polled({part: marks}, {part: offset + 2}))
+        run.step(after_s=0.25)
+    assert run.position(part).is_idle == (state == IDLE)
 
 
 def rekeying(topic_count: int) -> fl.App:

@@ -43,12 +43,10 @@ class Idleness:
         """Whether a step of the task has `idle_close`."""
         return task.id.sub_topology in self._waits
 
-    def note_input(
-        self, task_id: TaskId, now_ms: float, topic: str = "", *, has_records: bool = True
-    ) -> None:
+    def note_input(self, task_id: TaskId, now_ms: float, topic: str = "") -> None:
         """The task starts, or has had input from this topic."""
         self._since_ms[task_id] = now_ms
-        if has_records and topic not in self._lookups.get(task_id.sub_topology, ()):
+        if topic not in self._lookups.get(task_id.sub_topology, ()):
             self._stream_since_ms[task_id] = now_ms
 
     def idle_ms(self, task_id: TaskId, now_ms: float) -> float:

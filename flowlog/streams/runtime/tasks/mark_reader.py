@@ -6,16 +6,16 @@ Marks give the stream time (`topology.stream_time`) and the order of inputs (`to
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.topology.delays import is_awaited
-from flowlog.streams.topology.loops import loops_fed
+from flowlog.streams.topology.loops import loop_inputs, loops_fed
 from flowlog.streams.topology.progress import EVERYTHING, Progress
-from flowlog.streams.topology.stream_time import StreamTime, WriterTimes
+from flowlog.streams.topology.stream_time import StreamTime, WriterTimes, is_idle_mark
 from flowlog.streams.topology.topology import NO_TASK, TaskId, Topology
 
 from .inputs import MANY_MESSAGES, Inputs
@@ -50,6 +50,7 @@ class MarkReader:
         sources = {s.topic.name: s for s in sub_topology.sources if s.is_repartition}
         self._topology = topology
         self._task_id = task_id
+        self._loop_topics = loop_inputs(topology, sub_topology)
         self._idle_since_s = inf
         self._needs_time = any(is_awaited(source.node) for source in sub_topology.sources)
         self._stalled_at_ms: int | None = None
@@ -128,6 +129,13 @@ class MarkReader:
             and self.progress[topic].time_ms == EVERYTHING
             for topic in busy
         )
+
+    def are_repeated_marks(self, topic: str, messages: Sequence[Any]) -> bool:
+        """Whether idle writers only say again that they are. One does while it gets rows of a table."""
+        if topic not in self.writers or topic in self._loop_topics:
+            return False
+        is_busy = self.time is not None and topic in self.time.busy_topics()
+        return not is_busy and all(map(is_idle_mark, messages))
 
     def apply(self, topic: str, message: Any, now_ms: int) -> int:
         """Apply a mark; return the new stream time."""

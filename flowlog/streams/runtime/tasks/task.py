@@ -224,7 +224,8 @@ class Task:
         if self._copartition_check is not None:
             self._copartition_check.sample(topic, messages, own_topics=self._own_topics)
         self._placement_check.sample(topic, self.partition, messages)
-        self.marks.note_input(topic)
+        if not self.upstream.are_repeated_marks(topic, messages):
+            self.marks.note_input(topic)
         self._is_dirty |= self.marks.is_waking
         self._finished = 0
         self.inputs.add(topic, messages)
