@@ -675,16 +675,21 @@ class Worker:
         return self._tasks.whole(parts)
 
     def _end_open_transactions(self, parts: Sequence[TopicPart]) -> None:
-        """End the transactions of previous owners that did not release these partitions."""
+        """End the transactions of previous owners that did not release these partitions.
+
+        This worker may be one of them. The offsets cannot be read while a transaction holds some.
+        """
         if not self._sender.transactional_id:
             return
         positions = committed_positions(self._cluster, self._topology.app)
         producers = {positions[part].producer for part in parts if part in positions}
-        for producer in producers - {"", self._sender.transactional_id}:
-            try:
+        try:
+            if not self._tasks.running:
+                self._sender.replace_failed_producer()
+            for producer in producers - {"", self._sender.transactional_id}:
                 end_transaction_of(self._settings, producer)
-            except CommitRefusedError as error:
-                raise ClientError(str(error), code=TIMED_OUT) from None
+        except CommitRefusedError as error:
+            raise ClientError(str(error), code=TIMED_OUT) from None
 
     def _on_assigned(self, partitions: Sequence[Assigned]) -> list[TopicPart]:
         """Start the tasks; return the partitions that have to wait for their restore."""

@@ -176,6 +176,17 @@ def test_a_failed_commit_rewinds_to_the_last_one(start: Start) -> None:
     assert store_of(run).get(b"k").endswith(b"2")
 
 
+def test_a_worker_that_lost_its_partitions_ends_its_own_failed_transaction_first(
+    start: Start,
+) -> None:
+    run = start(counting(), FIRST)
+    run.assign(SECOND)
+    assert run.calls("replace_failed_producer") == [], "the running task's work would be lost"
+    run.worker._on_lost()
+    run.assign(FIRST)
+    assert run.calls("replace_failed_producer") == ["sender.replace_failed_producer"]
+
+
 def test_a_worker_waits_two_minutes_for_a_moving_table(start: Start) -> None:
     run = start(counting(), FIRST)
     run.mocks.sender.commit.side_effect = TableMovingError("moving")
@@ -761,6 +772,24 @@ def test_marks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(
         run.mocks.guard.admit = Mock(return_value=Polled({part: marks}, {part: offset + 2}))
         run.step(after_s=0.25)
     assert run.position(part).is_idle == (state == IDLE)
+
+
+@pytest.mark.parametrize("part", [OTHER, FIRST], ids=["table", "stream"])
+def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(
+    start: Start, part: tuple[str, int]
+) -> None:
+    app = fl.App("app")
+
+    @app.join(app.topic("in", value=int), app.table("other", value=int))
+    def add(left: int, right: int) -> int:
+        return left + right
+
+    add.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
+    run = start(app, FIRST, OTHER)
+    for _ in range(4 * int(QUIET_S) + 4):
+        run.step({FIRST: 0, OTHER: 0}, after_s=0.25)
+    run.step({part: 1}, after_s=0.25)
+    assert (last_mark_state(run) == IDLE) == (part == OTHER)
 
 
 def rekeying(topic_count: int) -> fl.App:

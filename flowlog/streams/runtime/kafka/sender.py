@@ -290,6 +290,10 @@ class KafkaSender:
 
     def _begin(self) -> None:
         """Called before anything is sent."""
+        self.replace_failed_producer()
+
+    def replace_failed_producer(self) -> None:
+        """That also aborts its open transaction. Raises CommitRefusedError if no broker responds."""
         if self._is_broken:
             self._producer = self._make_producer()
             self._is_broken = False

@@ -10,6 +10,7 @@ from typing import Final
 
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.loops import inputs_behind, loop_inputs
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.progress import WRITERS_MAX, signature
@@ -87,6 +88,12 @@ class MarkWriter:
         self._writes = sub_topology.writes
         self._reads_loop = bool(loop_inputs(topology, sub_topology))
         self._tables = {s.topic.name for s in sub_topology.sources if not s.moves_time}
+        self._lookups = {
+            source.topic.name
+            for source in sub_topology.sources
+            if not source.moves_time and not any(reaches(source.node, w.node) for w in self._writes)
+        }
+        """The tables whose rows are only looked up, so readers need not hear of them."""
         self._stream_input_s = -inf
         self._processed_ms = -1
         self._batch_count = 0
@@ -120,7 +127,7 @@ class MarkWriter:
         """The task has received messages."""
         if topic not in self._tables and self._now_s is not None:
             self._stream_input_s = self._now_s
-        self.is_waking |= self.is_idle and self._is_awaited
+        self.is_waking |= self.is_idle and self._is_awaited and topic not in self._lookups
         self.is_idle = False
         for loop in self._loops.values():
             loop.is_idle = loop.is_idle and topic in loop.ignored
@@ -230,7 +237,9 @@ class MarkWriter:
         if not self._tables or topic in self._loops or not self._is_quiet(topic):
             return False
         is_long = (self._now_s or 0) - self._stream_input_s >= QUIET_S
-        has_no_stream = self._tables.issuperset(self._inputs.unfinished())
+        has_no_stream = {*self._tables, *self._upstream.writers}.issuperset(
+            self._inputs.unfinished()
+        )
         return is_long and has_no_stream and self._upstream.are_idle_except(self._tables)
 
     def _holds_results(self, written: Repartition, is_holding: Callable[[Node], bool]) -> bool:
