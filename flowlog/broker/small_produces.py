@@ -149,7 +149,7 @@ class ProduceGroup:
             step = partial(written.fail, ErrorCode.kafka_storage_error)
         except KafkaError as error:  # The topic was deleted meanwhile.
             step = partial(written.fail, error.error_code)
-        except Exception:
+        except Exception:  # A bug: it is logged, and the senders must not wait for ever.
             self._abort()
             return
         self._abort_on_bug(step)
@@ -176,7 +176,7 @@ class ProduceGroup:
     def _abort_on_bug(self, step: Callable[[], None]) -> None:
         try:
             step()
-        except Exception:
+        except Exception:  # The event loop would only log it, and leave the senders waiting.
             self._abort()
 
     def _abort(self) -> None:

@@ -73,7 +73,10 @@ class _TableBase(StreamLike[K, V]):
 
 
 class Table(_TableBase[K, V]):
-    """A value per key. As a stream it emits every changed key once per commit."""
+    """A value per key. As a stream it emits every changed key once per commit.
+
+    A topic's table emits every row instead, if a stream is joined with a table made of those rows.
+    """
 
     def filter(  # type: ignore[override]  # a table of a table
         self, predicate: Callable[[V], object], *, name: str | None = None

@@ -1,7 +1,8 @@
 """A worker: one consumer, one producer, the tasks of the partitions that the group gives it.
 
 The thread that calls `run` does the work: it polls, processes each task and commits periodically.
-Other threads include librdkafka's, the restorer, an event loop for async steps and the HTTP server.
+Other threads include librdkafka's, the restorer, an event loop for async steps, the HTTP server and
+the watchdog.
 """
 
 from __future__ import annotations

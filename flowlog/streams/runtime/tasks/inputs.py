@@ -8,7 +8,8 @@ start, lookup tables are read to their end before anything else.
 
 Records that are written to several topics together are not fetched together, and an open transaction may
 hide some. A message that was processed on arrival would join with an older row, or with none. So it also
-waits until the watermark of every topic with an empty buffer has passed the time it was written.
+waits until the watermark of every topic with an empty buffer has passed the time it was written. For
+tables see `table_input`, and for a topic whose times stay behind, `SKEW_S`.
 
 Source: PartitionGroup in Kafka Streams.
 """

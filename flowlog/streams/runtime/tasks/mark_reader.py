@@ -131,7 +131,7 @@ class MarkReader:
         )
 
     def are_repeated_marks(self, topic: str, messages: Sequence[Any]) -> bool:
-        """Whether idle writers only say again that they are. One does while it gets rows of a table."""
+        """Whether the messages only repeat that writers are idle, as they do while a table changes."""
         if topic not in self.writers or topic in self._loop_topics:
             return False
         is_busy = self.time is not None and topic in self.time.busy_topics()

@@ -243,7 +243,7 @@ class VersionGuard:
         return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
 
     def limit(self, part: TopicPart) -> int | None:
-        """The first offset to hold back; None if there is no limit."""
+        """The first offset to hold back; None if there is no limit. Starts following the partition."""
         if part[0] in self._own_topics:
             return None
         if part[0] in self._role.followed:

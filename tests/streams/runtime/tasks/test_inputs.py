@@ -162,7 +162,7 @@ def test_topics_are_merged_in_order_however_transactions_hide_them(
         if now_s < len(writes):
             logs[writes[now_s][0]].append(now_s)
         for number, log in enumerate(logs):
-            visible = list(takewhile(lambda at: at + writes[at][1] <= now_s, log))  # noqa: B023 (used at once)
+            visible = list(takewhile(lambda at: at + writes[at][1] <= now_s, log))  # noqa: B023  # It is called at once.
             if new := visible[received[number] :]:
                 arrive(three, str(number), new, now_s)
             received[number] = len(visible)
