@@ -7,7 +7,7 @@ from typing import Any
 
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import BYTES, Serde
-from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, Update, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 
 from .rows import Row
@@ -55,23 +55,6 @@ class SourceTable:
                 latest[key] = (value, timestamp_ms)
                 decoded.pop(key, None)
 
-    def process_each(self, rows: Iterable[Row]) -> list[Any]:
-        """Like `process`, but return an update for each row; ignore those of `flush` then."""
-        updates = []
-        for row in rows:
-            key, value, timestamp_ms, _, _ = row
-            if key is not None:
-                before = None
-                if self._keeps_old:
-                    before, _ = (
-                        self._latest.get(key) or self._looked_up.get(key) or self._look_up(key)
-                    )
-                updates.append(
-                    (key, Tombstone if value is None else value, timestamp_ms, value, before)
-                )
-            self.process((row,))
-        return updates
-
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The latest value and its timestamp, committed or not; see `Lookup`.
 
@@ -95,25 +78,31 @@ class SourceTable:
 
     def flush(self) -> Flushed:
         """What changed since the last flush."""
-        flushed = Flushed()
+        flushed = Flushed(updates=self.take_updates())
         for key, (value, timestamp_ms) in self._latest.items():
             stored = None if value is None else pack_value(timestamp_ms, value)
             flushed.changes.append((key, stored))
             flushed.changelog.append((key, value, timestamp_ms))
-            update = Tombstone if value is None else value
-            before = (
-                (self._looked_up.get(key) or self._look_up(key))[0] if self._keeps_old else None
-            )
-            flushed.updates.append((key, update, timestamp_ms, value, before))
         if self._looked_up:
             for key in self._latest:
                 self._looked_up.pop(key, None)
         self._flushed, self._latest = self._latest, {}
         return flushed
 
+    def take_updates(self) -> list[Update]:
+        """The updates to emit now: one for each changed key."""
+        return [self._update(key, *row) for key, row in self._latest.items()]
+
     def written(self) -> None:
         """Called once the flushed changes are stored."""
         self._flushed = {}
+
+    def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:
+        before = self._emitted(key) if self._keeps_old else None
+        return key, Tombstone if value is None else value, timestamp_ms, value, before
+
+    def _emitted(self, key: bytes) -> bytes | None:
+        return (self._looked_up.get(key) or self._look_up(key))[0]
 
     def _look_up(self, key: bytes) -> tuple[bytes | None, int]:
         found = self._flushed.get(key)
@@ -128,3 +117,26 @@ class SourceTable:
             self._looked_up.clear()
         self._looked_up[key] = found
         return found
+
+
+class EachRowTable(SourceTable):
+    """A source table that has an update for each row, not one for each key and commit."""
+
+    def __init__(
+        self, store: Store, serde: Serde[Any], *, cache_entries: int, keeps_old: bool
+    ) -> None:
+        super().__init__(store, serde, cache_entries=cache_entries, keeps_old=keeps_old)
+        self._updates: list[Update] = []
+
+    def process(self, rows: Iterable[Row]) -> None:
+        for row in rows:
+            if row[0] is not None:
+                self._updates.append(self._update(row[0], row[1], row[2]))
+            super().process((row,))
+
+    def take_updates(self) -> list[Update]:
+        updates, self._updates = self._updates, []
+        return updates
+
+    def _emitted(self, key: bytes) -> bytes | None:
+        return self._latest[key][0] if key in self._latest else super()._emitted(key)

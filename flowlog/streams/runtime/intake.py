@@ -47,11 +47,10 @@ class Intake:
             if (task := self._task_of(part)) is None:
                 continue
             topic = part[0]
-            if not task.upstream.are_repeated_marks(topic, messages):
-                self._idleness.note_input(task.id, now_s * 1000, topic)
             if task.has_received(topic, messages[0].offset()):
                 self._on_repeat()
-            task.add(topic, messages)
+            if task.add(topic, messages):
+                self._idleness.note_input(task.id, now_s * 1000, topic)
             task.inputs[topic].note_arrival(task.received_offsets[topic], now_s)
             if task.inputs[topic].is_loading:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)

@@ -182,7 +182,7 @@ class Sandbox:
     def _fire_wall_timers(self) -> bool:
         """Return whether any was due."""
         for task in self._tasks.values():
-            task.note_wall_time(lag_s=0)
+            task.wall_timers.advance(lag_s=0)
             if task.process():
                 task.outputs.drain(self)
         return self._is_dirty

@@ -187,7 +187,7 @@ class Worker:
         self._idleness = Idleness(self._topology)
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
-        self._guard = VersionGuard(self._cluster, self._topology, self._running_parts)
+        self._guard = VersionGuard(self._cluster, self._topology)
         self._matches = MatchWatch(self._cluster, self._topology)
         self._server: HttpServer | None = None
         self._protocol: GroupProtocol
@@ -265,6 +265,7 @@ class Worker:
             memory=self._memory,
         )
         self._tasks.is_taken_over = self._has_commit
+        self._guard.running_parts = self._running_parts
         self._reader = GroupReader(
             self._settings,
             self._protocol,
@@ -323,7 +324,7 @@ class Worker:
             log.info("%s: worker stopped", self._topology.app)
 
     def _running_parts(self) -> list[TopicPart]:
-        tasks = self._tasks.running.values() if hasattr(self, "_tasks") else ()
+        tasks = self._tasks.running.values()
         return [(topic, task.partition) for task in tasks for topic in task.topics]
 
     def _quick_cluster(self) -> Cluster:
@@ -473,10 +474,10 @@ class Worker:
             self._idle_writers.maybe_check(self._tasks.running, now_s)
         for task in self._tasks.running.values():
             task.note_held(now_s, is_restoring=is_restoring)
-            if task.marks.sent or task.has_wall_timers or self._idleness.has_idle_close(task):
+            if task.marks.sent or task.wall_timers or self._idleness.has_idle_close(task):
                 task.marks.is_recent = self._freshness.is_recent(task, now_s)
-            if task.has_wall_timers and self._may_fire_timers(task, now_s):
-                task.note_wall_time(lag_s=now_s - self._freshness.processed_s(task))
+            if task.wall_timers and self._may_fire_timers(task, now_s):
+                task.wall_timers.advance(lag_s=now_s - self._freshness.processed_s(task))
             if self._guard.may_idle(task):
                 self._check_idle_task(task, now_s)
         if self._guard.drain_request:

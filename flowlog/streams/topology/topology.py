@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
-from .delays import needs_order
+from .delays import needs_order, reaches
 from .names import changelog_topic
 from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
@@ -130,6 +130,14 @@ class SubTopology:
     def task_count(self, partition_counts: Mapping[str, int]) -> int:
         """How many tasks it has: as many as the largest of its topics has partitions."""
         return max((partition_counts[topic] for topic in self.topics), default=0)
+
+    def topics_only_looked_up(self, steps: Collection[Node]) -> set[str]:
+        """The tables' topics whose rows neither move time nor flow into these steps."""
+        return {
+            source.topic.name
+            for source in self.sources
+            if not source.moves_time and not any(reaches(source.node, step) for step in steps)
+        }
 
     @property
     def stores(self) -> tuple[StoreNode, ...]:

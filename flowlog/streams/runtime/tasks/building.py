@@ -25,7 +25,7 @@ from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.session_table import SessionTable
 from flowlog.streams.operators.sliding_table import SlidingTable
-from flowlog.streams.operators.source_table import SourceTable
+from flowlog.streams.operators.source_table import EachRowTable, SourceTable
 from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.operators.stateful_step import StatefulStep
 from flowlog.streams.operators.stream_join import StreamJoin
@@ -159,13 +159,13 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
             return _history(task, node, then)
         case FoldNode():
             return _table(task, node, then, now_ms)
-    source = SourceTable(
+    emits_each_row = isinstance(node, TableSourceNode) and node.emits_each_row
+    source = (EachRowTable if emits_each_row else SourceTable)(
         task.stores[node.name],
         node.state_serde,
         cache_entries=task.cache_entries,
         keeps_old=emits_old_values(node),
     )
-    emits_each_row = isinstance(node, TableSourceNode) and node.emits_each_row
     return (EachRowStage if emits_each_row else TableStage)(source, then)
 
 

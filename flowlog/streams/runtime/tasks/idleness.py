@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
@@ -33,11 +32,7 @@ class Idleness:
         }
         if waits:
             self._waits[sub_topology.number] = {node.name: ms for node, ms in waits.items()}
-            self._lookups[sub_topology.number] = {
-                source.topic.name
-                for source in sub_topology.sources
-                if not source.moves_time and not any(reaches(source.node, node) for node in waits)
-            }
+            self._lookups[sub_topology.number] = sub_topology.topics_only_looked_up(waits)
 
     def has_idle_close(self, task: Task) -> bool:
         """Whether a step of the task has `idle_close`."""

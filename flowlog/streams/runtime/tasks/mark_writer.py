@@ -10,7 +10,6 @@ from typing import Final
 
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.loops import inputs_behind, loop_inputs
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.progress import WRITERS_MAX, signature
@@ -88,11 +87,7 @@ class MarkWriter:
         self._writes = sub_topology.writes
         self._reads_loop = bool(loop_inputs(topology, sub_topology))
         self._tables = {s.topic.name for s in sub_topology.sources if not s.moves_time}
-        self._lookups = {
-            source.topic.name
-            for source in sub_topology.sources
-            if not source.moves_time and not any(reaches(source.node, w.node) for w in self._writes)
-        }
+        self._lookups = sub_topology.topics_only_looked_up([one.node for one in self._writes])
         """The tables whose rows are only looked up, so readers need not hear of them."""
         self._stream_input_s = -inf
         self._processed_ms = -1

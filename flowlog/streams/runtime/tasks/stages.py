@@ -144,17 +144,9 @@ class TableStage(StoreStage):
 class EachRowStage(TableStage):
     """The table of a topic that emits each row at once."""
 
-    def __init__(self, table: Any, then: Continue) -> None:
-        super().__init__(table, lambda updates: None)  # A commit has nothing left to emit.
-        self._emit_now = then
-
     def _take(self, side: int, rows: Sequence[Row]) -> None:
-        updates = []
-        for row in rows:
-            if row[0] is not None and self.history is not None and self.history.is_needed():
-                self.history.table.keep(row[0], row[2])
-            updates += self.table.process_each((row,))
-        self._emit_now(updates)
+        super()._take(side, rows)
+        self._emit(self.table.take_updates())
 
 
 class HistoryStage(StoreStage):

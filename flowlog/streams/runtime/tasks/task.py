@@ -58,19 +58,17 @@ from .stages import (
     DelayedStage,
     ExpiringStage,
     HistoryStage,
-    StatefulStage,
     StoreStage,
     TableStage,
     TaskStage,
     TimedStage,
 )
 from .table_input import TableInput
+from .wall_timers import WallTimers
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 ALL: Final = 2**31
-LATE_TIMERS_MS: Final = 30_000
-_LATE_TIMERS: Final = "%s: the wall-clock timers of task %s are %d s late: they wait for a backlog"
 LONG_TRANSACTION_S: Final = 30.0
 _LONG_TRANSACTION: Final = (
     "results have waited %d s for the records of %s-%d from offset %d: is a transaction open there?"
@@ -180,13 +178,9 @@ class Task:
             self._followers[stage.node] = self._bind(stage.segment, stage.node)
         self.queries_tables = any(stage.may_suspend for stage in self._async_stages())
         """Whether a step may query any table and wait for the result."""
-        self._wall_stages = [
-            one
-            for one in self._stages.values()
-            if isinstance(one, StatefulStage) and one.wall_timers
-        ]
-        self._wall_due_ms: int | None = None
-        self._wall_reached_ms = wall_clock()
+        self.wall_timers = WallTimers(
+            (self.app, str(self.id)), self._stages.values(), self.upstream, wall_clock
+        )
         self._concurrency = self._shared_concurrency()
         self._in_order = [
             self._stages[stage.node]
@@ -209,8 +203,8 @@ class Task:
 
     # Work
 
-    def add(self, topic: str, messages: Sequence[Any]) -> None:
-        """Buffer fetched messages.
+    def add(self, topic: str, messages: Sequence[Any]) -> bool:
+        """Buffer fetched messages; return whether they end the task's idleness.
 
         Duplicates are skipped: around a rebalance the client may deliver messages and then fetch
         them again.
@@ -219,17 +213,19 @@ class Task:
         if messages[0].offset() < expected:
             messages = [message for message in messages if message.offset() >= expected]
             if not messages:
-                return
+                return False
         self._next_input[topic] = messages[-1].offset() + 1
         if self._copartition_check is not None:
             self._copartition_check.sample(topic, messages, own_topics=self._own_topics)
         self._placement_check.sample(topic, self.partition, messages)
-        if not self.upstream.are_repeated_marks(topic, messages):
+        is_input = not self.upstream.are_repeated_marks(topic, messages)
+        if is_input:
             self.marks.note_input(topic)
         self._is_dirty |= self.marks.is_waking
         self._finished = 0
         self.inputs.add(topic, messages)
         self.inputs[topic].watermark.receive(self._next_input[topic])
+        return is_input
 
     def has_received(self, topic: str, offset: int) -> bool:
         """Whether the message at this offset, or a later one, was already received."""
@@ -288,7 +284,9 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if self._wall_due_ms is not None and (fired := self._fire(self._wall_due_ms, limit)):
+        if fired := self.wall_timers.fire(self.stream_time_ms, limit):
+            self._is_dirty = True
+            self._process_stages()
             return fired
         taken = self.inputs.take(limit, self._concurrency if fills_steps else None)
         if taken is None:
@@ -308,33 +306,6 @@ class Task:
             run(messages)
             self._process_stages()
         return len(messages)
-
-    @property
-    def has_wall_timers(self) -> bool:
-        """Whether a step can set wall-clock timers."""
-        return bool(self._wall_stages)
-
-    def note_wall_time(self, *, lag_s: float) -> None:
-        """Let those wall-clock timers fire that no unprocessed record could still cancel.
-
-        `lag_s`: the task has processed all input that is older than this.
-        """
-        if not self._wall_stages:
-            return
-        now_ms = self.wall_clock()
-        if lag_s < inf and self.upstream.has_everything and not self.upstream.has_silent_writer:
-            self._wall_due_ms = self._wall_reached_ms = now_ms - round(lag_s * 1000)
-        if (late_ms := now_ms - self._wall_reached_ms) > LATE_TIMERS_MS:
-            log.warning(_LATE_TIMERS, self.app, self.id, late_ms // 1000, extra=RARELY)
-
-    def _fire(self, until_ms: int, limit: int) -> int:
-        for stage in self._wall_stages:
-            if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
-                self._is_dirty = True
-                self._process_stages()
-                return count
-        self._wall_due_ms = None
-        return 0
 
     def note_idle(self) -> None:
         """Tell downstream tasks that this one has been idle for a while."""

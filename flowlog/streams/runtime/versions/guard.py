@@ -110,14 +110,10 @@ class HeldBack:
 class VersionGuard:
     """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        topology: Topology,
-        running_parts: Callable[[], Collection[TopicPart]] = tuple,
-    ) -> None:
-        """Nothing connects yet. `running_parts`: the partitions of the worker's running tasks."""
-        self._running_parts = running_parts
+    def __init__(self, cluster: Cluster, topology: Topology) -> None:
+        """Nothing connects yet."""
+        self.running_parts: Callable[[], Collection[TopicPart]] = tuple
+        """The partitions of the worker's running tasks, once it has any."""
         self._cluster = cluster
         self._app, self._version = name_and_version(topology.app)
         self._log = VersionLog(cluster, self._app)
@@ -328,7 +324,7 @@ class VersionGuard:
         If each topic stopped wherever it was, one would be ahead of the records that the other leaves
         to the new version.
         """
-        parts = [Partition(*part) for part in self._running_parts() if part[0] in self._sources]
+        parts = [Partition(*part) for part in self.running_parts() if part[0] in self._sources]
         try:
             ends = end_offsets(self._cluster, parts) if parts else {}
         except ClientError as error:

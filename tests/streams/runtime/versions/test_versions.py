@@ -247,7 +247,8 @@ def test_the_live_version_finishes_with_what_was_written_when_it_was_asked(
     app.table("orders", value=int)
     ends = Mock(side_effect=lambda _, parts: dict.fromkeys(parts, 2))
     monkeypatch.setattr("flowlog.streams.runtime.versions.guard.end_offsets", ends)
-    guard = VersionGuard(Mock(), app.topology(), lambda: [ORDERS_0])
+    guard = VersionGuard(Mock(), app.topology())
+    guard.running_parts = lambda: [ORDERS_0]
     guard._log = Mock(versions=Versions(live=1).then(next=2, step="stopping"))
     guard.poll()
     polled = Polled({ORDERS_0: [Message(at) for at in range(3)]})
