@@ -320,6 +320,18 @@ def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
         wait_until(holds(module.spent, "ada", 300), what="folded anew")
 
 
+@pytest.mark.parametrize("emit", ["close", "update"])
+def test_the_plan_of_a_rebuild_warns_of_sessions_that_are_open_at_the_switch(
+    shop: Shop, run: Run, emit: str
+) -> None:
+    with shop.worker():
+        shop.change('name="sizes"', f'name="sizes", window=fl.session("1m"), emit="{emit}"')
+        file = Path(shop.file)
+        file.write_text(file.read_text().replace("partitions=2", "partitions=2, version=2"))
+        code, _out, err = run("-b", shop.bootstrap, "app", "rebuild", shop.file, "--dry-run")
+    assert (code, "sizes has sessions" in err) == (0, emit == "close"), err
+
+
 def test_an_app_may_begin_with_any_version_and_is_found_by_its_name(shop: Shop, ask: Ask) -> None:
     shop.change("partitions=2", "partitions=2, version=3")
     with shop.worker():
