@@ -8,12 +8,14 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.streams.runtime.kafka import abandoned_commits, group_reader
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
@@ -137,6 +139,41 @@ def test_at_least_once_loses_nothing_when_its_worker_is_killed(
         assert app.add(10_000) in (11_111, 12_111)
     copied = [int(message.value()) for message in read_committed(bootstrap, f"{app.name}-out")]
     assert copied == [1, 10, 100, 1_000, 1_000, 10_000]
+
+
+def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
+    bootstrap: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(group_reader, "COMMITTED_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(abandoned_commits, "ABANDONED_MS", 0)
+    name = f"app-{uuid4().hex[:8]}"
+    app = fl.App(name, partitions=1)
+    app.topic(name, value=int).count(name="seen")
+    create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(name, 1))
+    with producing(bootstrap) as plain:
+        plain.produce(name, "1", "k")
+
+    def begin(transactional_id: str, group: str = "") -> Producer:
+        own = {"transactional.id": transactional_id, "transaction.timeout.ms": 600_000}
+        producer = Producer({"bootstrap.servers": bootstrap, **own})
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.produce(f"{name}-out", "1")
+        producer.flush()
+        if group:
+            with closing(Consumer({"group.id": group})) as member:
+                offsets = [TopicPartition(name, 0, 1)]
+                producer.send_offsets_to_transaction(offsets, member.consumer_group_metadata())
+        return producer
+
+    dead = begin(f"{name}-{'d' * 12}", name)
+    alive = [begin(f"{name}-{'a' * 12}"), begin(f"{name}-b-{'a' * 12}", f"{name}-b")]
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        running.wait_until(lambda: running.table("seen") == {"k": 1}, "counted")
+    for producer in alive:
+        producer.commit_transaction()
+    with pytest.raises(KafkaException, match="FENCED"):
+        dead.commit_transaction()
 
 
 @pytest.mark.parametrize("keeps_deletes", [True, False])

@@ -33,6 +33,7 @@ from flowlog.streams.runtime.admin.matches import MatchWatch, may_pass
 from flowlog.streams.runtime.admin.start_checks import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
+from flowlog.streams.runtime.kafka.abandoned_commits import end_abandoned_commits
 from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol, prepare_group
 from flowlog.streams.runtime.kafka.group_reader import (
     BATCH_RECORDS,
@@ -277,6 +278,7 @@ class Worker:
             on_assigned=self._on_assigned,
             on_revoked=self._on_revoked,
             on_lost=self._on_lost,
+            on_no_offsets=lambda: end_abandoned_commits(self._quick_cluster(), self._topology.app),
             stop=stop,
         )
         self._intake = Intake(

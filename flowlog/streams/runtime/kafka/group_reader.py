@@ -94,6 +94,7 @@ class GroupReader:
         on_assigned: Callable[[Sequence[Assigned]], Collection[TopicPart]],
         on_revoked: Callable[[Sequence[TopicPart]], None],
         on_lost: Callable[[], None],
+        on_no_offsets: Callable[[], None],
         stop: threading.Event,
     ) -> None:
         """The callbacks are called from within `poll` and `close`.
@@ -104,6 +105,7 @@ class GroupReader:
             before_assigned: called with new partitions before the committed offsets are read.
                 Returns those whose tasks are whole now, which may have partitions from before.
             on_assigned: called with these; returns the ones that are not to be read yet.
+            on_no_offsets: called before each new attempt to read the committed offsets.
             stop: a broker that is away is waited for until this is set.
         """
         from confluent_kafka import Consumer, KafkaException
@@ -129,6 +131,7 @@ class GroupReader:
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
         self._on_lost = on_lost
+        self._on_no_offsets = on_no_offsets
         self._callback_error: Exception | None = None
         self._topics = list(topics)
         if topics:
@@ -330,6 +333,7 @@ class GroupReader:
                 if not is_transient(error) or self._stop.wait(RETRY_PAUSE_S):
                     raise
                 log.warning("cannot start the assigned partitions yet: %s", error)
+            self._on_no_offsets()
 
     def _start_position(self, partition: Any) -> Any:
         """Some topics without an offset are read from the start, whatever the reset policy."""

@@ -113,6 +113,8 @@ by the worker that takes over its tasks."""
 TRANSACTION_LINGER_MS: Final = 500
 """Nobody reads a record before the commit, which sends what is left. With a short linger,
 librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
+PRODUCER_SUFFIX: Final = "-[0-9a-f]{12}"
+"""What follows the app's id in a worker's transactional id."""
 _CALL_S: Final = 5.0
 STUCK_S: Final = 2 * _CALL_S
 START_WAIT_S: Final = 30.0

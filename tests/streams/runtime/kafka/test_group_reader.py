@@ -26,6 +26,7 @@ def reader(**properties: str) -> GroupReader:
         on_assigned=Mock(),
         on_revoked=Mock(),
         on_lost=Mock(),
+        on_no_offsets=Mock(),
         stop=threading.Event(),
     )
 
