@@ -137,7 +137,8 @@ class GlobalReader:
         try:
             consumer.assign([TopicPartition(name, number, 0) for name, number in loading])
             while not self._stop.is_set():
-                for message in consumer.consume(BATCH_RECORDS, POLL_S):
+                first = consumer.consume(1, POLL_S)  # It waits until it has as many as it may take.
+                for message in first + consumer.consume(BATCH_RECORDS, 0):
                     error, part = message.error(), (message.topic(), message.partition())
                     if error is None:
                         rows.apply(names[message.topic()], (message,))
