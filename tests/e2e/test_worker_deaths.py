@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 from uuid import uuid4
 
@@ -12,9 +13,10 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
-from flowlog.client.configs import ResourceKind, alter_settings
+from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.clock import SystemClock
 from flowlog.streams.runtime.kafka import abandoned_commits, group_reader
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
 from flowlog.testing.broker_process import BrokerProcess
@@ -174,6 +176,52 @@ def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
         producer.commit_transaction()
     with pytest.raises(KafkaException, match="FENCED"):
         dead.commit_transaction()
+
+
+@pytest.mark.parametrize("age_days", [0, 30], ids=["kept", "removed"])
+def test_rows_of_a_joined_table_outlast_a_short_stop_or_their_loss_is_logged(
+    bootstrap: str,
+    tmp_path: Path,
+    age_days: int,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The rows that are kept have gaps too, for the markers of their transactions."""
+    name = f"app-{uuid4().hex[:8]}"
+    app, topic = fl.App(name, partitions=1), f"{name}-prices"
+    config = {"segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    prices = app.table(app.topic(topic, value=int, config=config))
+    app.join(app.topic(name, value=int), prices, name="cost")(lambda order, price: price)
+    times_ms = count(SystemClock().now_ms() - 60_000 - age_days * 86_400_000, 10)
+
+    def write(price: int) -> None:
+        if age_days:
+            with producing(bootstrap) as writer:
+                writer.produce(topic, str(price), "k", timestamp=next(times_ms))
+            return
+        writer = Producer({"bootstrap.servers": bootstrap, "transactional.id": name})
+        writer.init_transactions()
+        writer.begin_transaction()
+        writer.produce(topic, str(price), "k", timestamp=next(times_ms))
+        writer.commit_transaction()
+
+    def is_compacted() -> bool:
+        with producing(bootstrap) as producer:  # The newest segment is never compacted.
+            producer.produce(topic, "0", "other")
+        return b"2" not in [message.value() for message in read_committed(bootstrap, topic)]
+
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        write(1)
+        running.wait_until(lambda: running.table(topic) == {"k": 1}, "loaded")
+    for price in 2, 3:
+        write(price)
+    if age_days:
+        wait_until(is_compacted, what="compacted")
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        running.wait_until(lambda: running.table(topic).get("k") == 3, "read")
+    assert ("compaction removed rows" in caplog.text) == bool(age_days)
+    cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+    found = {one.name: one.value for one in describe_settings(cluster, ResourceKind.TOPIC, topic)}
+    assert found["min.compaction.lag.ms"] == str(7 * 86_400_000)
 
 
 @pytest.mark.parametrize("keeps_deletes", [True, False])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from math import inf
 
+from flowlog.streams.runtime.admin.compaction import CompactionWatch
 from flowlog.streams.runtime.kafka.group_reader import GroupReader, Polled
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
@@ -24,6 +25,7 @@ class Intake:
         guard: VersionGuard,
         freshness: Freshness,
         idleness: Idleness,
+        compaction: CompactionWatch,
         *,
         on_repeat: Callable[[], None],
     ) -> None:
@@ -33,6 +35,7 @@ class Intake:
         self._guard = guard
         self._freshness = freshness
         self._idleness = idleness
+        self._compaction = compaction
         self._on_repeat = on_repeat
         self._full: set[TopicPart] = set()
         self._load_ends: dict[TopicPart, int] = {}
@@ -49,6 +52,8 @@ class Intake:
             topic = part[0]
             if task.has_received(topic, messages[0].offset()):
                 self._on_repeat()
+            if not task.inputs[topic].is_loading:
+                self._compaction.check(*part, task.fetched_offset(topic), messages)
             if task.add(topic, messages):
                 self._idleness.note_input(task.id, now_s * 1000, topic)
             task.inputs[topic].note_arrival(task.received_offsets[topic], now_s)

@@ -108,9 +108,8 @@ class Sandbox:
         self._create(dlq_topic(topology.app), partitions)
         for topic in topology.external_topics:
             self._create(topic.name, topic.partitions or partitions)
-        known = {name: len(logs) for name, logs in self._logs.items()}
+        known = self._partition_counts()
         known |= {pattern.name: partitions for pattern in topology.patterns}
-        self._placement_check = PlacementCheck(topology, known)
         for name, count in internal_partition_counts(topology, known).items():
             self._create(name, count)
 
@@ -121,6 +120,7 @@ class Sandbox:
         self.is_running = True
         if wipe_state:
             self._stores.clear()
+        self._placement_check = PlacementCheck(self._topology, self._partition_counts())
         for sub_topology in self._topology.sub_topologies:
             for partition in range(self.partition_count(sub_topology)):
                 self._start_task(sub_topology, partition)
@@ -145,8 +145,7 @@ class Sandbox:
 
     def detect_backlogs(self, tasks: Sequence[Task] = ()) -> None:
         """Tell these tasks, or all, which writers have a backlog, as a starting worker does."""
-        counts = {name: len(logs) for name, logs in self._logs.items()}
-        behind = tasks_behind(self._topology, counts, self._has_more)
+        behind = tasks_behind(self._topology, self._partition_counts(), self._has_more)
         for task in tasks or self._tasks.values():
             ends = {topic: len(self._logs[topic][task.partition]) for topic in task.upstream.topics}
             task.invalidate_marks(behind, ends)
@@ -346,13 +345,16 @@ class Sandbox:
             position=position,
             offsets=offsets,
             topics=[source.topic.name for source in sub_topology.sources],
-            partition_counts={name: len(logs) for name, logs in self._logs.items()},
+            partition_counts=self._partition_counts(),
             runner=self._runner,
             global_rows=self.global_rows,
             wall_clock=self.now_ms,
             placement_check=self._placement_check,
         )
         self._idleness.note_input(task_id, self._now_ms)
+
+    def _partition_counts(self) -> dict[str, int]:
+        return {name: len(logs) for name, logs in self._logs.items()}
 
     def _restore(
         self, node: StoreNode, store: Store, partition: int, position: TaskPosition

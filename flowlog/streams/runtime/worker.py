@@ -29,6 +29,7 @@ from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.errors import TableMovingError
+from flowlog.streams.runtime.admin.compaction import CompactionWatch
 from flowlog.streams.runtime.admin.matches import MatchWatch, may_pass
 from flowlog.streams.runtime.admin.start_checks import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
@@ -287,6 +288,7 @@ class Worker:
             self._guard,
             self._freshness,
             self._idleness,
+            CompactionWatch(self._quick_cluster(), self._topology),
             on_repeat=self._check_topics,
         )
         self._standbys = self._make_standbys()
@@ -396,6 +398,7 @@ class Worker:
                 self._has_new_tasks = False
                 detect_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
                 self._commit()
+                self._commit()  # their first marks; see `Task.announce`
             self._intake.deliver(polled, time.monotonic())
             self._work()
             self._check_idle()

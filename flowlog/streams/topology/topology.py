@@ -207,6 +207,15 @@ class Topology:
             if isinstance(source.node, SourceNode) and not source.is_repartition
         }
 
+    def joined_table_topics(self) -> set[str]:
+        """The topics of tables that meet a stream, whose records need each row as of their time."""
+        return {
+            source.topic.name
+            for sub in self.sub_topologies
+            for source in sub.sources
+            if isinstance(source.node, TableSourceNode) and not source.moves_time
+        }
+
     def own_inputs(self) -> set[str]:
         """The external topics that the app both writes and reads; `ctx.send` is not visible here."""
         segments = [one.segment for sub in self.sub_topologies for one in sub.stages]

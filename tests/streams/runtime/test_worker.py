@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import MagicMock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -127,7 +127,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
     )
     worker._outlet = RefusedSender()
     parts = worker._reader, worker._tasks, worker._guard, worker._freshness, worker._idleness
-    worker._intake = Intake(*parts, on_repeat=lambda: None)
+    worker._intake = Intake(*parts, Mock(), on_repeat=lambda: None)
     for _ in range(2):
         worker._step()
     assert task.inputs.waiting("left") == 2_000, "right may still have something earlier"

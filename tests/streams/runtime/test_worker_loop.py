@@ -97,6 +97,15 @@ def test_a_restored_task_commits_its_owner_before_it_works(start: Start) -> None
     assert (run.committed[FIRST].offset, run.worker.unready_reason()) == (0, None)
 
 
+def test_a_new_task_names_its_producer_before_it_writes_marks(start: Start) -> None:
+    """Nobody could end a transaction that holds marks if the worker died within it."""
+    run = start(rekeying(1))
+    run.assign(FIRST)
+    run.step()
+    first, marks, *_, second = run.calls("commit", "send_to")
+    assert (first, marks, second) == ("sender.commit", "sender.send_to", "sender.commit")
+
+
 def test_changed_tasks_commit_when_the_interval_is_over(start: Start) -> None:
     run = start(counting(), FIRST, SECOND, commit_interval_ms=250)
     run.committed.clear()

@@ -23,8 +23,9 @@ log: Final = logging.getLogger("flowlog.streams.topics")
 APPEAR_WAIT_S: Final = 30.0
 WATCH_S: Final = 5.0
 RECHECK_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is asked again
-_TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": str(7 * 86_400_000)}
-"""An app may be down for a week before it misses deletes, as it would miss a stream's records."""
+_DOWN_MS: Final = str(7 * 86_400_000)
+"""An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
+_TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": _DOWN_MS}
 _NEWER: Final = "message.timestamp.after.max.ms"
 """Brokers before Kafka 3.6 neither support nor need this setting."""
 
@@ -47,6 +48,8 @@ def prepare_topics(
         if topic.name not in existing:
             is_table = topic.name in tables - streams
             config = _TABLE_CONFIG if is_table else {}
+            if is_table and topic.name in topology.joined_table_topics():
+                config = {**config, "min.compaction.lag.ms": _DOWN_MS}
             count = (
                 topic.partitions
                 or _joined_count(topology, topic.name, existing)

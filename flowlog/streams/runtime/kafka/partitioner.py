@@ -7,6 +7,7 @@ Source: `Utils.murmur2` in apache/kafka, clients.
 from __future__ import annotations
 
 from typing import Final
+from zlib import crc32
 
 _SEED: Final = 0x9747B28C
 _M: Final = 0x5BD1E995
@@ -32,3 +33,12 @@ def murmur2(data: bytes) -> int:
 def partition_of(key: bytes, partition_count: int) -> int:
     """The partition of a key."""
     return (murmur2(key) & 0x7FFFFFFF) % partition_count
+
+
+def partition_by_crc32(key: bytes, partition_count: int) -> int:
+    """The partition that librdkafka gives a key by default."""
+    return crc32(key) % partition_count
+
+
+PARTITIONERS: Final = (partition_of, partition_by_crc32)
+"""What producers use unless they are told otherwise."""

@@ -8,16 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from typing import Final
-from zlib import crc32
 
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.runtime.kafka.partitioner import PARTITIONERS, partition_of
 
 SAMPLE: Final = 20
 """The number of keys that must match a partitioner to rule out chance."""
-
-
-def _by_crc32(key: bytes, partition_count: int) -> int:
-    return crc32(key) % partition_count
 
 
 class KeyPlaces:
@@ -26,9 +21,7 @@ class KeyPlaces:
     def __init__(self, partition_count: int, *, is_own: bool = False) -> None:
         """`is_own`: the app partitioned the keys itself, in an internal topic."""
         self.partition_count = partition_count
-        self._partitioners: list[Callable[[bytes, int], int]] = [partition_of, _by_crc32]
-        if is_own:
-            self._partitioners.remove(_by_crc32)
+        self._partitioners = [partition_of] if is_own else list(PARTITIONERS)
         self._is_known = is_own or partition_count == 1
 
     def learn(self, stored: Callable[[], Iterable[tuple[int, bytes]]]) -> None:

@@ -8,46 +8,68 @@ and appears twice in a table.
 from __future__ import annotations
 
 import logging
-from binascii import crc32
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.runtime.kafka.partitioner import PARTITIONERS, partition_by_crc32, partition_of
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
-SAMPLE: Final = 20
-"""The number of keys that must match murmur2 to rule out chance."""
-
 FEW: Final = 10
 """The number of keys unique to each of the two partitioners that rules out manual placement."""
 
+CERTAIN: Final = 10**6
+"""A partitioner is known if its keys would fit by chance less than once in so many samples."""
+
+FIRST_KEYS: Final = 64
 KEYS_MAX: Final = 5_000
 KEYS_OF_BATCH: Final = 16
 HASHES_OF_BATCH: Final = 2
 
 
 class PlacementCheck:
-    """Warns once per topic if its producers put one key into several partitions.
-
-    The tasks of a worker share one check.
-    """
+    """Checks the topics whose records reach state. The tasks of a worker share one check."""
 
     def __init__(self, topology: Topology, partition_counts: Mapping[str, int]) -> None:
-        self._samples = {
-            source.topic.name: KeySample(partition_counts[source.topic.name])
-            for sub_topology in topology.sub_topologies
-            for source in sub_topology.sources
-            if not source.is_repartition and leads_to_state(source.node)
-        }
+        self._samples: dict[str, KeySample] = {}
+        self._checks: dict[str, CopartitionCheck] = {}
+        for sub_topology in topology.sub_topologies:
+            sources = [one for one in sub_topology.sources if leads_to_state(one.node)]
+            external = [one.topic.name for one in sources if not one.is_repartition]
+            own = [one.topic.name for one in sources if one.is_repartition]
+            self._samples |= {topic: KeySample(partition_counts[topic]) for topic in external}
+            if len(sources) > 1 and (count := sub_topology.task_count(partition_counts)) > 1:
+                self._checks |= dict.fromkeys(external, CopartitionCheck(count, external, own))
+
+    def sample_stored(self, topic: str, partition: int, store: Store) -> None:
+        """Sample the table of a topic, whose rows may all be from before this start.
+
+        Raises:
+            StateError: topics that are read together place their keys differently.
+        """
+        if check := self._checks.get(topic):
+            rows = islice(store.scan(b"", None), KEYS_OF_BATCH)
+            check.add(topic, partition, [key for key, _ in rows])
 
     def sample(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
-        """Sample a batch."""
-        sample = self._samples.get(topic)
-        if sample and (problem := sample.find_problem(partition, messages)):
+        """Sample a batch. Warns once per topic if its producers put one key into several partitions.
+
+        Raises:
+            StateError: topics that are read together place their keys differently.
+        """
+        sample, check = self._samples.get(topic), self._checks.get(topic)
+        if not sample and not check:
+            return
+        sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]
+        keys = [key for message in sampled if (key := message.key()) is not None]
+        if check:
+            check.add(topic, partition, keys)
+        if sample and (problem := sample.find_problem(partition, keys)):
             del self._samples[topic]
             log.warning(
                 "%s has %s, so tables have such keys twice. Have all producers use one partitioner"
@@ -68,12 +90,10 @@ class KeySample:
         """Keys whose partition fits only murmur2, and only CRC-32."""
         self._is_custom = False
 
-    def find_problem(self, partition: int, messages: Sequence[Any]) -> str | None:
+    def find_problem(self, partition: int, keys: Sequence[bytes]) -> str | None:
         """Add a few keys of a batch; describe the problem if the sample now shows one."""
         if len(self._partitions) > KEYS_MAX:
             self._partitions.clear()
-        sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]
-        keys = [key for message in sampled if (key := message.key()) is not None]
         for key in keys:
             if (other := self._partitions.setdefault(key, partition)) != partition:
                 text = key.decode(errors="replace")
@@ -86,7 +106,7 @@ class KeySample:
         return None
 
     def _note_partitioner(self, key: bytes, partition: int) -> None:
-        by_crc32 = crc32(key) % self._count == partition
+        by_crc32 = partition_by_crc32(key, self._count) == partition
         if self._is_custom or len(self._only_by[by_crc32]) >= FEW:
             return  # nothing new, and murmur2 takes time
         by_murmur2 = partition_of(key, self._count) == partition
@@ -95,45 +115,65 @@ class KeySample:
             self._only_by[by_crc32].add(key)
 
 
-class CopartitionCheck:
-    """Checks the partitioner of the first keys in each of a task's topics."""
+class FirstKeys:
+    """The first different keys of one topic, and the partitioners that they fit."""
 
-    def __init__(self, partition: int, partition_count: int, topics: Sequence[str]) -> None:
-        """`topics`: the external topics; internal ones always use murmur2."""
-        self._partition = partition
+    def __init__(self, partition_count: int, *, is_own: bool) -> None:
+        """`is_own`: the app writes the topic itself, by murmur2."""
+        self.partitions: dict[bytes, int] = {}
+        self.partitioners = [partition_of] if is_own else list(PARTITIONERS)
         self._count = partition_count
-        self._left = dict.fromkeys(topics, SAMPLE)
-        self._by_murmur2: list[str] = []
-        self._otherwise: list[str] = []
+        self._is_known = is_own
 
-    def sample(self, topic: str, messages: Sequence[Any], *, own_topics: Sequence[str]) -> None:
-        """Sample a topic's messages, unless its partitioner is already known.
+    def add(self, partition: int, keys: Sequence[bytes]) -> bool:
+        """Return whether any was new."""
+        before = len(self.partitions)
+        for key in keys:
+            if len(self.partitions) < FIRST_KEYS and key not in self.partitions:
+                self.partitions[key] = partition
+                fitting = (one for one in self.partitioners if one(key, self._count) == partition)
+                self.partitioners = list(fitting)
+                self._is_known |= self._count ** len(self.partitions) >= CERTAIN
+        return len(self.partitions) > before
+
+    def partition_of(self, key: bytes) -> int | None:
+        """Where the topic has the key, or would have it; None if that is not known."""
+        if self._is_known and len(self.partitioners) == 1:
+            return self.partitioners[0](key, self._count)
+        return self.partitions.get(key)
+
+    def contradicts(self, other: FirstKeys) -> bool:
+        """Whether this topic has more than a few of the other's keys in other partitions."""
+        places = [(self.partition_of(key), there) for key, there in other.partitions.items()]
+        differ = [here != there for here, there in places if here is not None]
+        return 4 * sum(differ) > len(differ)
+
+
+class CopartitionCheck:
+    """Compares the first keys of the topics that a sub-topology reads."""
+
+    def __init__(self, partition_count: int, external: Sequence[str], own: Sequence[str]) -> None:
+        self._topics = {
+            topic: FirstKeys(partition_count, is_own=topic in own) for topic in (*own, *external)
+        }
+
+    def add(self, topic: str, partition: int, keys: Sequence[bytes]) -> None:
+        """Keys that were found in this partition.
 
         Raises:
             StateError: the topics place their keys differently.
         """
-        left = self._left.get(topic, 0)
-        if not left:
+        found = self._topics[topic]
+        if not found.add(partition, keys):
             return
-        for message in messages[:left]:
-            key = message.key()
-            if key is None:
-                continue
-            if partition_of(key, self._count) != self._partition:
-                self._otherwise.append(topic)
-                left = 0
-                break
-            left -= 1
-            if not left:
-                self._by_murmur2.append(topic)
-        self._left[topic] = left
-        others = [*own_topics, *self._by_murmur2]
-        if self._otherwise and others:
-            raise StateError(
-                f"topics {self._otherwise[0]} and {others[0]} have the same keys in different"
-                " partitions: most records would not match",
-                code="PARTITIONERS_DIFFER",
-                hint=f"delete {self._otherwise[0]}, and have its producers rewrite it with Kafka's"
-                " default partitioner (librdkafka and confluent-kafka:"
-                " partitioner=murmur2_random)",
-            )
+        for name, other in self._topics.items():
+            if name != topic and (found.contradicts(other) or other.contradicts(found)):
+                odd, usual = (name, topic) if partition_of in found.partitioners else (topic, name)
+                raise StateError(
+                    f"topics {odd} and {usual} have the same keys in different partitions: most"
+                    " records would not match",
+                    code="PARTITIONERS_DIFFER",
+                    hint=f"delete {odd}, and have its producers rewrite it with Kafka's default"
+                    " partitioner (librdkafka and confluent-kafka: partitioner=murmur2_random)."
+                    ' A stream can be read through .repartition(name="...") instead',
+                )

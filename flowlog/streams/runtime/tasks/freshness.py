@@ -90,7 +90,7 @@ class Freshness:
         """When the task last got all its input."""
         if self._last_full_poll_s < self._last_poll_s and task.inputs.is_idle:
             ends = self._ends(task, task.topics)
-            if not all(task.has_seen_end(topic, end) for topic, end in ends.items()):
+            if any(task.fetched_offset(topic) < end for topic, end in ends.items()):
                 return self._last_full_poll_s
         return self._last_poll_s
 

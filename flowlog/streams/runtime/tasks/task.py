@@ -47,7 +47,7 @@ from flowlog.streams.topology.wiring import code_checksums, wiring
 
 from .async_steps import AsyncRunner, Concurrency
 from .building import build_side_store, build_stage
-from .copartitioning import CopartitionCheck, PlacementCheck
+from .copartitioning import PlacementCheck
 from .failures import Failures
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
@@ -118,9 +118,10 @@ class Task:
         self.next_offsets = dict(offsets)
         self.committed_offsets = dict(offsets)
         self._next_input = dict(offsets)
-        self._own_topics = [s.topic.name for s in sub_topology.sources if s.is_repartition]
-        self._copartition_check = self._make_copartition_check(partition_counts)
         self._placement_check = placement_check
+        for node in sub_topology.stores:
+            if isinstance(node, TableSourceNode):
+                placement_check.sample_stored(node.topic.name, partition, stores[node.name])
         self.committed_position = position
         self.topics = tuple(topics)
         self.record_count = 0
@@ -148,7 +149,8 @@ class Task:
         self._next_settle_s = -inf
         self._finished, self._finished_s = 0, -inf
         self._end_offsets: dict[str, int] = {}
-        self.external_topics = [topic for topic in topics if topic not in self._own_topics]
+        own_topics = [s.topic.name for s in sub_topology.sources if s.is_repartition]
+        self.external_topics = [topic for topic in topics if topic not in own_topics]
         """Its inputs, except repartition topics."""
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
@@ -162,7 +164,7 @@ class Task:
         self._tombstone_topics: set[str] = set()
         self._keyless_steps: set[str] = set()
         self._flushed: dict[str, Flushed] = {}
-        self._is_dirty = False
+        self._is_dirty = self._defers_marks = False
         self.side_stores: dict[SideStoreNode, Any] = {
             node: build_side_store(self.app, node, stores[node.name])
             for node in sub_topology.stores
@@ -215,8 +217,6 @@ class Task:
             if not messages:
                 return False
         self._next_input[topic] = messages[-1].offset() + 1
-        if self._copartition_check is not None:
-            self._copartition_check.sample(topic, messages, own_topics=self._own_topics)
         self._placement_check.sample(topic, self.partition, messages)
         is_input = not self.upstream.are_repeated_marks(topic, messages)
         if is_input:
@@ -236,9 +236,9 @@ class Task:
         """By topic, the offset after the last message that was received."""
         return self._next_input
 
-    def has_seen_end(self, topic: str, end_offset: int) -> bool:
-        """Whether all of a topic below this offset was received."""
-        return end_offset <= max(self._next_input.get(topic, 0), self._end_offsets.get(topic, 0))
+    def fetched_offset(self, topic: str) -> int:
+        """The offset below which a topic was received, transaction markers included."""
+        return max(self._next_input.get(topic, 0), self._end_offsets.get(topic, 0))
 
     def processed_offset(self, topic: str) -> int:
         """The offset below which a topic is processed, transaction markers included."""
@@ -394,7 +394,8 @@ class Task:
                     flushed.changelog.append(read)
                 topic = self.changelog_of(node.name)
                 self.outputs.add_to(topic, self.partition, flushed.changelog)
-        self.marks.write(self.stream_time_ms, self._is_holding)
+        if not self._defers_marks:
+            self.marks.write(self.stream_time_ms, self._is_holding)
 
     def _warn_of_keyless(self, node: Node, topic: str) -> None:
         """Warn once per topic that a table drops keyless records."""
@@ -447,7 +448,7 @@ class Task:
             owner=owner,
             producer=producer,
             finished=self._finished,
-            is_idle=self.marks.is_idle,
+            is_idle=self.committed_position.is_idle if self._defers_marks else self.marks.is_idle,
             member=member,
         )
 
@@ -473,12 +474,16 @@ class Task:
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = self.position()
         self._commit_number += 1
-        self._is_dirty = False
+        self._is_dirty, self._defers_marks = self._defers_marks, False
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
-        """Force a commit even without input, to publish the task's owner and producer."""
-        self._is_dirty = True
+        """Force a commit even without input, to publish the task's owner and producer.
+
+        Its marks follow in the next one. Until then nobody could end the transaction if this worker
+        died, and it would hold up all readers of the marks.
+        """
+        self._is_dirty, self._defers_marks = True, bool(self.marks.sent)
 
     def close(self) -> None:
         """Close the stores."""
@@ -633,17 +638,6 @@ class Task:
             self.stream_time_ms = run(rows, self.stream_time_ms)
 
         return run_and_advance
-
-    def _make_copartition_check(
-        self, partition_counts: Mapping[str, int]
-    ) -> CopartitionCheck | None:
-        """Needed only if an external topic is read with another topic, external or internal."""
-        names = [source.topic.name for source in self.sub_topology.sources]
-        count = self.sub_topology.task_count(partition_counts)
-        if len(names) < 2 or count < 2 or not self.stores:
-            return None
-        others = [name for name in names if name not in self._own_topics]
-        return CopartitionCheck(self.partition, count, others)
 
     def _async_stages(self) -> list[AsyncStage]:
         return [stage for stage in self._stages.values() if isinstance(stage, AsyncStage)]
