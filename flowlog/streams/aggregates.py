@@ -30,7 +30,7 @@ from flowlog.streams.serdes.serde import Serde
 from .records import UNSET
 from .serdes.probe import key_type_of
 from .serdes.resolve import serde_for, without_none
-from .serdes.typed_json import is_dict, type_name
+from .serdes.typed_json import field_types, is_dict, type_name
 from .topology.functions import annotations_of
 
 R = TypeVar("R")
@@ -154,6 +154,7 @@ class ReadyAggregation:
     merges_exactly: merging in any order gives the same result as updating.
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
+    needs_a_value: the columns that the result class cannot hold once all values are subtracted.
     """
 
     state_serde: Serde[Any]
@@ -165,6 +166,7 @@ class ReadyAggregation:
     merges_exactly: bool
     needs_order: bool
     cannot_undo: tuple[str, ...]
+    needs_a_value: tuple[str, ...]
     _subtract: Callable[[Any, Any], Any]
 
     def undo(self, table: str) -> Callable[[Any, Any], Any]:
@@ -178,6 +180,11 @@ class ReadyAggregation:
                 f"{table}: {', '.join(self.cannot_undo)} cannot be undone when a row changes",
                 hint="a table's rows support count, sum, mean and quantile; the others need a"
                 " stream",
+            )
+        if self.needs_a_value:
+            raise ConfigError(
+                f"{table}: {self.needs_a_value[0]} is None once a group has lost its last row",
+                hint=f"declare it as {self.needs_a_value[0]}: float | None",
             )
         return self._subtract
 
@@ -214,7 +221,7 @@ class _Generator:
         self._aggregation = aggregation
         self._value_type = value_type
         self._constants: dict[str, Any] = {}
-        self._reads: dict[Of, tuple[str, Any, bool]] = {}
+        self._reads: dict[Of, tuple[str, Any]] = {}
         self._read_lines: list[str] = []
         self._parts: dict[str, tuple[str, _Part, str]] = {}
 
@@ -240,12 +247,7 @@ class _Generator:
             raise ConfigError(f"fl.agg(): {error}") from None
         described = ",".join(f"{name}={known}" for known, (name, _, _) in self._parts.items())
         return ReadyAggregation(
-            state_serde=Serde(
-                f"agg:{described}",
-                state,
-                msgspec.msgpack.Encoder().encode,
-                decode,
-            ),
+            state_serde=Serde(f"agg:{described}", state, self._encoder(), decode),
             result_serde=serde_for(into) if into else self._dict_serde(),
             init=state,
             update=functions["update"],
@@ -258,7 +260,26 @@ class _Generator:
                 for name, column in columns.items()
                 if column.kind not in _UNDOABLE
             ),
+            needs_a_value=self._needs_a_value(),
             _subtract=functions["subtract"],
+        )
+
+    def _encoder(self) -> Callable[[Any], bytes]:
+        """MessagePack's own form of a datetime has no UTC offset, so those are written as text."""
+        encode = msgspec.msgpack.Encoder().encode
+        if all(kind in (Any, bool, int, float, *_TEXT) for _, kind in self._reads.values()):
+            return encode
+        return lambda state: encode(msgspec.to_builtins(state, builtin_types=(bytes,)))
+
+    def _needs_a_value(self) -> tuple[str, ...]:
+        """The columns that are None for no values, although the result class does not allow that."""
+        types = field_types(self._aggregation.into)
+        return tuple(
+            name
+            for name, column in self._aggregation.columns.items()
+            if column.kind in ("mean", "quantile")
+            and types.get(name, Any) is not Any
+            and without_none(types[name]) == types[name]
         )
 
     def _dict_serde(self) -> Serde[Any]:
@@ -282,7 +303,7 @@ class _Generator:
         """Add a column's fields to the state; return the expression for its result from `s`."""
         if column.of is None:
             return "s." + self._part("records", "", _COUNT)
-        x, kind, _ = self._read(name, column.of)
+        x, kind = self._read(name, column.of)
         known = column.of if isinstance(column.of, str) else f"({name})"
         if column.kind in _NUMBERS and kind in _TEXT:
             raise ConfigError(f"{name}: {known} is text and has no {column.kind}")
@@ -314,8 +335,8 @@ class _Generator:
         found = self._parts.setdefault(known, (f"part_{len(self._parts)}", part, x))
         return found[0]
 
-    def _read(self, column: str, of: Of) -> tuple[str, Any, bool]:
-        """The variable that holds a field, its type, and whether it may be None."""
+    def _read(self, column: str, of: Of) -> tuple[str, Any]:
+        """The variable that holds a field, and its type. It may be None, whatever that type says."""
         if of in self._reads:
             return self._reads[of]
         x = f"x{len(self._reads)}"
@@ -341,9 +362,8 @@ class _Generator:
                     hint="use a function with an annotated result",
                 )
             kind = Any
-        bare = without_none(kind)
         self._read_lines.append(f"{x} = {code}")
-        self._reads[of] = x, bare, kind is Any or bare != kind
+        self._reads[of] = x, without_none(kind)
         return self._reads[of]
 
     # Code
@@ -363,14 +383,13 @@ class _Generator:
     def _update_lines(self, *steps: str) -> Iterator[str]:
         """First everything that may raise, then everything that changes the state."""
         yield from self._read_lines
-        may_be_none = {x: is_optional for x, _, is_optional in self._reads.values()}
         for step in steps:
             for name, part, x in self._parts.values():
                 code = getattr(part, step)
                 if not code:
                     continue
                 code = code.format(p=name, x=x)
-                if may_be_none.get(x):
+                if x:
                     yield f"if {x} is not None:"
                     yield from ("    " + line for line in code.splitlines())
                 else:
@@ -401,11 +420,15 @@ _BINS: Final = _Part(
 )
 
 
+def _stored(kind: Any) -> Any:
+    """A type that was inferred from one call may be too narrow, as for `x if x > 9 else 0`."""
+    return int | float if kind is int else kind
+
+
 def _sum(kind: Any) -> _Part:
     is_whole = kind in (int, bool)
-    kind = int if is_whole else int | float if kind in (float, Any) else int | kind
     return _Part(
-        kind,
+        int | float if is_whole or kind in (float, Any) else int | kind,
         0,
         compute="{p} = s.{p} + {x}",
         store="s.{p} = {p}",
@@ -437,10 +460,11 @@ def _one(which: str, kind: Any) -> _Part:
     better = {"min": "{0} < {1}", "max": "{0} > {1}", "first": "False", "last": "True"}[which]
     new = better.format("{x}", "s.{p}")
     later = better.format("b.{p}", "a.{p}")
+    counts = "{x} == {x}" if which in ("min", "max") else "True"  # A NaN would never be replaced.
     return _Part(
-        kind if kind is Any else kind | None,
+        kind if kind is Any else _stored(kind) | None,
         None,
-        compute="{p} = {x} if s.{p} is None or " + new + " else s.{p}",
+        compute="{p} = {x} if (" + counts + " if s.{p} is None else " + new + ") else s.{p}",
         store="s.{p} = {p}",
         merge="if b.{p} is not None and (a.{p} is None or " + later + "): a.{p} = b.{p}",
         is_exact=which in ("min", "max"),
@@ -448,12 +472,18 @@ def _one(which: str, kind: Any) -> _Part:
 
 
 def _distinct(kind: Any) -> _Part:
+    kind = _stored(kind)
     return _Part(
-        set[kind], set(), compute="hash({x})", store="s.{p}.add({x})", merge="a.{p} |= b.{p}"
+        set[kind],
+        set(),
+        compute="hash({x})",
+        store="s.{p}.add({x})",
+        merge="a.{p} |= b.{p}",
     )
 
 
 def _collect(kind: Any) -> _Part:
+    kind = _stored(kind)
     return _Part(list[kind], [], store="s.{p}.append({x})", merge="a.{p} += b.{p}", is_exact=False)
 
 

@@ -163,3 +163,48 @@ class Other:
 def test_mistakes_are_named_before_anything_runs(make: Any, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         make()
+
+
+def stored(aggregation: Any, *clicks: Click) -> Any:
+    """The result, from a state that was stored and read back after each click."""
+    ready = aggregation.for_values(Click)
+    state = ready.init()
+    for click in clicks:
+        state = ready.state_serde.decode(ready.state_serde.encode(ready.update(state, click)))
+    return ready.result(state)
+
+
+def test_a_lambda_may_return_none_or_a_float_although_its_sample_did_not() -> None:
+    def share(click: Any) -> Any:
+        return None if click.ms < 0 else click.share if click.ms > 9 else 0
+
+    columns = fl.count, fl.sum, fl.last, fl.max, fl.collect, fl.distinct
+    aggregation = fl.agg(**{one.__name__: one(lambda c: share(c)) for one in columns})
+    result = stored(aggregation, Click(1), Click(10, 0.5), Click(-1))
+    assert list(result.values()) == [2, 0.5, 0.5, 0.5, [0, 0.5], 2]
+
+
+@given(st.permutations([float("nan"), 1.0, 2.0]))
+def test_min_and_max_ignore_a_nan(shares: list[float]) -> None:
+    aggregation = fl.agg(least=fl.min("share"), most=fl.max("share"))
+    assert stored(aggregation, *(Click(0, share) for share in shares)) == {"least": 1, "most": 2}
+
+
+def test_a_stored_datetime_keeps_its_offset() -> None:
+    text = "2026-01-01T23:30:00-05:00"
+    result = stored(fl.agg(at=fl.first("at")), Click(0, at=datetime.fromisoformat(text)))
+    assert result["at"].isoformat() == text
+
+
+def test_the_mean_of_a_group_that_can_become_empty_must_allow_none() -> None:
+    @dataclass
+    class Strict:
+        mean: float
+
+    @dataclass
+    class Optional:
+        mean: float | None
+
+    fl.agg(Optional, mean=fl.mean("ms")).for_values(Click).undo("groups")
+    with pytest.raises(ConfigError, match="mean is None once"):
+        fl.agg(Strict, mean=fl.mean("ms")).for_values(Click).undo("groups")
