@@ -442,11 +442,17 @@ def _lookup_key(key_of: Callable[[Any], Any], table: Node) -> Callable[[Any], by
     serde = table.state_key_serde if isinstance(table, StoreNode) else table.key_serde
     assert serde is not None, table.name
 
+    takes_any_type = serde.name.startswith("json:")
+
     def key_bytes(value: Any) -> bytes | None:
-        key = key_of(value)
+        if (key := key_of(value)) is None:
+            return None
         try:
-            return None if key is None else serde.encode(key)
-        except TypeError as error:
+            encoded = serde.encode(key)
+            if takes_any_type:
+                serde.decode(encoded)
+            return encoded
+        except (TypeError, ValueError) as error:
             raise TypeError(
                 f"{table.name} has keys of type {type_name(serde.type)}, and {key!r} is not one:"
                 f" declare it with key={type(key).__name__}, or convert the key"

@@ -77,7 +77,9 @@ def timestamp_ms_of(value: int | datetime) -> int:
     if isinstance(value, int):
         return value
     if isinstance(value, datetime):
-        return round(value.timestamp() * 1000)
+        return (
+            round(value.timestamp() * 1e6) // 1000
+        )  # Rounding up could cross into the next window.
     raise TypeError(f"a timestamp is an int (ms) or a datetime, not {type(value).__name__}")
 
 

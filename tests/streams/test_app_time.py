@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -179,3 +180,12 @@ def test_a_joined_topic_does_not_move_time_past_a_single_rekeyed_partition() -> 
                 t.send(left, number, timestamp=1_000 * number)
                 t.send(right, number, key=str(number), timestamp=1_000 * number)
         assert [record.value for record in t.read(out)] == [0, 1, 2]
+
+
+def test_the_last_microsecond_of_a_window_belongs_to_it() -> None:
+    app = fl.App("app")
+    times = app.topic("times", value=datetime, ts=lambda at: at)
+    days = times.count(name="days", window=fl.tumbling("1d"))
+    with app.test() as t:
+        t.send(times, datetime(1970, 1, 1, 23, 59, 59, 999_999, UTC), key="k")
+        assert [window.start for window in t.windows(days, "k")] == [0]

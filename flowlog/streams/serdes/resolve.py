@@ -11,6 +11,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 
 from .serde import BYTES, FLOAT, INT, STR, Serde
+from .text_keys import text_serde
 from .typed_json import field_types, json_serde, type_name
 from .windowed import windowed_serde
 
@@ -30,18 +31,24 @@ def serde_for(value_type: Any) -> Serde[Any]:
         return _BASIC[value_type]
     if typing.get_origin(value_type) is Windowed:
         (key_type,) = typing.get_args(value_type)
-        return windowed_serde(serde_for(key_type))
+        return windowed_serde(key_serde_for(key_type))
     return json_serde(value_type)
 
 
 def key_serde_for(key_type: Any) -> Serde[Any]:
-    """Like `serde_for`. Also raises ConfigError for a set, whose order differs between processes."""
+    """Like `serde_for`, but see `text_keys`.
+
+    Raises:
+        ConfigError: also for a set, whose order differs between processes.
+    """
     if _has_set(key_type):
         raise ConfigError(
             f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",
             hint="use tuple(sorted(...))",
         )
-    return serde_for(key_type)
+    serde = serde_for(key_type)
+    is_json = serde is not key_type and serde.name.startswith("json:")
+    return (text_serde(serde.type) if is_json else None) or serde
 
 
 def _has_set(value_type: Any, *around: Any) -> bool:

@@ -6,7 +6,7 @@ Such a loss would show only after a restart, or behind a repartition topic.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import is_dataclass, replace
+from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final
 
 import msgspec
@@ -74,4 +74,7 @@ def _parts(value: Any) -> dict[Any, Any] | None:
         return dict(enumerate(value))
     if isinstance(value, msgspec.Struct):
         return msgspec.structs.asdict(value)
-    return getattr(value, "__dict__", None) if is_dataclass(value) else None
+    if not is_dataclass(value):
+        return None
+    slots = {one.name: getattr(value, one.name, None) for one in fields(value)}
+    return getattr(value, "__dict__", slots)

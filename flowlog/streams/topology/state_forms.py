@@ -14,7 +14,7 @@ _PARTS: Final = ("keys", "values", "windows")
 _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
 """Key types stored as text; each is a subset of the next."""
 _KINDS: Final = frozenset(
-    ("str", "bytes", "int", "float", "int32", "int64", "float64", "json", "agg", "windowed")
+    ("str", "bytes", "int", "float", "int32", "int64", "float64", "text", "json", "agg", "windowed")
 )
 
 

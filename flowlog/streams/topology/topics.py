@@ -7,7 +7,6 @@ import re
 import typing
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import datetime
 from numbers import Integral
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar
@@ -158,6 +157,4 @@ def _field_reader(field: str, value_type: Any) -> TimestampOf:
         return lambda value: timestamp_ms_of(value[field])
     if kind is int:
         return attrgetter(field)  # Its serde gives an int, or refuses the record.
-    if kind is datetime:
-        return lambda value: round(getattr(value, field).timestamp() * 1000)
     return lambda value: timestamp_ms_of(getattr(value, field))

@@ -13,6 +13,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.round_trip import losses
 from flowlog.streams.serdes.windowed import windowed_serde
 
 
@@ -135,3 +136,12 @@ def test_a_pydantic_model_is_asked_to_accept_the_field_names_that_it_writes() ->
             return by_name
 
     assert serde_for(Model).decode(b"{}")
+
+
+def test_the_fields_of_a_class_with_slots_are_checked_for_losses() -> None:
+    @dataclass(slots=True)
+    class Counts:
+        by_status: dict[Any, int]
+
+    assert not list(losses(Counts({200: 1}), Counts({200: 1})))
+    assert list(losses(Counts({200: 1}), Counts({"200": 1})))

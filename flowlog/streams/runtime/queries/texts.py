@@ -80,7 +80,7 @@ def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:
         except (ValueError, ConfigError):
             pass
         return _text_field("key", key)
-    if serde.name in ("str", "int", "float", "bytes"):
+    if serde.name.partition(":")[0] in ("str", "int", "float", "bytes", "text"):
         return _text_field("key", key)
     try:
         return {"key": str(serde.decode(key))}
@@ -104,6 +104,8 @@ def key_from_text(serde: Serde[Any], text: str) -> bytes:
                 return serde.encode(serde.decode(text.encode()))
             except Exception:  # a type may raise anything on invalid input
                 return serde.encode(serde.decode(json.dumps(text).encode()))
+        if serde.name.startswith("text:"):
+            return serde.encode(serde.decode(text.encode()))
         if serde.type in (int, float, str):
             return serde.encode(serde.type(text))
     except Exception:  # a type may raise anything on invalid input

@@ -14,6 +14,7 @@ from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.tasks.key_spelling import SpellingCheck
 from flowlog.streams.topology.nodes import GlobalTableNode
 
 log: Final = logging.getLogger("flowlog.streams.global")
@@ -37,6 +38,7 @@ class GlobalRows:
     def __init__(self, tables: Sequence[GlobalTableNode]) -> None:
         self.tables = tables
         self._rows: dict[str, dict[bytes, bytes]] = {table.name: {} for table in tables}
+        self._spellings = {table.name: SpellingCheck(table.topic) for table in tables}
 
     def of(self, table: str) -> Mapping[bytes, bytes]:
         """The rows of a table."""
@@ -64,6 +66,7 @@ class GlobalRows:
                 rows.pop(key, None)
             else:
                 rows[key] = value
+                self._spellings[table].sample((key,))
 
     def become(self, other: GlobalRows) -> None:
         """Replace the rows with those of `other`."""

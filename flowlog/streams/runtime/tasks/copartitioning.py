@@ -18,6 +18,8 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.topology import Topology
 
+from .key_spelling import SpellingCheck
+
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 FEW: Final = 10
@@ -38,6 +40,7 @@ class PlacementCheck:
     def __init__(self, topology: Topology, partition_counts: Mapping[str, int]) -> None:
         self._samples: dict[str, KeySample] = {}
         self._checks: dict[str, CopartitionCheck] = {}
+        self._spellings = {topic.name: SpellingCheck(topic) for topic in topology.external_topics}
         for sub_topology in topology.sub_topologies:
             sources = [one for one in sub_topology.sources if leads_to_state(one.node)]
             external = [one.topic.name for one in sources if not one.is_repartition]
@@ -67,6 +70,8 @@ class PlacementCheck:
             return
         sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]
         keys = [key for message in sampled if (key := message.key()) is not None]
+        if spelling := self._spellings.get(topic):
+            spelling.sample(keys)
         if check:
             check.add(topic, partition, keys)
         if sample and (problem := sample.find_problem(partition, keys)):
