@@ -153,7 +153,7 @@ class Reader(Generic[K, V]):
 
     def _warn_of_key(self, key: bytes, error: Exception) -> None:
         log.warning(
-            "%s: skipping rows whose keys are not %s, the first is %r: %s",
+            "%s: skipping rows whose keys are not %s (see key=), the first is %r: %s",
             self.node.name,
             self.node.state_key_serde.name,
             key,

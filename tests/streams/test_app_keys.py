@@ -98,3 +98,11 @@ def test_dates_are_found_by_a_prefix() -> None:
         for day in 1, 2:
             t.send(orders, day)
         assert list(t.table(days).scan("2026-01")) == [(date(2026, 1, 1), 1)]
+
+
+@pytest.mark.parametrize(
+    ("key_type", "one", "other"),
+    [(float, -0.0, 0), (tuple[str, float], ("a", 5), ("a", 5.0)), (tuple[float], (-0.0,), (0.0,))],
+)
+def test_equal_numbers_are_one_key(key_type: Any, one: Any, other: Any) -> None:
+    assert key_serde_for(key_type).encode(one) == key_serde_for(key_type).encode(other)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -448,3 +449,17 @@ def test_an_async_step_without_an_await_can_start_a_task() -> None:
     with app.test() as t:
         t.send(numbers, 1)
     assert len(started) == 1
+
+
+def test_an_async_step_behind_a_plain_decorator_is_awaited() -> None:
+    app = fl.App("app")
+
+    async def double(number: int) -> int:
+        await asyncio.sleep(0)
+        return 2 * number
+
+    numbers = app.topic("numbers", value=int)
+    app.stream(numbers, to="out")(functools.wraps(double)(lambda number: double(number)))
+    with app.test() as t:
+        t.send(numbers, 2)
+        assert [record.value for record in t.read("out")] == [4]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import types
 import typing
 from collections.abc import Set
+from dataclasses import replace
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
@@ -12,7 +13,7 @@ from flowlog.streams.records import Windowed
 
 from .serde import BYTES, FLOAT, INT, STR, Serde
 from .text_keys import text_serde
-from .typed_json import field_types, json_serde, type_name
+from .typed_json import json_serde, type_name, types_in
 from .windowed import windowed_serde
 
 _BASIC: Final[dict[Any, Serde[Any]]] = {str: STR, bytes: BYTES, int: INT, float: FLOAT}
@@ -41,21 +42,25 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
     Raises:
         ConfigError: also for a set, whose order differs between processes.
     """
-    if _has_set(key_type):
+    if any((typing.get_origin(one) or one) in (set, frozenset, Set) for one in types_in(key_type)):
         raise ConfigError(
             f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",
             hint="use tuple(sorted(...))",
         )
     serde = serde_for(key_type)
-    is_json = serde is not key_type and serde.name.startswith("json:")
-    return (text_serde(serde.type) if is_json else None) or serde
+    if isinstance(key_type, Serde):
+        return serde
+    if float in types_in(key_type):  # 5 is read back as 5.0.
+        encode, decode = serde.encode, serde.decode
+        return replace(serde, encode=lambda key: encode(_with_one_zero(decode(encode(key)))))
+    return (text_serde(serde.type) if serde.name.startswith("json:") else None) or serde
 
 
-def _has_set(value_type: Any, *around: Any) -> bool:
-    if (typing.get_origin(value_type) or value_type) in (set, frozenset, Set):
-        return True
-    parts = [*typing.get_args(value_type), *field_types(value_type).values()]
-    return value_type not in around and any(_has_set(one, value_type, *around) for one in parts)
+def _with_one_zero(key: Any) -> Any:
+    """-0.0 is equal to 0.0, so it must have the same bytes."""
+    if type(key) is tuple:
+        return tuple(map(_with_one_zero, key))
+    return key + 0.0 if type(key) is float else key
 
 
 def without_none(value_type: Any) -> Any:

@@ -5,8 +5,11 @@ Such a loss would show only after a restart, or behind a repartition topic.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass, replace
+from decimal import Decimal
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -38,7 +41,7 @@ def with_round_trips(serde: Serde[Any], what: str, step: str) -> Serde[Any]:
                     f"a {what} of {step} cannot be stored: {loss}",
                     code=f"{what.upper()}_INVALID",
                     hint="use a dataclass with a typed field for every value, and no subclasses:"
-                    " dict(counter) instead of a Counter. JSON has no inf or nan",
+                    " dict(counter) instead of a Counter. JSON has no inf or nan. Validators run on every read",
                 )
             classes.add(type(value))
         return encoded
@@ -50,7 +53,7 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     """Describe how the decoded `after` differs from `before`. A tuple may become a list."""
     old, new = _parts(before), _parts(after)
     if old is None or new is None:
-        if isinstance(after, str | int | float | list | set | None) and before != after:
+        if isinstance(after, str | int | float | Decimal | list | set | None) and before != after:
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
     if not isinstance(before, list | tuple) and _class_of(before) != _class_of(after):
@@ -58,7 +61,7 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     for name, part in old.items():
         if name in new:
             yield from losses(part, new[name], f"{path}[{name!r}]")
-        elif not (is_dataclass(before) and hasattr(type(before), name)):  # a cached property
+        elif not isinstance(getattr(type(before), str(name), None), cached_property):
             yield f"{path}[{name!r}] would not be read back"
 
 
@@ -74,7 +77,15 @@ def _parts(value: Any) -> dict[Any, Any] | None:
         return dict(enumerate(value))
     if isinstance(value, msgspec.Struct):
         return msgspec.structs.asdict(value)
-    if not is_dataclass(value):
+    if isinstance(value, deque):
+        return {**dict(enumerate(value)), "maxlen": value.maxlen}
+    if hasattr(value, "get_secret_value"):
+        return {"secret": hash(value.get_secret_value())}
+    if hasattr(value, "__pydantic_private__"):
+        return {**vars(value), **(value.__pydantic_private__ or {}), **(value.model_extra or {})}
+    declared = fields(value) if is_dataclass(value) else getattr(value, "__attrs_attrs__", None)
+    if declared is None:
         return None
-    slots = {one.name: getattr(value, one.name, None) for one in fields(value)}
-    return getattr(value, "__dict__", slots)
+    return getattr(
+        value, "__dict__", {one.name: getattr(value, one.name, None) for one in declared}
+    )

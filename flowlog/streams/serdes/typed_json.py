@@ -1,6 +1,6 @@
 """JSON for every type that msgspec knows: dataclasses, Structs, TypedDicts, attrs, lists, dicts.
 
-A pydantic model is written and read by its own methods.
+A type with a pydantic model or dataclass in it is written and read by pydantic.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import inspect
 import types
 import typing
 import uuid
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -30,8 +31,8 @@ def json_serde(value_type: Any) -> Serde[Any]:
     Raises:
         ConfigError: neither msgspec nor the type itself knows how to write and read it.
     """
-    if hasattr(value_type, "model_validate_json"):
-        return _pydantic(value_type)
+    if models := [one for one in types_in(value_type) if hasattr(one, "__pydantic_validator__")]:
+        return _pydantic(value_type, models)
     import msgspec
     import msgspec.inspect
 
@@ -75,17 +76,33 @@ def _is_immutable(value_type: Any, *around: Any) -> bool:
     return issubclass(value_type, _IMMUTABLE)
 
 
-def _pydantic(model: Any) -> Serde[Any]:
-    decode = model.model_validate_json
+def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
+    """Aliases are written, unless one of them would not be read back."""
+    from pydantic import PydanticUserError, TypeAdapter
+
+    try:
+        adapter = TypeAdapter(value_type)
+    except PydanticUserError as error:
+        raise ConfigError(
+            f"{type_name(value_type)} cannot be written as JSON: {error.message}",
+            hint="use only pydantic models and dataclasses around a pydantic model",
+        ) from None
+    declared = (getattr(one, "model_fields", None) or one.__pydantic_fields__ for one in models)
+    fields = [field for by_name in declared for field in by_name.values()]
+    by_alias = all(field.serialization_alias == field.validation_alias for field in fields)
+    decode: Any = adapter.validate_json
     if "by_name" in inspect.signature(decode).parameters:  # since pydantic 2.11
-        # A field with an alias is written by its name, and would be read back as its default.
         decode = partial(decode, by_name=True)
-    return Serde(
-        f"json:{type_name(model)}",
-        model,
-        lambda value: value.model_dump_json().encode(),
-        decode,
-    )
+    encode = partial(adapter.dump_json, by_alias=by_alias)
+    return Serde(f"json:{type_name(value_type)}", value_type, encode, decode)
+
+
+def types_in(value_type: Any, *around: Any) -> Iterator[Any]:
+    """A type, and those of its arguments and fields; `around` holds the enclosing types."""
+    if value_type not in around:
+        yield value_type
+        for part in (*typing.get_args(value_type), *field_types(value_type).values()):
+            yield from types_in(part, value_type, *around)
 
 
 def type_name(value_type: Any) -> str:

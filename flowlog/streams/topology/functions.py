@@ -213,9 +213,11 @@ def _origin(annotation: Any) -> Any:
 def _form_of(function: Callable[..., Any], result: Any) -> Form:
     if inspect.isasyncgenfunction(function) or typing.get_origin(result) is AsyncIterator:
         raise ConfigError("an async generator is not a step", hint="use async def with return")
-    if inspect.iscoroutinefunction(function):
+    inner = inspect.unwrap(function)  # A decorator's plain wrapper returns what this returns.
+    if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inner):
         return Form.COROUTINE
-    if inspect.isgeneratorfunction(function) or typing.get_origin(result) in _ITERABLES:
+    is_generator = inspect.isgeneratorfunction(function) or inspect.isgeneratorfunction(inner)
+    if is_generator or typing.get_origin(result) in _ITERABLES:
         return Form.GENERATOR
     return Form.PLAIN
 

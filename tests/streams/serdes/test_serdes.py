@@ -129,15 +129,6 @@ def test_equal_types_have_equal_serdes_and_other_types_do_not() -> None:
     assert serde_for(str) != serde_for(bytes)
 
 
-def test_a_pydantic_model_is_asked_to_accept_the_field_names_that_it_writes() -> None:
-    class Model:
-        @staticmethod
-        def model_validate_json(data: bytes, *, by_name: bool = False) -> bool:
-            return by_name
-
-    assert serde_for(Model).decode(b"{}")
-
-
 def test_the_fields_of_a_class_with_slots_are_checked_for_losses() -> None:
     @dataclass(slots=True)
     class Counts:

@@ -13,6 +13,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from inspect import CO_COROUTINE
 from typing import Any, Final
 
 from flowlog.streams.errors import TableMovingError
@@ -30,7 +31,11 @@ STOP_WAIT_S: Final = 5.0
 def may_suspend(function: AsyncFunction) -> bool:
     """Whether the function's code has an `await`, `async for` or `async with`, or needs a loop."""
     code = getattr(function, "__code__", None)
-    if code is None or not _NEED_A_LOOP.isdisjoint(code.co_names):
+    if (
+        code is None
+        or not code.co_flags & CO_COROUTINE
+        or not _NEED_A_LOOP.isdisjoint(code.co_names)
+    ):
         return True
     return any(instruction.opname in _SUSPENDING for instruction in dis.get_instructions(code))
 

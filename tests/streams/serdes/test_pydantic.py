@@ -1,0 +1,88 @@
+"""pydantic's models and dataclasses as values and states."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+import msgspec
+import pytest
+from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, field_validator
+from pydantic.alias_generators import to_camel
+from pydantic.dataclasses import dataclass
+
+from flowlog.errors import ConfigError
+from flowlog.streams.errors import StateError
+from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.round_trip import with_round_trips
+
+
+class Order(BaseModel):
+    model_config = ConfigDict(alias_generator=to_camel)
+    total_cents: int = 0
+
+
+@dataclass(config=ConfigDict(alias_generator=to_camel))
+class Invoice:
+    total_cents: int = 0
+
+
+class Renamed(BaseModel):
+    total_cents: int = Field(0, serialization_alias="total")
+
+
+@pytest.mark.parametrize(
+    ("value_type", "text"),
+    [
+        (Order, b'{"totalCents":5}'),
+        (Invoice, b'{"totalCents":5}'),
+        (list[Order], b'[{"totalCents":5}]'),
+        (Renamed, b'{"total_cents":5}'),
+    ],
+)
+def test_what_is_read_is_written_the_same_way(value_type: Any, text: bytes) -> None:
+    serde = with_round_trips(serde_for(value_type), "value", "step")
+    assert serde.encode(serde.decode(text)) == text
+
+
+def test_a_state_that_was_stored_by_field_names_is_read() -> None:
+    assert serde_for(Order).decode(b'{"total_cents":5}').total_cents == 5
+
+
+def test_a_model_within_a_struct_is_refused() -> None:
+    with pytest.raises(ConfigError, match="cannot be written as JSON"):
+        serde_for(msgspec.defstruct("Outer", [("order", Order)]))
+
+
+class Lossy(BaseModel):
+    cents: float = 0
+    fee: int = Field(0, exclude=True)
+    card: SecretStr | None = None
+    seen: dict[Any, int] = {}
+    last: deque[int] = deque()
+    _count: int = PrivateAttr(0)
+
+    @field_validator("cents")
+    @classmethod
+    def to_euros(cls, cents: float) -> float:
+        return cents / 100
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("cents", 5.0),
+        ("fee", 1),
+        ("card", SecretStr("1234")),
+        ("seen", {1: 1}),
+        ("last", deque(maxlen=3)),
+        ("_count", 1),
+    ],
+)
+def test_a_part_of_a_model_that_would_not_come_back_is_an_error(name: str, value: Any) -> None:
+    serde, model = with_round_trips(serde_for(Lossy), "state", "step"), Lossy()
+    serde.encode(model)
+    setattr(model, name, value)
+    with pytest.raises(StateError, match=name) as caught:
+        serde.encode(model)
+    assert "1234" not in str(caught.value)
