@@ -170,13 +170,13 @@ def reset_command(
     if plan.is_empty:
         _refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
-    if inventory.unused_topics:
+    if kept := [topic for topic in inventory.unused_topics if topic not in plan.topics]:
         chosen.note(
             "unused topics are kept; if no other app uses them: "
-            + chosen.completed(f"flowlog topics delete {' '.join(inventory.unused_topics)}")
+            + chosen.completed(f"flowlog topics delete {' '.join(kept)}")
         )
     if begin.anchor is Anchor.START:
-        warn_of_deleted_records(chosen, plan.sources)
+        warn_of_deleted_records(chosen, plan.sources, topology)
     else:
         chosen.note(
             f"warning: windows and joins that span {position} lack their earlier records, and are"

@@ -22,6 +22,7 @@ from .worker import stop_event
 if TYPE_CHECKING:
     from flowlog.streams.runtime.versions.rebuild import Rebuild, RebuildPlan
     from flowlog.streams.runtime.worker import Worker
+    from flowlog.streams.topology.topology import Topology
 
 PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
@@ -94,7 +95,7 @@ def rebuild_command(
                 f"{step.name} has sessions: if other records reach it now, or their keys have changed, those"
                 " open at the switch are written twice or never. Reset the app in that case"
             )
-    warn_of_deleted_records(chosen, (*plan.sources, *plan.new_sources))
+    warn_of_deleted_records(chosen, (*plan.sources, *plan.new_sources), loaded.topology())
     if dry_run:
         return
     if not yes:
@@ -103,12 +104,19 @@ def rebuild_command(
     _run(chosen, rebuild, plan, loaded, own_folder, http, app)
 
 
-def warn_of_deleted_records(chosen: options.Options, sources: Sequence[str]) -> None:
+def warn_of_deleted_records(
+    chosen: options.Options, sources: Sequence[str], topology: Topology | None
+) -> None:
     """Warn about input topics that have lost records which the old tables may have counted."""
-    from flowlog.streams.runtime.admin.reset import shortened
+    from flowlog.streams.runtime.admin.reset import compacted, shortened
 
     cluster = chosen.cluster()
-    for topic in shortened(cluster, [name for name in sources if name in cluster.topic_names()]):
+    existing = set(sources).intersection(cluster.topic_names())
+    for topic in compacted(cluster, existing & topology.stream_topics() if topology else ()):
+        chosen.note(
+            f"{topic} is compacted: the new tables will lack the records that it has dropped"
+        )
+    for topic in shortened(cluster, existing):
         chosen.note(f"the first records of {topic} were deleted: the new tables will lack them")
 
 

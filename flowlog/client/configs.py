@@ -53,6 +53,15 @@ def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[
     return tuple(sorted(settings, key=lambda setting: (setting.is_default, setting.name)))
 
 
+def settings_of(cluster: Cluster, topic: str) -> dict[str, str]:
+    """A topic's settings by name; none if they cannot be read, as not everybody may."""
+    try:
+        found = describe_settings(cluster, ResourceKind.TOPIC, topic)
+    except ClientError:
+        return {}
+    return {setting.name: setting.value or "" for setting in found}
+
+
 def alter_settings(
     cluster: Cluster,
     kind: ResourceKind,

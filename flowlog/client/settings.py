@@ -82,6 +82,12 @@ class ClientSettings:
         """The command-line option for this cluster, as in " -b kafka:9092"; "" for the default."""
         return "" if self.bootstrap == DEFAULT_BOOTSTRAP else f" -b {self.bootstrap}"
 
+    @property
+    def reads_from_start(self) -> bool:
+        """Whether a consumer of a stream app starts at the first record where it has no offset."""
+        reset = self.properties.get("auto.offset.reset", "earliest")
+        return reset in ("earliest", "smallest", "beginning")
+
     def addresses(self) -> tuple[Address, ...]:
         """The addresses to try first; see `parse_bootstrap`."""
         return parse_bootstrap(self.bootstrap)

@@ -178,6 +178,13 @@ def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
         wait_until(holds(module.sizes, "2", 1), what="counted once")
 
 
+def test_a_reset_deletes_the_topics_of_steps_that_are_gone(ran: Shop, ask: Ask) -> None:
+    """Their records would count again if the steps came back."""
+    ran.change(SIZES, "")
+    plan = json.loads(ask("app", "reset", ran.file, "--dry-run", "-o", "json"))
+    assert f"{ran.name}-by-size-repartition" in {r["name"] for r in plan if r["action"] == "delete"}
+
+
 def test_a_reset_to_a_time_leaves_out_what_was_before(ran: Shop, ask: Ask) -> None:
     ask("app", "reset", ran.file, "--to", f"@{ran.time_ms + 1}", "--yes")
     with ran.worker() as module:

@@ -15,6 +15,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
+from flowlog.clock import SystemClock
 from flowlog.streams.runtime.restoring import global_tables
 from tests.e2e.running_worker import RunningWorker, producing
 
@@ -98,3 +99,20 @@ def test_a_global_table_is_not_loaded_while_a_transaction_hides_rows(flowlog_bro
             other.abort_transaction()
             loaded.result()
         assert [rows.reader_of(table)(key) for key in (b"USD", b"EUR")] == [None, 2]
+
+
+def test_of_a_key_in_several_partitions_the_newest_row_counts(
+    flowlog_broker: Any, tmp_path: Path
+) -> None:
+    bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
+    app = fl.App(name, partitions=1)
+    rates = app.global_table(f"{name}-rates", value=str)
+    app.topic(f"{name}-orders", value=str).to(f"{name}-out")
+    create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(rates.name, 2))
+    now_ms = SystemClock().now_ms()
+    with producing(bootstrap) as producer:
+        for key, newer in ("a", 0), ("b", 1):
+            producer.produce(rates.name, "old", key, 1 - newer, timestamp=now_ms - 1)
+            producer.produce(rates.name, "new", key, newer, timestamp=now_ms)
+    with RunningWorker(app, bootstrap, tmp_path):
+        assert dict(rates.items()) == {"a": "new", "b": "new"}

@@ -79,6 +79,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
+from .commit_check import CommitCheck, CommitsLostError, commits_ahead
 from .intake import Intake
 from .runnable import RunnableApp
 from .watchdog import Watchdog
@@ -197,6 +198,7 @@ class Worker:
         self._tasks: TaskSet
         self._reader: GroupReader
         self._intake: Intake
+        self._commit_check: CommitCheck
         self._watchdog: Watchdog
         self._sender: KafkaSender
         self._outlet: Sender
@@ -229,7 +231,7 @@ class Worker:
             self._server = None
 
     def _restart(self, stop: threading.Event) -> None:
-        """Run again, for the topics that match the app's patterns now."""
+        """Run again, with the commits and the topics matching a pattern that the cluster has now."""
         self._pace, self._restart_reason = Pace(), None
         try:
             self._run_tasks(stop)
@@ -240,7 +242,7 @@ class Worker:
             stop.wait(RESTART_PAUSE_S)
 
     def _run_tasks(self, stop: threading.Event) -> None:
-        """Join the group and work, until `stop` is set or other topics match a pattern."""
+        """Join the group and work, until `stop` is set or the worker has to `_restart`."""
         self._guard.check()
         topology = self._matches.start()
         inventory = check_start(self._cluster, topology)
@@ -262,7 +264,7 @@ class Worker:
             self.global_rows,
             partition_counts=self._counts,
             topic_ids=self._topics.ids,
-            reads_from_start=self._reads_from_start(),
+            reads_from_start=self._settings.reads_from_start,
             cluster_option=self._settings.option,
             memory=self._memory,
         )
@@ -291,6 +293,7 @@ class Worker:
             CompactionWatch(self._quick_cluster(), self._topology),
             on_repeat=self._check_topics,
         )
+        self._commit_check = CommitCheck(self._reader, self._sender)
         self._standbys = self._make_standbys()
         self._trimmer = Trimmer(self._cluster, self._topology)
         self._idle_writers = IdleWriters(self._quick_cluster(), self._topology)
@@ -308,6 +311,11 @@ class Worker:
             while not stop.is_set() and not self._matches.has_changed:
                 self._step()
             self._on_revoked(self._tasks.partitions())
+        except CommitsLostError as error:
+            log.error("%s: %s", self._topology.app, error)
+            self._drop_work()
+            if self._standbys is not None:
+                self._standbys.close(clears=True)
         except BaseException:
             self._drop_work()  # do not commit partial work during shutdown
             raise
@@ -358,10 +366,6 @@ class Worker:
         return TransactionalSender(
             self._settings, self._topology.app, is_stopping=self._stop.is_set
         )
-
-    def _reads_from_start(self) -> bool:
-        reset = self._settings.properties.get("auto.offset.reset", "earliest")
-        return reset in ("earliest", "smallest", "beginning")
 
     def _table_topics(self) -> set[str]:
         return {
@@ -550,6 +554,7 @@ class Worker:
         if released:
             self._matches.refresh()  # The rebalance may be that of a worker that saw a change.
         self._matches.check_commit()
+        self._commit_check.maybe_check(running, give_up)
         for task in tasks:
             self._has_more_work |= task.marks.is_waking
             task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
@@ -578,17 +583,12 @@ class Worker:
         producer = "" if released else self._sender.transactional_id
         member = "" if released else self._reader.member_id()
         position = task.position(owner=self._address, producer=producer, member=member)
-        return [
-            TopicPartition(
-                topic,
-                task.partition,
-                offset,
-                encode_position(
-                    replace(position, topic_id=self._topics.ids.get(topic, ""), at_ms=self.now_ms())
-                ),
-            )
-            for topic, offset in task.next_offsets.items()
-        ]
+        offsets = []
+        for topic, offset in task.next_offsets.items():
+            topic_id = self._topics.ids.get(topic, "")
+            own = replace(position, topic_id=topic_id, offset=offset, at_ms=self.now_ms())
+            offsets.append(TopicPartition(topic, task.partition, offset, encode_position(own)))
+        return offsets
 
     def _flush_stores(self) -> None:
         """Flush the stores to bound the restore after a crash: they have no log of their own."""
@@ -608,34 +608,15 @@ class Worker:
         }
         try:
             ends = end_offsets(self._cluster, written)
-            own = self._last_committed() if written else set()
+            ahead = commits_ahead(self._reader, tasks) if written else {}
             for partition, end in ends.items():
                 task, store = written[partition]
-                if task.id in own:  # else somebody else may have written to the changelog
+                if ahead.get(task.id) == 0:  # else somebody else may have written to the changelog
                     task.note_changelog_end(store, end)
         except ClientError as error:
             log.warning(
                 "%s: a restart will restore more than it has to: %s", self._topology.app, error
             )
-
-    def _last_committed(self) -> set[TaskId]:
-        """The tasks whose last commit is still this worker's.
-
-        Raises:
-            ClientError: the cluster does not say.
-        """
-        tasks = {
-            (task.topics[0], task.partition): task
-            for task in self._tasks.running.values()
-            if task.topics[0] in task.next_offsets
-        }
-        own = set()
-        for part in self._reader.committed(list(tasks)):
-            position, task = decode_position(part.metadata), tasks[part.topic, part.partition]
-            number = task.committed_position.commit_number
-            if position is not None and position.commit_number == number:
-                own.add(task.id)
-        return own
 
     def _roll_back(self, error: FlowlogError) -> None:
         """Start again from the last commit, with the tasks that are still this worker's.
@@ -654,6 +635,7 @@ class Worker:
             return
         self._sender.roll_back()
         self._tasks.roll_back()
+        self._commit_check.note_refusal()
         self._has_new_tasks = True  # They do not know which marks are stale.
         self._guard.forget(self._tasks.partitions())
         self._reader.read_again(
@@ -756,7 +738,7 @@ class Worker:
             found = self._reader.committed([(topic, task_id.partition) for topic in topics])
         except ClientError:
             return False
-        return any(decode_position(part.metadata) for part in found)
+        return any(decode_position(part.metadata, part.offset) for part in found)
 
     def _resume(self, task: Task) -> None:
         self._has_new_tasks = True

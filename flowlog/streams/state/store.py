@@ -20,6 +20,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
         one that was recreated, has another. "" where it is not known.
     inputs: by source topic, its id and the next offset whose record is not in the state.
     current_ms: by the wall clock, when the store last had all of its changelog.
+    commit_number: of the last commit that this worker wrote to the store; see `TaskPosition`.
     """
 
     changelog_offset: int = 0
@@ -27,6 +28,7 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     changelog_id: str = ""
     inputs: dict[str, tuple[str, int]] = {}
     current_ms: int = 0
+    commit_number: int = 0
 
 
 class Store(Protocol):

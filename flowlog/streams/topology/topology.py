@@ -249,6 +249,12 @@ class Topology:
             if any(written.topic.name == repartition_topic for written in sub_topology.writes)
         ]
 
+    def topics_before(self, sub_topology: SubTopology) -> set[str]:
+        """Its repartition topics, and the topics that their writers read, except by a pattern."""
+        own = [source.topic.name for source in sub_topology.sources if source.is_repartition]
+        writers = (one for topic in own for one in self.writers_of(topic) if not one.pattern)
+        return {*own, *(topic for writer in writers for topic in writer.topics)}
+
     def writer_tasks(self, topic: str, partition_counts: Mapping[str, int]) -> list[TaskId]:
         """The tasks that write a repartition topic, in the order of their numbers in its marks.
 

@@ -46,7 +46,7 @@ def test_stores_are_not_written_before_the_offsets_are_committed() -> None:
     worker._tasks = SimpleNamespace(running=sandbox.running())
     worker._topics = SimpleNamespace(ids={})
     worker._sender = worker._outlet = RefusedSender()
-    worker._reader = SimpleNamespace(member_id=str)
+    worker._reader, worker._commit_check = SimpleNamespace(member_id=str), Mock()
     [task] = sandbox.running().values()
     with pytest.raises(CommitRefusedError):
         worker._commit()
@@ -160,6 +160,7 @@ def test_backlogs_are_checked_again_after_a_rollback(monkeypatch: pytest.MonkeyP
     worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
     for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender", "_intake":
         setattr(worker, part, MagicMock())
+    worker._commit_check = Mock()
     worker._step()
     check.assert_not_called()
     worker._roll_back(CommitRefusedError("fenced"))

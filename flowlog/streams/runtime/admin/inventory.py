@@ -14,9 +14,11 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember, describe_group, list_groups
 from flowlog.client.offsets import Partition
+from flowlog.client.topics import describe_topics
 from flowlog.streams.runtime.kafka.positions import (
     TaskPosition,
     committed_positions,
+    fingerprint,
     read_commits,
 )
 from flowlog.streams.topology.names import changelog_topic
@@ -35,6 +37,7 @@ class Inventory:
     unused_topics: those that look like the app's and that no step of it uses; needs the code.
     foreign_offsets: the group's offsets that another program has set.
     taken_topics: internal topics of the code that belong to another app, with that app's name.
+    topic_ids: of the topics that the code reads or owns.
     """
 
     app: str
@@ -44,6 +47,7 @@ class Inventory:
     unused_topics: tuple[str, ...]
     foreign_offsets: Mapping[Partition, int] = field(default_factory=dict)
     taken_topics: Mapping[str, str] = field(default_factory=dict)
+    topic_ids: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def tables(self) -> set[str]:
@@ -54,6 +58,20 @@ class Inventory:
     def sorted_topics(self) -> frozenset[str]:
         """The repartition topics that were read in timestamp order."""
         return frozenset(topic for position in self.positions.values() for topic in position.done)
+
+    @property
+    def abandoned_topics(self) -> list[str]:
+        """The unused topics that the commits name, so that they are surely the app's."""
+        return sorted(_named(self.app, self.positions.values()) & set(self.unused_topics))
+
+    def is_same_topic(self, topic: str) -> bool | None:
+        """Whether the topic has the id that the last commit naming it has; None if that is unknown."""
+        name, topic_id = fingerprint(topic, ""), self.topic_ids.get(topic)
+        for position in sorted(self.positions.values(), key=lambda one: -one.commit_number):
+            for known in position.fingerprints:
+                if topic_id and known.startswith(name) and known != name:
+                    return known == fingerprint(topic, topic_id)
+        return None
 
     def topics_of_commits(self, sources: Collection[str]) -> Iterator[str]:
         """The internal topics that are named by the commits of the tasks that read these topics."""
@@ -76,6 +94,8 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
     used = found if topology is None else {topic.name for topic in topology.internal_topics}
     owners = _other_owners(cluster, app, similar | (named - used))
     own, unused = used - owners.keys(), found - used - owners.keys()
+    watched = set() if topology is None else own | set(topology.source_topics())
+    described = describe_topics(cluster, watched & counts.keys())
     return Inventory(
         app,
         positions,
@@ -84,6 +104,7 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
         tuple(sorted(unused & counts.keys())),
         commits.foreign,
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},
+        {name: one.topic_id for name, one in described.items()},
     )
 
 

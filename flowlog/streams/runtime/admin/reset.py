@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.configs import settings_of
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import alter_offsets, delete_group
 from flowlog.client.offsets import Partition, end_offsets, partitions_of, start_offsets
@@ -74,7 +75,7 @@ def plan_reset(
         StateError: workers of the app are running, or `own_topics` is needed.
     """
     refuse_running(cluster, inventory)
-    own = set(inventory.internal_topics)
+    own = {*inventory.internal_topics, *inventory.abandoned_topics}
     committed = {topic for topic, _ in inventory.positions}
     if topology is not None:
         committed |= set(topology.source_topics())
@@ -99,7 +100,7 @@ def plan_reset(
         offsets = {**offsets, **end_offsets(cluster, partitions_of(cluster, topic))}
     return ResetPlan(
         app,
-        inventory.internal_topics,
+        (*inventory.internal_topics, *inventory.abandoned_topics),
         tuple(sources),
         offsets,
         state_folders(state_dir, app),
@@ -126,6 +127,13 @@ def shortened(cluster: Cluster, topics: Collection[str]) -> list[str]:
     """The topics whose earliest records were deleted, so recomputed tables will miss them."""
     parts = [part for topic in topics for part in partitions_of(cluster, topic)]
     return sorted({part.topic for part, start in start_offsets(cluster, parts).items() if start})
+
+
+def compacted(cluster: Cluster, topics: Collection[str]) -> list[str]:
+    """The topics that keep only the last record of each key."""
+    return sorted(
+        t for t in topics if "compact" in settings_of(cluster, t).get("cleanup.policy", "")
+    )
 
 
 def state_folders(state_dir: Path, app: str) -> tuple[Path, ...]:

@@ -14,9 +14,8 @@ from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
-from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.configs import settings_of
 from flowlog.client.consuming import RecordReader
-from flowlog.client.errors import ClientError
 from flowlog.client.offsets import (
     Partition,
     end_offsets,
@@ -87,6 +86,10 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
 
 def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     """Changes that may make a table wrong, but may also be intended."""
+    for topic in sorted(
+        {part.topic for part in inventory.foreign_offsets} & topology.stream_topics()
+    ):
+        yield f"another program has set the offsets of {topic}, so records may be skipped or repeated"
     for topic in resumed_topics(topology, inventory):
         yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
     before: dict[str, str] = {}
@@ -168,12 +171,8 @@ def _report_expired_deletes(cluster: Cluster, topology: Topology, inventory: Inv
 
 
 def _deletes_kept_ms(cluster: Cluster, topic: str) -> float:
-    try:
-        found = describe_settings(cluster, ResourceKind.TOPIC, topic)
-    except ClientError:  # Not everybody may read settings.
-        return DELETES_KEPT_MS
-    settings = {setting.name: setting.value or "" for setting in found}
-    is_compacted = "compact" in settings.get("cleanup.policy", "")
+    settings = settings_of(cluster, topic)
+    is_compacted = "compact" in settings.get("cleanup.policy", "compact")
     return int(settings.get("delete.retention.ms") or DELETES_KEPT_MS) if is_compacted else inf
 
 
@@ -310,7 +309,7 @@ def _has_unread_records(cluster: Cluster, app: str, topic: str) -> bool:
 
 
 def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
-    """Topics that the last commits name, that the app still needs, and that are not there."""
+    """Topics that the last commits name, that the app still needs, and that are gone or were created anew."""
     for sub_topology in topology.sub_topologies:
         sources = {source.topic.name for source in sub_topology.sources}
         needed = {
@@ -319,7 +318,8 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
         }
         needed |= {written.topic.name: "the records in flight" for written in sub_topology.writes}
         for name in inventory.topics_of_commits(sources):
-            if name in needed and name not in inventory.partition_counts:
+            is_gone = name not in inventory.partition_counts
+            if name in needed and (is_gone or inventory.is_same_topic(name) is False):
                 yield StateError(
                     f"topic {name} was deleted, and with it {needed[name]}",
                     code="TOPIC_DELETED",
@@ -431,7 +431,7 @@ def _foreign_offsets(
     cluster: Cluster, topology: Topology, inventory: Inventory
 ) -> Iterator[StateError]:
     """Fetch the inputs of `counted_again` and run it, unless the app committed all offsets."""
-    offsets = inventory.foreign_offsets
+    offsets = {**inventory.foreign_offsets, **_deleted_offsets(cluster, topology, inventory)}
     if not offsets:
         return
     changelogs = {topology.changelog_of(node) for _, node in topology.stores()}
@@ -439,6 +439,18 @@ def _foreign_offsets(
     ranges = offset_ranges(cluster, [p for topic in known for p in partitions_of(cluster, topic)])
     filled = {part.topic for part, found in ranges.items() if found.end > found.start}
     yield from counted_again(topology, offsets, end_offsets(cluster, offsets), filled)
+
+
+def _deleted_offsets(
+    cluster: Cluster, topology: Topology, inventory: Inventory
+) -> dict[Partition, int]:
+    """Offset 0 for the topics that the app has read, and that have no offsets any more."""
+    committed = {topic for topic, _ in inventory.positions}
+    committed |= {part.topic for part in inventory.foreign_offsets}
+    topics = [t for t in topology.stream_topics() - committed if inventory.is_same_topic(t)]
+    if not topics or not cluster.settings.reads_from_start or members_of(cluster, topology.app):
+        return {}  # A worker that has just joined has yet to commit.
+    return {part: 0 for topic in topics for part in partitions_of(cluster, topic)}
 
 
 def counted_again(

@@ -9,12 +9,12 @@ from concurrent.futures import Future, wait
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.configs import settings_of
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import NewTopic, create_topic, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.topology.nodes import TableSourceNode
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import InternalTopic, Topology
 
 from .start_checks import check_partition_counts
 
@@ -26,6 +26,7 @@ RECHECK_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is as
 _DOWN_MS: Final = str(7 * 86_400_000)
 """An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
 _TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": _DOWN_MS}
+_ESSENTIAL: Final = ("cleanup.policy", "retention.ms", "message.timestamp.type")
 _NEWER: Final = "message.timestamp.after.max.ms"
 """Brokers before Kafka 3.6 neither support nor need this setting."""
 
@@ -39,7 +40,7 @@ def prepare_topics(
         partitions: the count for topics that specify none; the broker's default if None.
 
     Raises:
-        TopologyError: topics that exist with counts that do not fit.
+        TopologyError: topics that exist with counts or settings that do not fit.
         ClientError: the cluster refuses.
     """
     existing = _counts(cluster)
@@ -69,6 +70,8 @@ def prepare_topics(
         count = wanted[internal.name]
         if internal.name not in existing:
             _create(cluster, internal.name, count, internal.config)
+        else:
+            _check_settings(cluster, internal)
     return _wait_for(cluster, [*names, *wanted]) | topology.matched_counts()
 
 
@@ -89,13 +92,26 @@ def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:
     return tables, streams
 
 
+def _check_settings(cluster: Cluster, topic: InternalTopic) -> None:
+    """Raises TopologyError if somebody else has given it settings that lose or change records."""
+    settings = settings_of(cluster, topic.name)
+    wrong = {
+        name: topic.config[name]
+        for name in _ESSENTIAL
+        if name in topic.config and settings.get(name, topic.config[name]) != topic.config[name]
+    }
+    if wrong:
+        options = " ".join(f"-s {name}={value}" for name, value in wrong.items())
+        raise TopologyError(
+            f"{topic.name} has {', '.join(f'{name}={settings[name]}' for name in wrong)}, so its"
+            " records would be lost or changed",
+            code="TOPIC_MISCONFIGURED",
+            try_command=f"flowlog topics alter {topic.name} {options}{cluster.settings.option}",
+        )
+
+
 def _warn_of_retention(cluster: Cluster, topic: str) -> None:
-    try:
-        found = describe_settings(cluster, ResourceKind.TOPIC, topic)
-    except ClientError as error:  # not everybody may read settings
-        log.info("cannot read the retention of %s: %s", topic, error)
-        return
-    settings = {setting.name: setting.value or "" for setting in found}
+    settings = settings_of(cluster, topic)
     kept_ms = settings.get("retention.ms", "-1")
     if "delete" in settings.get("cleanup.policy", "") and kept_ms != "-1":
         log.warning(

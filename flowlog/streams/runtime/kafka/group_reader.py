@@ -301,7 +301,8 @@ class GroupReader:
             new = {(p.topic, p.partition): p for p in partitions}
             committed = {(p.topic, p.partition): p for p in self._wait_for_committed(new)}
             for entry in committed.values():  # A table needs all rows, whatever a tool has set.
-                if entry.topic in self._tables and decode_position(entry.metadata) is None:
+                position = decode_position(entry.metadata, entry.offset)
+                if entry.topic in self._tables and position is None:
                     entry.offset = OFFSET_UNKNOWN
             assigned = [
                 Assigned(p.topic, p.partition, p.offset, p.metadata) for p in committed.values()

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
+from zlib import crc32
 
 import msgspec
 from msgspec import structs
@@ -45,7 +46,10 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     code: see `code_checksums`.
     own_inputs: the topics that it writes and that the app also reads as streams.
     loading: the tables that have not been read to their end since the app's first start.
-    commit_number: increases with each of the task's commits.
+    commit_number: increases with each of the task's commits, and jumps when the task starts.
+    jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
+    offset: the one that was committed with it; tools may change that and keep the metadata.
+    fingerprints: of its changelogs and the topics that its records come from; see `fingerprint`.
     at_ms: when it was committed, by the wall clock.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
     producer: the worker's transactional id; "" once it has released the task.
@@ -68,6 +72,9 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     commit_number: int = msgspec.field(default=0, name="n")
+    jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")
+    offset: int = msgspec.field(default=-1, name="x")
+    fingerprints: tuple[str, ...] = msgspec.field(default=(), name="y")
     at_ms: int = msgspec.field(default=0, name="a")
     owner: str = msgspec.field(default="", name="h")
     producer: str = msgspec.field(default="", name="p")
@@ -75,6 +82,16 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
+
+    def lacks(self, commit_number: int) -> bool:
+        """Whether this position does not follow from that commit, as after a broker's power cut."""
+        is_skipped = any(last < commit_number < first for last, first in self.jumps)
+        return is_skipped or commit_number > self.commit_number
+
+
+def fingerprint(topic: str, topic_id: str) -> str:
+    """A short form of a topic's name and, after the first eight characters, of its id."""
+    return f"{crc32(topic.encode()):08x}{topic_id[:8]}"
 
 
 def encode_position(position: TaskPosition) -> str:
@@ -90,19 +107,21 @@ def encode_position(position: TaskPosition) -> str:
         forms = tuple(" ".join(form.split()[:3]) for form in position.forms)
         encoded = msgspec.json.encode(structs.replace(position, forms=forms, wiring={}, code={}))
     if len(encoded) > METADATA_BYTES_MAX:
-        encoded = msgspec.json.encode(structs.replace(position, forms=(), wiring={}, code={}))
+        bare = structs.replace(position, forms=(), wiring={}, code={}, fingerprints=())
+        encoded = msgspec.json.encode(bare)
     return encoded.decode()
 
 
-def decode_position(metadata: str | None) -> TaskPosition | None:
-    """What `encode_position` wrote; None if somebody else committed (a tool, a reset)."""
+def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosition | None:
+    """What `encode_position` wrote; None if somebody else committed that offset (a tool, a reset)."""
     if not metadata or metadata == NOTHING_READ:
         return None
     try:
-        return msgspec.json.decode(metadata, type=TaskPosition)
+        position = msgspec.json.decode(metadata, type=TaskPosition)
     except msgspec.DecodeError:
         log.warning("commit metadata of another program ignored: %.80r", metadata)
         return None
+    return position if offset is None or position.offset in (-1, offset) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +147,7 @@ def read_commits(cluster: Cluster, group: str) -> Commits:
     commits = Commits()
     for entry in committed_entries(cluster, group):
         part = Partition(entry.topic, entry.partition)
-        position = decode_position(entry.metadata)
+        position = decode_position(entry.metadata, entry.offset)
         if position is not None:
             commits.positions[entry.topic, entry.partition] = position
         elif entry.metadata == NOTHING_READ:

@@ -73,6 +73,20 @@ class GlobalRows:
         self._rows.update(other._rows)
 
 
+_Newest = dict[tuple[str, bytes | None], tuple[int, int]]
+"""By topic and key, the partition and timestamp of the row that was applied."""
+
+
+def _is_newest(message: Any, newest: _Newest) -> bool:
+    """A key is in several partitions once its topic has grown. Among those, the timestamp decides."""
+    key, now = (message.topic(), message.key()), (message.partition(), message.timestamp()[1])
+    partition, timestamp_ms = newest.get(key, now)
+    if partition != now[0] and timestamp_ms > now[1]:
+        return False
+    newest[key] = now
+    return True
+
+
 class GlobalReader:
     """Keeps a worker's global tables up to date between `start` and `close`."""
 
@@ -135,6 +149,7 @@ class GlobalReader:
         ]
         loading = {(p.topic, p.number): end for p, end in end_offsets(self._cluster, parts).items()}
         rows = GlobalRows(self._rows.tables)
+        newest: _Newest = {}
         next_poll_s = time.monotonic() + POLL_INTERVAL_S
         consumer = Consumer(self._settings.librdkafka({**_SETTINGS, "group.id": "flowlog-global"}))
         try:
@@ -144,7 +159,8 @@ class GlobalReader:
                 for message in first + consumer.consume(BATCH_RECORDS, 0):
                     error, part = message.error(), (message.topic(), message.partition())
                     if error is None:
-                        rows.apply(names[message.topic()], (message,))
+                        if not loading or _is_newest(message, newest):
+                            rows.apply(names[message.topic()], (message,))
                         if part in loading and message.offset() + 1 >= loading[part]:
                             del loading[part]  # A busy partition reports no EOF.
                     elif error.name() == "_PARTITION_EOF":
@@ -156,7 +172,7 @@ class GlobalReader:
                         log.warning("%s", error.str())
                 if not loading and rows is not self._rows:
                     self._rows.become(rows)
-                    rows = self._rows
+                    rows, newest = self._rows, {}
                     self._loaded.set()
                 if time.monotonic() >= next_poll_s:
                     if self._have_changed(topics):

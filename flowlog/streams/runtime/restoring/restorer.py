@@ -206,6 +206,14 @@ class _Running:
             start_over(item.store, self._started_ms)
         elif missing_count > 1:  # A commit writes at least two rows, so one is its marker.
             start_over_if_stale(item.store, item.node.name, self._started_ms)
+        if log_range.start > item.store.position().changelog_offset:
+            log.error(
+                "%s starts at offset %d, so table %s lacks the rows before that. Reset the app to"
+                " recompute it",
+                item.changelog,
+                log_range.start,
+                item.node.name,
+            )
         self._at = max(item.store.position().changelog_offset, log_range.start)
         self.start_offset = self._at
         self._restoring = Restoring(item.node, item.store, job.stream_time_ms)

@@ -117,12 +117,14 @@ class Standbys:
         """Start the thread."""
         self._thread.start()
 
-    def close(self) -> None:
-        """Stop the thread and close all standby stores."""
+    def close(self, *, clears: bool = False) -> None:
+        """Stop the thread and close all standby stores; `clears`: empty them first."""
         self._stop.set()
         if self._thread.is_alive():
             self._thread.join()
         for standby in self._standbys.values():
+            if clears:
+                standby.store.clear()
             standby.store.close()
         self._standbys.clear()
 

@@ -21,7 +21,7 @@ from flowlog.streams.context import Ctx, Send
 from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
 from flowlog.streams.records import Headers, Tombstone
-from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.kafka.positions import TaskPosition, fingerprint
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.serdes.serde import STR
@@ -69,6 +69,7 @@ from .wall_timers import WallTimers
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 ALL: Final = 2**31
+JUMPS_KEPT: Final = 4
 LONG_TRANSACTION_S: Final = 30.0
 _LONG_TRANSACTION: Final = (
     "results have waited %d s for the records of %s-%d from offset %d: is a transaction open there?"
@@ -155,6 +156,11 @@ class Task:
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
+        jump = position.commit_number, self._commit_number
+        self._jumps = (*position.jumps, jump)[-JUMPS_KEPT:] if position.commit_number else ()
+        watched = [*map(topology.changelog_of, sub_topology.stores)]
+        watched += sorted(topology.topics_before(sub_topology))
+        self._fingerprints = tuple(fingerprint(t, self._topic_ids.get(t, "")) for t in watched)
         self._forms = tuple(state_form(node) for node in sub_topology.stores)
         self._wiring = wiring(sub_topology)
         self._code = code_checksums(sub_topology)
@@ -445,6 +451,8 @@ class Task:
             loading=self.inputs.loading,
             sent={topic: sent.time_ms for topic, sent in self.marks.sent.items()},
             commit_number=self._commit_number,
+            jumps=self._jumps,
+            fingerprints=self._fingerprints,
             owner=owner,
             producer=producer,
             finished=self._finished,
@@ -468,6 +476,7 @@ class Task:
                 inputs=self._inputs_read(),
             )
             if flushed.changes or position != before:
+                position = structs.replace(position, commit_number=self._commit_number)
                 store.write(flushed.changes, position)
             stage.fit_into(self._memory)
             stage.written(self.stream_time_ms)

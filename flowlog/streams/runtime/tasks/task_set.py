@@ -23,6 +23,7 @@ from flowlog.streams.runtime.admin.start_checks import offsets_moved
 from flowlog.streams.runtime.admin.topics import replaced
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.queries.query import keys_of
+from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
 from flowlog.streams.state.budget import StateMemory
@@ -45,6 +46,11 @@ from .copartitioning import PlacementCheck
 from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_COMMITS_LOST: Final = (
+    "table %s, partition %d: the local state has commits that the cluster has lost; restoring it from"
+    " scratch"
+)
 
 OpenStore = Callable[[str, int], Store]
 TopicPart = tuple[str, int]
@@ -297,6 +303,10 @@ class TaskSet:
             or self.open_store(node, task_id.partition)
             for node in sub_topology.stores
         }
+        for name, store in stores.items():
+            if position is not None and position.lacks(store.position().commit_number):
+                log.error(_COMMITS_LOST, name, task_id.partition)
+                start_over(store, time.time_ns() // 1_000_000)
         topics = tuple(part.topic for part in parts)
         start = Start(
             stores,
@@ -330,7 +340,7 @@ class TaskSet:
         """
         positions = {}
         for part in parts:
-            position = decode_position(part.metadata)
+            position = decode_position(part.metadata, part.offset)
             if position is not None:
                 if position.topic_id not in ("", self._topic_ids.get(part.topic, "")):
                     raise replaced(self._topology.app, part.topic, self._cluster_option)

@@ -156,11 +156,10 @@ class VersionGuard:
             if not committed_positions(self._cluster, live):  # it has never run, or was reset
                 self._log.append(versions.settled(live=self._version))
         self._update_role()
-        reset = self._cluster.settings.properties.get("auto.offset.reset", "earliest")
-        if not self._role.is_live and reset not in ("earliest", "smallest", "beginning"):
+        if not self._role.is_live and not self._cluster.settings.reads_from_start:
             raise ConfigError(
                 "the tables of a new version are computed from the first record on",
-                hint=f"leave out -X auto.offset.reset={reset}",
+                hint="leave out -X auto.offset.reset",
             )
 
     def poll(self) -> None:

@@ -1,0 +1,82 @@
+"""Notices that the cluster has lost a worker's commits, as a single broker can in a power cut.
+
+The worker would go on from offsets and tables that nobody else has, and skip the new records at those
+offsets. Its next commit would hide that, so it checks first whenever a broker was away.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+
+from flowlog.client.errors import ClientError
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.kafka.group_reader import RETRY_PAUSE_S, GroupReader
+from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.runtime.kafka.sender import GiveUp, KafkaSender
+from flowlog.streams.runtime.restoring.restorer import is_transient
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.topology import TaskId
+
+
+class CommitsLostError(FlowlogError):
+    """The worker has to start again from what the cluster has."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the cluster has lost the last commits; the worker starts again from those that are left."
+            " If a broker lost power, tables may be off by its last seconds until the app is reset",
+            code="COMMITS_LOST",
+        )
+
+
+class CommitCheck:
+    """Used by the task thread only."""
+
+    def __init__(self, reader: GroupReader, sender: KafkaSender) -> None:
+        self._reader = reader
+        self._sender = sender
+        self._checked_error_s: float | None = reader.last_error_s
+
+    def note_refusal(self) -> None:
+        """A commit was refused, perhaps by a broker that has just come back."""
+        self._checked_error_s = None
+
+    def maybe_check(self, tasks: Collection[Task], give_up: GiveUp) -> None:
+        """Call it before a commit. Like that, it waits for a broker that is away.
+
+        Raises:
+            CommitsLostError: the cluster has an older commit of a task.
+            CommitRefusedError: a failed producer cannot be replaced yet.
+        """
+        while self._checked_error_s != self._reader.last_error_s and not give_up():
+            self._sender.replace_failed_producer()  # Its transaction may hold the offsets.
+            try:
+                ahead = commits_ahead(self._reader, tasks)
+            except ClientError as error:
+                if not is_transient(error):
+                    return  # The commit will say why.
+                time.sleep(RETRY_PAUSE_S)
+                continue
+            if any(count < 0 for count in ahead.values()):
+                raise CommitsLostError
+            self._checked_error_s = self._reader.last_error_s
+
+
+def commits_ahead(reader: GroupReader, tasks: Collection[Task]) -> dict[TaskId, int]:
+    """How far the number of each task's commit in the group is beyond that of its last one here.
+
+    Raises:
+        ClientError: the cluster does not say.
+    """
+    by_part = {
+        (task.topics[0], task.partition): task
+        for task in tasks
+        if task.topics[0] in task.committed_offsets
+    }
+    ahead = {}
+    for entry in reader.committed(list(by_part)):
+        task = by_part[entry.topic, entry.partition]
+        if (position := decode_position(entry.metadata)) is not None:
+            ahead[task.id] = position.commit_number - task.committed_position.commit_number
+    return ahead

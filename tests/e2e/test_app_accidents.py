@@ -1,0 +1,152 @@
+"""Others change an app's topics or offsets, or the broker loses its last records."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from collections.abc import Iterator
+from contextlib import suppress
+from os import kill
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+import flowlog as fl
+from flowlog.client.cluster import Cluster
+from flowlog.client.committed import committed_entries
+from flowlog.client.configs import ResourceKind, alter_settings
+from flowlog.client.groups import alter_offsets, delete_group
+from flowlog.client.offsets import Partition
+from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.admin.reset import compacted
+from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.running_worker import RunningWorker, producing
+from tests.e2e.streams_chaos.rounds import BROKER, WORKER
+
+
+class Counter:
+    """An app that counts keys, directly or behind a repartition topic."""
+
+    def __init__(self, bootstrap: str, folder: Path, *, repartitions: bool = False) -> None:
+        self.name, self.bootstrap, self._folder = f"app-{uuid4().hex[:8]}", bootstrap, folder
+        self.cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+        self.changelog, self.input = f"{self.name}-seen-changelog", Partition(self.name, 0)
+        self._app = fl.App(self.name, partitions=1)
+        source = self._app.topic(self.name, value=int)
+        (source.repartition(name="again") if repartitions else source).count(name="seen")
+
+    def worker(self, disk: str = "first") -> RunningWorker:
+        return RunningWorker(self._app, self.bootstrap, self._folder / disk, **WORKER)  # type: ignore[arg-type]  # only client settings
+
+    def count(self, running: RunningWorker, key: str) -> dict[str, int]:
+        """Send the key twice; the table once it has it."""
+        with producing(self.bootstrap) as producer:
+            for _ in range(2):
+                producer.produce(self.name, "1", key)
+        running.wait_until(lambda: running.table("seen").get(key) == 2, f"{key} counted")
+        return running.table("seen")
+
+    def run_once(self) -> Counter:
+        with self.worker() as running:
+            self.count(running, "old")
+        return self
+
+    def refusal(self) -> str:
+        """The code of the error with which a worker on a new disk stops."""
+        running = self.worker("second")
+        with suppress(FlowlogError), running:
+            running.wait_until(lambda: False, "stopped")
+        running.thread.join()
+        assert isinstance(running.error, FlowlogError)
+        return running.error.code
+
+    def set_offset(self, offset: int, *, keeps_metadata: bool) -> None:
+        entries = committed_entries(self.cluster, self.name)
+        metadata = entries[0].metadata if keeps_metadata else ""
+        alter_offsets(self.cluster, self.name, {self.input: offset}, {self.input: metadata})
+
+
+@pytest.fixture(scope="module")
+def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with BrokerProcess(tmp_path_factory.mktemp("broker"), BROKER) as broker:
+        yield broker.bootstrap
+
+
+def test_a_changelog_that_is_not_compacted_is_refused_and_its_loss_is_logged(
+    bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = Counter(bootstrap, tmp_path).run_once()
+    topic = app.cluster, ResourceKind.TOPIC, app.changelog
+    alter_settings(*topic, to_set={"cleanup.policy": "delete"})
+    assert app.refusal() == "TOPIC_MISCONFIGURED"
+    delete_records(app.cluster, {Partition(app.changelog, 0): 1})
+    alter_settings(*topic, to_set={"cleanup.policy": "compact"})
+    assert compacted(app.cluster, [app.name, app.changelog]) == [app.changelog]
+    assert "lacks the rows" not in caplog.text
+    with app.worker("second"):
+        assert "table seen lacks the rows" in caplog.text
+
+
+def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: Path) -> None:
+    app = Counter(bootstrap, tmp_path).run_once()
+    delete_topic(app.cluster, app.changelog)
+    create_topic(app.cluster, NewTopic(app.changelog, 1, -1, {"cleanup.policy": "compact"}))
+    assert app.refusal() == "TOPIC_DELETED"
+
+
+def test_offsets_that_were_set_back_with_their_metadata_are_refused(
+    bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = Counter(bootstrap, tmp_path).run_once()
+    app.set_offset(1, keeps_metadata=True)
+    assert app.refusal() == "OFFSETS_MOVED"
+    app.set_offset(2, keeps_metadata=False)
+    caplog.clear()
+    with app.worker():
+        assert "another program has set the offsets" in caplog.text
+
+
+def test_deleted_offsets_before_a_repartition_are_refused(bootstrap: str, tmp_path: Path) -> None:
+    app = Counter(bootstrap, tmp_path, repartitions=True).run_once()
+    [kept] = [one for one in committed_entries(app.cluster, app.name) if one.topic != app.name]
+    part = Partition(kept.topic, 0)
+    delete_group(app.cluster, app.name)
+    alter_offsets(app.cluster, app.name, {part: kept.offset}, {part: kept.metadata})
+    assert app.refusal() == "OFFSETS_MOVED"
+
+
+@pytest.mark.parametrize("keeps_running", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
+    tmp_path: Path, keeps_running: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    data, backup, settings = tmp_path / "broker", tmp_path / "backup", dict(BROKER)
+
+    def restore(broker: BrokerProcess) -> None:
+        broker.kill()
+        shutil.rmtree(data)
+        backup.rename(data)
+        broker.properties["log.dirs.start.anew"] = "true"
+        broker.start()
+
+    with BrokerProcess(data, settings) as broker:
+        app = Counter(broker.bootstrap, tmp_path)
+        with app.worker() as running:
+            app.count(running, "old")
+            kill(broker.pid, signal.SIGSTOP)
+            shutil.copytree(data, backup)
+            kill(broker.pid, signal.SIGCONT)
+            app.count(running, "lost")
+            if keeps_running:
+                restore(broker)
+                assert app.count(running, "new") == {"old": 2, "new": 2}
+        if not keeps_running:
+            restore(broker)
+            with app.worker("second") as running:
+                for key in "abc":  # Then the changelog is longer than the first disk remembers.
+                    table = app.count(running, key)
+            with app.worker() as running:
+                assert running.table("seen") == table
+    assert "commits that the cluster has lost" in caplog.text
