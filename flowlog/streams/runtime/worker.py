@@ -398,17 +398,22 @@ class Worker:
                 reason, self._restart_reason = self._restart_reason, None
                 raise reason
             if self._has_new_tasks:
-                # Commit the new tasks' positions before there is work to lose.
-                self._has_new_tasks = False
-                detect_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
-                self._commit()
-                self._commit()  # their first marks; see `Task.announce`
+                self._announce_tasks()
             self._intake.deliver(polled, time.monotonic())
             self._work()
             self._check_idle()
             self._maybe_commit(is_behind=is_behind)
         except (CommitRefusedError, TableMovingError) as error:
             self._roll_back(error)
+
+    def _announce_tasks(self) -> None:
+        """Commit the new tasks' positions, then their first marks, before there is work to lose."""
+        self._has_new_tasks = False
+        detect_backlogs(self._cluster, self._topology, self._counts, self._tasks.running)
+        self._commit()
+        for task in self._tasks.running.values():
+            task.start_marks()
+        self._commit()
 
     def _drop_work(self) -> None:
         """Discard all uncommitted work and close the tasks."""

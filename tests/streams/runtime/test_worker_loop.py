@@ -106,6 +106,13 @@ def test_a_new_task_names_its_producer_before_it_writes_marks(start: Start) -> N
     assert (first, marks, second) == ("sender.commit", "sender.send_to", "sender.commit")
 
 
+def test_a_new_task_may_be_revoked_before_its_first_marks(start: Start) -> None:
+    run = start(rekeying(1), is_incremental=False)
+    run.assign(FIRST)
+    run.worker._on_revoked([FIRST])
+    assert (run.worker.running(), run.calls("send_to")) == ({}, [])
+
+
 def test_changed_tasks_commit_when_the_interval_is_over(start: Start) -> None:
     run = start(counting(), FIRST, SECOND, commit_interval_ms=250)
     run.committed.clear()

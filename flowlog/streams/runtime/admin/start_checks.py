@@ -86,9 +86,8 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
 
 def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     """Changes that may make a table wrong, but may also be intended."""
-    for topic in sorted(
-        {part.topic for part in inventory.foreign_offsets} & topology.stream_topics()
-    ):
+    moved = {part.topic for part in inventory.foreign_offsets}
+    for topic in sorted(moved & topology.stream_topics()):
         yield f"another program has set the offsets of {topic}, so records may be skipped or repeated"
     for topic in resumed_topics(topology, inventory):
         yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
@@ -309,7 +308,7 @@ def _has_unread_records(cluster: Cluster, app: str, topic: str) -> bool:
 
 
 def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
-    """Topics that the last commits name, that the app still needs, and that are gone or were created anew."""
+    """Topics that the last commits name, that the app needs, and that are gone or were created anew."""
     for sub_topology in topology.sub_topologies:
         sources = {source.topic.name for source in sub_topology.sources}
         needed = {

@@ -483,16 +483,21 @@ class Task:
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = self.position()
         self._commit_number += 1
-        self._is_dirty, self._defers_marks = self._defers_marks, False
+        self._is_dirty = False
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
         """Force a commit even without input, to publish the task's owner and producer.
 
-        Its marks follow in the next one. Until then nobody could end the transaction if this worker
-        died, and it would hold up all readers of the marks.
+        It writes no marks until `start_marks`. If the worker died before that commit, nobody could
+        end a transaction with marks, and it would hold up all their readers.
         """
         self._is_dirty, self._defers_marks = True, bool(self.marks.sent)
+
+    def start_marks(self) -> None:
+        """A commit has named the task's producer."""
+        self._is_dirty |= self._defers_marks
+        self._defers_marks = False
 
     def close(self) -> None:
         """Close the stores."""

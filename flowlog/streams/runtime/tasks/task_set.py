@@ -304,7 +304,8 @@ class TaskSet:
             for node in sub_topology.stores
         }
         for name, store in stores.items():
-            if position is not None and position.lacks(store.position().commit_number):
+            number = store.position().commit_number
+            if positions and all(one.lacks(number) for one in positions.values()):
                 log.error(_COMMITS_LOST, name, task_id.partition)
                 start_over(store, time.time_ns() // 1_000_000)
         topics = tuple(part.topic for part in parts)
