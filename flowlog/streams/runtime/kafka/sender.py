@@ -50,6 +50,11 @@ class TopicLimits:
         """The maximum batch size."""
         return max(1, self._bytes_max - self._slack)
 
+    @property
+    def is_tight(self) -> bool:
+        """Whether the margin is so wide that another rejection must have another reason."""
+        return self._slack > _SLACK_MAX
+
     def problem(self, row: OutRow) -> Exception | None:
         """Why the topic would reject the row; None if it would accept it."""
         key, value, timestamp_ms, headers, _ = row
@@ -133,6 +138,9 @@ _LOST: Final = {
     "_ASSIGNMENT_LOST",
 }
 _TOPIC_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "INVALID_TIMESTAMP"}
+_INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
+"""What librdkafka reports instead if a batch has several invalid timestamps, and for other reasons."""
+_SLACK_MAX: Final = 5_000
 _TRANSIENT: Final = {
     "_MSG_TIMED_OUT",
     "_TIMED_OUT",
@@ -405,17 +413,21 @@ class KafkaSender:
     def _note_error(self, error: Any, message: Any) -> None:
         if error is None or error.name() in ("_PURGE_QUEUE", "_PURGE_INFLIGHT"):
             return
-        if error.name() in _TOPIC_LIMITS:
+        if self._may_be_limit(error, message.topic()):
             self._refusing.add(message.topic())
         if self._first_error is None:
             self._first_error = (error, message.topic(), message.partition())
+
+    def _may_be_limit(self, error: Any, topic: str) -> bool:
+        is_tight = topic in self._limits and self._limits[topic].is_tight
+        return error.name() in _TOPIC_LIMITS or (error.name() in _INVALID_BATCH and not is_tight)
 
     def _raise_error(self) -> None:
         if self._first_error is None:
             return
         error, topic, partition = self._first_error
         text = f"record for {topic}-{partition} refused: {error.str()}"
-        if error.name() in _TOPIC_LIMITS:
+        if self._may_be_limit(error, topic):
             raise CommitRefusedError(text)  # on retry, the row is checked before it is sent
         if error.name() in _TRANSIENT or error.retriable():
             self._is_broken = self._is_broken or error.fatal()

@@ -281,6 +281,25 @@ def test_the_limits_of_a_topic_are_learned_from_rejections(
     assert client.produce.call_count == 5
 
 
+def test_an_invalid_batch_is_checked_for_timestamps_until_that_cannot_be_the_reason(
+    sender: KafkaSender, client: Mock
+) -> None:
+    client.describe.return_value = [
+        SimpleNamespace(name="message.timestamp.after.max.ms", value=9e4)
+    ]
+    future = None, b"", NOW_MS + 100_000, None, None
+    sender.send("out", [ROW])
+    for _ in range(7):
+        report(client, error("INVALID_RECORD"))
+        with pytest.raises(CommitRefusedError):
+            commit(sender, client)
+        sender.roll_back()
+        assert sender.send("out", [ROW, future]) == [(ANY, future)]
+    report(client, error("INVALID_RECORD"))
+    with pytest.raises(SendError):
+        commit(sender, client)
+
+
 def test_limits_are_inclusive_and_count_every_part_of_a_row() -> None:
     limits = TopicLimits("out", bytes_max=300, before_ms=500, after_ms=200)
     limits.tighten()
