@@ -69,14 +69,11 @@ def commits_ahead(reader: GroupReader, tasks: Collection[Task]) -> dict[TaskId, 
     Raises:
         ClientError: the cluster does not say.
     """
-    by_part = {
-        (task.topics[0], task.partition): task
-        for task in tasks
-        if task.topics[0] in task.committed_offsets
-    }
-    ahead = {}
+    by_part = {(topic, task.partition): task for task in tasks for topic in task.committed_offsets}
+    ahead: dict[TaskId, int] = {}
     for entry in reader.committed(list(by_part)):
         task = by_part[entry.topic, entry.partition]
         if (position := decode_position(entry.metadata)) is not None:
-            ahead[task.id] = position.commit_number - task.committed_position.commit_number
+            count = position.commit_number - task.committed_position.commit_number
+            ahead[task.id] = max(count, ahead.get(task.id, count))
     return ahead

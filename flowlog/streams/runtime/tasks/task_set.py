@@ -38,11 +38,12 @@ from flowlog.streams.topology.nodes import (
     UserStateNode,
 )
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
-from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.streams.topology.topology import TaskId, Topology
 
 from .async_steps import AsyncRunner
 from .building import columns_not_in, stored_state_serde
 from .copartitioning import PlacementCheck
+from .start_position import start_position
 from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -297,7 +298,7 @@ class TaskSet:
             suspended.close()
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]
         positions = self._positions(parts)
-        position = _position_of(sub_topology, positions)
+        position = start_position(sub_topology, positions)
         stores = {
             node.name: self.take_copy(node, task_id.partition)
             or self.open_store(node, task_id.partition)
@@ -513,16 +514,6 @@ class TaskSet:
                 self._restorer.cancel(restoring.job)
                 for store in restoring.start.stores.values():
                     store.close()
-
-
-def _position_of(
-    sub_topology: SubTopology, positions: Mapping[str, TaskPosition]
-) -> TaskPosition | None:
-    """The position in the metadata of the first topic that has one; all carry the same."""
-    for source in sub_topology.sources:
-        if source.topic.name in positions:
-            return positions[source.topic.name]
-    return None
 
 
 def rocks_opener(state_dir: Path, app: str, memory: StateMemory) -> OpenStore:

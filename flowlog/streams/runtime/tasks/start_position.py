@@ -1,0 +1,64 @@
+"""The position that a task starts from.
+
+A task commits the same position with each of its topics. They differ after a change of the app: two
+tasks have become one, or a topic is read again that the versions in between did not read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.topology.delays import depends_on_time
+from flowlog.streams.topology.topology import SubTopology
+
+
+def start_position(
+    sub_topology: SubTopology, positions: Mapping[str, TaskPosition]
+) -> TaskPosition | None:
+    """One position from those of the task's topics; None if there are none."""
+    if not positions:
+        return None
+    oldest_first = sorted(positions.values(), key=lambda one: one.commit_number)
+    if all(_is_same_commit(one, oldest_first[0]) for one in oldest_first):
+        return oldest_first[0]
+    time_ms = _stream_time_ms(sub_topology, positions)
+    forms = {name: "" for one in oldest_first for name in one.stores}
+    for one in oldest_first:
+        forms.update(zip(one.stores, one.forms, strict=False))
+    return replace(
+        oldest_first[-1],
+        stream_time_ms=time_ms,
+        writers={  # Their times count from the stream time.
+            topic: one.writers[topic]
+            for topic, one in positions.items()
+            if topic in one.writers and one.stream_time_ms == time_ms
+        },
+        progress={t: one.progress[t] for t, one in positions.items() if t in one.progress},
+        done={topic: one.done[topic] for topic, one in positions.items() if topic in one.done},
+        loading=tuple(topic for topic, one in positions.items() if topic in one.loading),
+        sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},
+        stores=tuple(forms),
+        forms=tuple(forms.values()),
+        own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
+        jumps=(),
+    )
+
+
+def _is_same_commit(one: TaskPosition, other: TaskPosition) -> bool:
+    """Tasks that start together may have the same commit numbers."""
+    return replace(one, topic_id=other.topic_id, offset=other.offset, at_ms=other.at_ms) == other
+
+
+def _stream_time_ms(sub_topology: SubTopology, positions: Mapping[str, TaskPosition]) -> int:
+    """The latest, so that no window opens again. A table's time counts only if a step has used it."""
+    timed = {node.name for node in sub_topology.stores if depends_on_time(node)}
+    streams = {source.topic.name for source in sub_topology.sources if source.moves_time}
+    times = (
+        one.stream_time_ms
+        for topic, one in positions.items()
+        if topic in streams or timed.intersection(one.stores)
+    )
+    return max(times, default=-1)
