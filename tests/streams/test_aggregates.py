@@ -6,6 +6,7 @@ import statistics
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, TypedDict
+from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates import ACCURACY, ReadyAggregation
+from flowlog.streams.errors import StateError
 
 
 @dataclass
@@ -208,3 +210,16 @@ def test_the_mean_of_a_group_that_can_become_empty_must_allow_none() -> None:
     fl.agg(Optional, mean=fl.mean("ms")).for_values(Click).undo("groups")
     with pytest.raises(ConfigError, match="mean is None once"):
         fl.agg(Strict, mean=fl.mean("ms")).for_values(Click).undo("groups")
+
+
+def test_a_value_that_would_be_read_back_as_text_is_not_aggregated() -> None:
+    app = fl.App("app")
+    numbers = app.topic("numbers", value=int)
+
+    @app.stream(numbers)
+    def users(number: int) -> dict[str, Any]:
+        return {"user": UUID(int=number)}
+
+    app.table(users, name="seen", agg=fl.agg(users=fl.distinct("user")))
+    with pytest.raises(StateError, match="would be read back"), app.test() as t:
+        t.send(numbers, 1, key="k")

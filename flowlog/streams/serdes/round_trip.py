@@ -26,9 +26,10 @@ def with_round_trips(serde: Serde[Any], what: str, step: str) -> Serde[Any]:
 
     The sample has the first values, and the first of each class. `what`: "state" or "value".
     """
-    if not serde.name.startswith("json:"):
+    if not serde.name.startswith(("json:", "agg:")):
         return serde
-    encode, classes, count = serde.encode, set[type](), 0
+    encode = (serde.encode_in_flight if what == "value" else None) or serde.encode
+    classes, count = set[type](), 0
 
     def encode_and_check(value: Any) -> bytes:
         nonlocal count
@@ -50,13 +51,19 @@ def with_round_trips(serde: Serde[Any], what: str, step: str) -> Serde[Any]:
 
 
 def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
-    """Describe how the decoded `after` differs from `before`. A tuple may become a list."""
+    """Describe how the decoded `after` differs from `before`.
+
+    A tuple may become a list, except within a state, where it would stay a tuple until a restart.
+    """
     old, new = _parts(before), _parts(after)
     if old is None or new is None:
-        if isinstance(after, str | int | float | Decimal | list | set | None) and before != after:
+        is_plain = isinstance(after, str | int | float | Decimal | list | set | None)
+        if is_plain and before != after and repr(before) != repr(after):  # A NaN is not equal.
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
-    if not isinstance(before, list | tuple) and _class_of(before) != _class_of(after):
+    is_strict = path.startswith("state[") and isinstance(after, list)
+    is_sequence = isinstance(before, list if is_strict else list | tuple)
+    if not is_sequence and _class_of(before) != _class_of(after):
         yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
     for name, part in old.items():
         if name in new:

@@ -27,6 +27,8 @@ class Serde(Generic[T]):
     decode: Callable[[bytes], T]
     is_immutable: bool = False
     """Whether values are immutable, and so can be shared with a function without copying."""
+    encode_in_flight: Callable[[T], bytes] | None = None
+    """For values that only the app reads back, if `encode` loses something that a step could see."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Serde) and self.name == other.name

@@ -80,6 +80,7 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     """Aliases are written, unless one of them would not be read back."""
     from pydantic import PydanticUserError, TypeAdapter
 
+    _check_tags(value_type)
     try:
         adapter = TypeAdapter(value_type)
     except PydanticUserError as error:
@@ -94,7 +95,48 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     if "by_name" in inspect.signature(decode).parameters:  # since pydantic 2.11
         decode = partial(decode, by_name=True)
     encode = partial(adapter.dump_json, by_alias=by_alias)
-    return Serde(f"json:{type_name(value_type)}", value_type, encode, decode)
+    return Serde(
+        f"json:{type_name(value_type)}",
+        value_type,
+        encode,
+        decode,
+        encode_in_flight=lambda value: encode(value, exclude=_unset_fields(value)),
+    )
+
+
+def _unset_fields(value: Any) -> dict[str, Any] | None:
+    """The fields of a model that have their default and were never set: a patch depends on that."""
+    if not hasattr(value, "model_fields_set"):
+        return None
+    unset: dict[str, Any] = {}
+    for name, field in type(value).model_fields.items():
+        part = getattr(value, name)
+        is_default = name not in value.model_fields_set and part == field.default
+        if is_default and not _is_tag(field.annotation):
+            unset[name] = True
+        elif inner := _unset_fields(part):
+            unset[name] = inner
+    return unset or None
+
+
+def _is_tag(field_type: Any) -> bool:
+    return typing.get_origin(field_type) is typing.Literal
+
+
+def _check_tags(value_type: Any) -> None:
+    """Raises ConfigError for a union of models that pydantic would tell apart by guessing."""
+    for union in types_in(value_type):
+        if typing.get_origin(union) in (typing.Union, types.UnionType):
+            untagged = [
+                frozenset(fields)
+                for fields in map(field_types, typing.get_args(union))
+                if fields and not any(map(_is_tag, fields.values()))
+            ]
+            if len(set(untagged)) < len(untagged):
+                raise ConfigError(
+                    f"the types of {type_name(union)} look the same in JSON",
+                    hint='each type needs a tag: kind: Literal["paid"] = "paid"',
+                )
 
 
 def types_in(value_type: Any, *around: Any) -> Iterator[Any]:
@@ -130,7 +172,10 @@ def field_types(value_type: Any) -> dict[str, Any]:
     if not isinstance(value_type, type):
         return {}
     if hasattr(value_type, "model_fields"):
-        return {name: field.annotation for name, field in value_type.model_fields.items()}
+        return {
+            field.serialization_alias or name: field.annotation
+            for name, field in value_type.model_fields.items()
+        }
     if issubclass(value_type, msgspec.Struct):
         return {field.encode_name: field.type for field in msgspec.structs.fields(value_type)}
     try:

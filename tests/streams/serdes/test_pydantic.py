@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import pytest
@@ -15,6 +15,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.serdes.typed_json import field_names
 
 
 class Order(BaseModel):
@@ -86,3 +87,30 @@ def test_a_part_of_a_model_that_would_not_come_back_is_an_error(name: str, value
     with pytest.raises(StateError, match=name) as caught:
         serde.encode(model)
     assert "1234" not in str(caught.value)
+
+
+class Patch(BaseModel):
+    kind: Literal["patch"] = "patch"
+    email: str | None = None
+    plan: str | None = None
+    order: Order = Order()
+
+
+def test_a_value_in_flight_remembers_which_fields_were_set() -> None:
+    serde = with_round_trips(serde_for(Patch), "value", "step")
+    for given in {"email": None}, {"plan": "pro", "order": {}}:
+        patch = serde.decode(serde.encode(Patch.model_validate(given)))
+        assert patch.model_dump(exclude_unset=True) == {"kind": "patch", **given}
+
+
+def test_models_that_look_the_same_need_a_tag() -> None:
+    class Refund(Order):
+        pass
+
+    serde_for(Order | Patch)
+    with pytest.raises(ConfigError, match="look the same"):
+        serde_for(Order | Refund)
+
+
+def test_the_form_of_a_state_has_its_aliases() -> None:
+    assert field_names(Order) == {"totalCents"}

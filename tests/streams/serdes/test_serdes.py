@@ -136,3 +136,9 @@ def test_the_fields_of_a_class_with_slots_are_checked_for_losses() -> None:
 
     assert not list(losses(Counts({200: 1}), Counts({200: 1})))
     assert list(losses(Counts({200: 1}), Counts({"200": 1})))
+
+
+def test_a_tuple_may_come_back_as_a_list_except_within_a_state() -> None:
+    assert not list(losses([(1, 2)], [[1, 2]], "value"))
+    assert not list(losses((1, 2), [1, 2], "state"))
+    assert list(losses([(1, 2)], [[1, 2]], "state"))
