@@ -162,6 +162,9 @@ def field_names(value_type: Any, *around: Any) -> set[str]:
     names = {name for one in typing.get_args(value_type) for name in field_names(one, *around)}
     for name, field_type in field_types(value_type).items():
         names |= {name, *(f"{name}.{inner}" for inner in field_names(field_type, *around))}
+    is_array = getattr(getattr(value_type, "__struct_config__", None), "array_like", False)
+    if is_array or hasattr(value_type, "_fields"):  # JSON has only the places of their fields.
+        names |= {f"{name}[{at}]" for at, name in enumerate(field_types(value_type))}
     return names
 
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 import msgspec
 import pytest
@@ -14,6 +14,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import losses
+from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.serdes.windowed import windowed_serde
 
 
@@ -142,3 +143,19 @@ def test_a_tuple_may_come_back_as_a_list_except_within_a_state() -> None:
     assert not list(losses([(1, 2)], [[1, 2]], "value"))
     assert not list(losses((1, 2), [1, 2], "state"))
     assert list(losses([(1, 2)], [[1, 2]], "state"))
+
+
+def test_a_field_of_a_named_tuple_is_known_by_its_place_too() -> None:
+    class Before(NamedTuple):
+        total: int
+
+    class Appended(NamedTuple):
+        total: int
+        refunds: int
+
+    class Inserted(NamedTuple):
+        refunds: int
+        total: int
+
+    assert field_names(Before) < field_names(Appended)
+    assert not field_names(Before) < field_names(Inserted)
