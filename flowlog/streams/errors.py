@@ -81,3 +81,14 @@ class RecordTimeError(FlowlogError):
             code="RECORD_TIME",
             hint="change the topic's message.timestamp.after.max.ms or message.timestamp.before.max.ms",
         )
+
+
+class KeyMissingError(FlowlogError):
+    """A record has no key, and its topic is compacted."""
+
+    def __init__(self, topic: str) -> None:
+        super().__init__(
+            f"topic {topic} is compacted, and rejects a record without a key",
+            code="KEY_MISSING",
+            hint="give the record a key with by= or fl.rec()",
+        )

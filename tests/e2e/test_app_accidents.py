@@ -20,10 +20,11 @@ from flowlog.client.groups import alter_offsets, delete_group
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
+from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.reset import compacted
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.running_worker import RunningWorker, producing
+from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
 
 
@@ -150,3 +151,25 @@ def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
             with app.worker() as running:
                 assert running.table("seen") == table
     assert "commits that the cluster has lost" in caplog.text
+
+
+def test_results_that_their_topics_refuse_become_dead_letters(
+    bootstrap: str, tmp_path: Path
+) -> None:
+    name, now_ms = f"app-{uuid4().hex[:8]}", SystemClock().now_ms()
+    app = fl.App(name, partitions=1, on_error=fl.dlq())
+    hours = app.topic(name, value=int, ts=lambda hours: now_ms + hours * 3_600_000)
+    hours.to(app.topic(f"{name}-out", value=int, config={"cleanup.policy": "compact"}))
+    hours.count(name="seen").to(f"{name}-counts")
+    create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(name, 1))
+    with producing(bootstrap) as producer:
+        for key, ahead in ("a", 0), ("b", 2), ("b", 2), (None, 0), ("c", 0):
+            producer.produce(name, str(ahead), key)
+
+    def keys(topic: str) -> list[bytes]:
+        return sorted(one.key() or b"" for one in read_committed(bootstrap, f"{name}-{topic}"))
+
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        running.wait_until(lambda: "c" in running.table("seen"), "counted")
+    assert keys("out") == keys("counts") == [b"a", b"c"]
+    assert keys("dlq") == [b"", b"b", b"b", b"b"]

@@ -23,7 +23,7 @@ from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
+from flowlog.streams.errors import KeyMissingError, RecordTimeError, RecordTooLargeError
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
@@ -36,9 +36,12 @@ NO_LIMIT: Final = 2**63 - 1
 
 
 class TopicLimits:
-    """A topic's limits on uncompressed record size and on timestamp distance from now."""
+    """A topic's limits on uncompressed record size and on timestamp distance from now, and its need for keys."""
 
-    def __init__(self, topic: str, *, bytes_max: int, before_ms: int, after_ms: int) -> None:
+    def __init__(
+        self, topic: str, *, bytes_max: int, before_ms: int, after_ms: int, needs_key: bool = False
+    ) -> None:
+        self._needs_key = needs_key
         self._bytes_max = bytes_max
         self._topic = topic
         self._before_ms = before_ms
@@ -58,6 +61,8 @@ class TopicLimits:
     def problem(self, row: OutRow) -> Exception | None:
         """Why the topic would reject the row; None if it would accept it."""
         key, value, timestamp_ms, headers, _ = row
+        if key is None and self._needs_key:
+            return KeyMissingError(self._topic)
         size_bytes = _BATCH_BYTES + _RECORD_BYTES + len(key or b"") + len(value or b"")
         for name, content in headers or ():
             size_bytes += _HEADER_BYTES + len(name.encode()) + len(content or b"")
@@ -80,16 +85,17 @@ def limits_of(cluster: Cluster, topic: str) -> TopicLimits:
         ClientError: the cluster does not respond.
     """
     found = {
-        setting.name: int(setting.value)
+        setting.name: setting.value
         for setting in describe_settings(cluster, ResourceKind.TOPIC, topic)
-        if setting.name in ("max.message.bytes", *_TIMES) and setting.value is not None
+        if setting.value is not None
     }
-    before_ms, after_ms = (found.get(name, NO_LIMIT) for name in _TIMES)
+    before_ms, after_ms = (int(found.get(name, NO_LIMIT)) for name in _TIMES)
     return TopicLimits(
         topic,
-        bytes_max=found.get("max.message.bytes", NO_LIMIT),
+        bytes_max=int(found.get("max.message.bytes", NO_LIMIT)),
         before_ms=before_ms,
         after_ms=after_ms,
+        needs_key="compact" in found.get("cleanup.policy", ""),
     )
 
 
@@ -139,7 +145,7 @@ _LOST: Final = {
 }
 _TOPIC_LIMITS: Final = {"MSG_SIZE_TOO_LARGE", "INVALID_TIMESTAMP"}
 _INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
-"""What librdkafka reports instead if a batch has several invalid timestamps, and for other reasons."""
+"""What librdkafka reports instead if a batch has several invalid timestamps, and for a missing key."""
 _SLACK_MAX: Final = 5_000
 _TRANSIENT: Final = {
     "_MSG_TIMED_OUT",

@@ -18,6 +18,7 @@ from msgspec import structs
 
 from flowlog.logs import RARELY
 from flowlog.streams.context import Ctx, Send
+from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
 from flowlog.streams.records import Headers, Tombstone
@@ -676,8 +677,10 @@ class Task:
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
-        error, (_, _, _, _, message) = refused
-        self.failures.handle(error, self._writer_of(topic), message)
+        error, row = refused
+        is_letter = topic in self._topology.dead_letter_topics
+        fits_letter = not is_letter and not isinstance(error, RecordTooLargeError)
+        self.failures.handle(error, self._writer_of(topic), row[4], row if fits_letter else None)
 
     def _writer_of(self, topic: str) -> Node | None:
         """The step whose results go to a topic."""
