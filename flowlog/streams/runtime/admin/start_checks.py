@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import product
 from math import inf
 from typing import Final
 
@@ -26,6 +27,7 @@ from flowlog.client.offsets import (
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.tasks.start_position import steps_moved_ahead
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import (
     FoldNode,
@@ -91,6 +93,8 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
         yield f"another program has set the offsets of {topic}, so records may be skipped or repeated"
     for topic in resumed_topics(topology, inventory):
         yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
+    for name, ahead_ms in sorted(_moved_ahead(topology, inventory).items()):
+        yield f"{name} now shares its time with a topic that is {ahead_ms / 1000:.1f} s ahead: its unread records of that time will be late or expired"
     before: dict[str, str] = {}
     for position in sorted(inventory.positions.values(), key=lambda one: one.commit_number):
         before |= position.code
@@ -104,6 +108,21 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
             yield f"{node.name} has changed: its existing rows are neither recomputed nor written again"
     for node, topic in _new_on_consumed_topics(topology, inventory):
         yield f"{node.name} is new, and lacks the records of {topic} that the app has already read"
+
+
+def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
+    """See `steps_moved_ahead`; the most in any partition."""
+    found: dict[str, int] = {}
+    partitions = {partition for _, partition in inventory.positions}
+    for sub_topology, partition in product(topology.sub_topologies, partitions):
+        positions = {
+            topic: position
+            for topic in sub_topology.topics
+            if (position := inventory.positions.get((topic, partition)))
+        }
+        for name, ahead_ms in steps_moved_ahead(sub_topology, positions).items():
+            found[name] = max(ahead_ms, found.get(name, 0))
+    return found
 
 
 def _new_on_consumed_topics(

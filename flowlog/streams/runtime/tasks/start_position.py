@@ -47,6 +47,22 @@ def start_position(
     )
 
 
+def steps_moved_ahead(
+    sub_topology: SubTopology, positions: Mapping[str, TaskPosition]
+) -> dict[str, int]:
+    """The steps that depend on time, and how far the start moves it ahead for them, in ms."""
+    time_ms = _stream_time_ms(sub_topology, positions)
+    own_ms: dict[str, int] = {}
+    for one in positions.values():
+        for name in _timed_stores(sub_topology).intersection(one.stores):
+            own_ms[name] = max(one.stream_time_ms, own_ms.get(name, -1))
+    return {name: time_ms - ms for name, ms in own_ms.items() if 0 <= ms < time_ms}
+
+
+def _timed_stores(sub_topology: SubTopology) -> set[str]:
+    return {node.name for node in sub_topology.stores if depends_on_time(node)}
+
+
 def _is_same_commit(one: TaskPosition, other: TaskPosition) -> bool:
     """Tasks that start together may have the same commit numbers."""
     return replace(one, topic_id=other.topic_id, offset=other.offset, at_ms=other.at_ms) == other
@@ -54,7 +70,7 @@ def _is_same_commit(one: TaskPosition, other: TaskPosition) -> bool:
 
 def _stream_time_ms(sub_topology: SubTopology, positions: Mapping[str, TaskPosition]) -> int:
     """The latest, so that no window opens again. A table's time counts only if a step has used it."""
-    timed = {node.name for node in sub_topology.stores if depends_on_time(node)}
+    timed = _timed_stores(sub_topology)
     streams = {source.topic.name for source in sub_topology.sources if source.moves_time}
     times = (
         one.stream_time_ms

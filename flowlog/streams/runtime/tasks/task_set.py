@@ -75,7 +75,7 @@ class Start:
 
     position: None where the last commit is not by this app.
     moved: topics whose offsets the app did not commit itself, or that have none.
-    tables: those that the app had when it last committed.
+    tables: by topic, those that the app had when it last committed its offset.
     """
 
     stores: dict[str, Store]
@@ -83,7 +83,14 @@ class Start:
     offsets: dict[str, int]
     position: TaskPosition | None
     moved: frozenset[str]
-    tables: frozenset[str]
+    tables: Mapping[str, Collection[str]]
+
+    def has_skipped(self, table: str, read: Collection[str]) -> bool:
+        """Whether a version without this table has run since it read these topics."""
+        has_table = {topic: table in tables for topic, tables in self.tables.items()}
+        if not read or not has_table:
+            return False
+        return not any(has_table.values()) or not all(has_table.get(topic, True) for topic in read)
 
 
 @dataclass(slots=True)
@@ -257,7 +264,7 @@ class TaskSet:
                     task.committed_offsets,
                     task.committed_position,
                     moved=frozenset(),
-                    tables=frozenset(task.stores),
+                    tables={},
                 ),
             )
 
@@ -316,7 +323,7 @@ class TaskSet:
             offsets,
             position,
             moved=frozenset(topics) - positions.keys(),
-            tables=frozenset(name for one in positions.values() for name in one.stores),
+            tables={topic: one.stores for topic, one in positions.items()},
         )
         if not stores:
             self._run(task_id, start)
@@ -375,7 +382,7 @@ class TaskSet:
             self._check_offsets(node.name, moved, start.offsets)
             if isinstance(node, TableSourceNode) and node.name in moved:
                 self._check_same_topic(node.name, moved[node.name])
-            if read and start.position is not None and node.name not in start.tables:
+            if start.has_skipped(node.name, read):
                 log.warning(
                     "table %s, partition %d: records consumed by a version of the app without"
                     " this table are missing from it. To recompute all tables: flowlog app reset"

@@ -4,23 +4,31 @@ from __future__ import annotations
 
 from itertools import permutations
 
+import pytest
 from msgspec.structs import replace
 
 import flowlog as fl
+from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.admin.start_checks import doubts
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.tasks.start_position import start_position
-from flowlog.streams.topology.topology import SubTopology
+from flowlog.streams.runtime.tasks.task_set import Start
+from flowlog.streams.topology.topology import SubTopology, Topology
 
 KEYED = "app-keyed-repartition"
 
 
-def joined() -> SubTopology:
+def joining() -> Topology:
     """It counts two streams in windows, and joins them with a table."""
     app = fl.App("app")
     orders = app.topic("web", value=int).by(str, name="keyed").merge(app.topic("shop", value=int))
     orders.count(name="counts", window=fl.tumbling("1m"), emit="close")
     app.join(orders, app.table("names", value=str), name="named")(lambda order, name: name)
-    return app.topology().sub_topology_of("names")
+    return app.topology()
+
+
+def joined() -> SubTopology:
+    return joining().sub_topology_of("names")
 
 
 def test_each_topic_keeps_its_own_progress_and_time_is_that_of_the_latest_stream() -> None:
@@ -52,3 +60,17 @@ def test_one_commit_is_taken_as_it_is() -> None:
     position = TaskPosition(10, commit_number=9, jumps=((1, 5),))
     positions = {"shop": position, "names": replace(position, offset=7, topic_id="id")}
     assert start_position(joined(), positions) == position
+
+
+@pytest.mark.parametrize("other_ms", [5_000, 10_000, 12_500])
+def test_a_step_whose_time_is_moved_ahead_is_reported(other_ms: int) -> None:
+    own = TaskPosition(10_000, stores=("counts",))
+    positions = {("shop", 0): own, (KEYED, 0): TaskPosition(other_ms)}
+    found = " ".join(doubts(joining(), Inventory("app", positions, {}, (), ())))
+    assert ("counts now shares its time with a topic that is 2.5 s" in found) == (other_ms > 10_000)
+
+
+def test_a_table_has_skipped_records_if_one_of_its_topics_was_read_without_it() -> None:
+    start = Start({}, (), {}, None, frozenset(), {"back": ("counts",), "kept": ()})
+    assert start.has_skipped("counts", ["back", "kept"])
+    assert not start.has_skipped("counts", ["back"])
