@@ -30,7 +30,7 @@ from flowlog.streams.serdes.serde import Serde
 from .records import UNSET
 from .serdes.probe import key_type_of
 from .serdes.resolve import serde_for, without_none
-from .serdes.typed_json import field_types, is_dict, type_name
+from .serdes.typed_json import field_types, is_dict, models_in, type_name
 from .topology.functions import annotations_of
 
 R = TypeVar("R")
@@ -311,6 +311,11 @@ class _Generator:
             raise ConfigError(
                 f"{name}: {known} is a {kind.__name__} and has no {column.kind}",
                 hint="pass a function that gives a number, such as its total_seconds() or timestamp()",
+            )
+        if column.kind != "count" and models_in(kind):
+            raise ConfigError(
+                f"{name}: {known} is a pydantic model, which fl.agg cannot store",
+                hint="aggregate its fields, or write a function for app.table",
             )
         match column.kind:
             case "count":

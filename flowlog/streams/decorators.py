@@ -399,7 +399,9 @@ def _keyed(source: StreamLike[Any, Any], name: str, options: TableOptions) -> No
     if options.by is None:
         return source._as_node()
     keyed = source.by(options.by, name=name, key=options.key_type, partitions=options.partitions)
-    return keyed._as_node()
+    node = keyed._as_node()
+    node.on_error = options.on_error
+    return node
 
 
 def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> FoldNode:

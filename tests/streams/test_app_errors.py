@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.errors import ProcessingError, TableMovingError
+from flowlog.streams.errors import ProcessingError, StateError, TableMovingError
 
 
 def failing_app(**options: Any) -> tuple[fl.App, fl.Topic[str, int], fl.Topic[str, int]]:
@@ -335,3 +335,61 @@ def test_the_dead_letter_of_a_table_update_is_encoded_like_the_table(has_state: 
     with app.test() as t:
         t.send("numbers", 7, key="k")
         assert [letter.value for letter in t.read_raw("app-dlq")] == [(7).to_bytes(8)]
+
+
+def test_a_row_that_cannot_be_read_leaves_its_group_although_a_step_reads_the_table() -> None:
+    app = fl.App("app", on_error=fl.dlq())
+    sizes = app.table("sizes", value=int)
+
+    @app.stream(sizes, to="out")
+    def audit(size: int) -> int:
+        return size
+
+    counts = sizes.group_by(lambda _: "all", name="grouped").count(name="counts")
+    with app.test() as t:
+        for value, count in (b"20", 1), (b"junk", 0), (b"15", 1):
+            t.send_raw("sizes", value, key=b"k")
+            assert t.table(counts)["all"] == count
+
+
+def test_a_record_that_cannot_be_read_follows_the_strictest_policy() -> None:
+    def run(other: Any) -> None:
+        app = fl.App("app")
+        numbers = app.topic("numbers", value=int)
+        app.stream(numbers, name="lenient", on_error="skip")(lambda number: None)
+        app.table(numbers, by=str, name="n", agg=fl.agg(n=fl.count()), on_error=other)
+        with app.test() as t:
+            t.send_raw("numbers", b"junk")
+
+    run("skip")
+    with pytest.raises(ProcessingError):
+        run(None)
+
+
+def test_a_dead_letter_is_written_whatever_its_error_says() -> None:
+    app = fl.App("app", on_error=fl.dlq())
+
+    @app.stream(app.topic("numbers", value=int))
+    def refuse(number: int) -> None:
+        raise ValueError("\ud83d" * 100_000)
+
+    with app.test() as t:
+        t.send_raw("numbers", b"1")
+        [letter] = t.read_raw("app-dlq")
+    assert sum(len(value or b"") for _, value in letter.headers) < 100_000
+
+
+def test_any_small_state_that_could_not_be_read_again_is_not_committed() -> None:
+    app = fl.App("app")
+
+    @app.table(app.topic("numbers", value=int))
+    def names(names: list[str], number: int) -> list[str]:
+        name: Any = None if number == 40 else "Ada"
+        return [name]
+
+    with app.test() as t:
+        t.crash()
+        for number in range(50):
+            t.send_raw("numbers", b"%d" % number, key=b"%d" % number)
+        with pytest.raises(StateError, match="cannot be stored"):
+            t.restart()

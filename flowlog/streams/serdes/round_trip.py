@@ -68,8 +68,14 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     for name, part in old.items():
         if name in new:
             yield from losses(part, new[name], f"{path}[{name!r}]")
-        elif not isinstance(getattr(type(before), str(name), None), cached_property):
+        elif not _is_derived(before, name):
             yield f"{path}[{name!r}] would not be read back"
+
+
+def _is_derived(value: Any, name: Any) -> bool:
+    """Whether an attribute is not data: a cached property, or the type of a generic class."""
+    declared = getattr(type(value), str(name), None)
+    return name == "__orig_class__" or isinstance(declared, cached_property)
 
 
 def _class_of(value: Any) -> str:

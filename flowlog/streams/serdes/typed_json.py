@@ -31,7 +31,7 @@ def json_serde(value_type: Any) -> Serde[Any]:
     Raises:
         ConfigError: neither msgspec nor the type itself knows how to write and read it.
     """
-    if models := [one for one in types_in(value_type) if hasattr(one, "__pydantic_validator__")]:
+    if models := models_in(value_type):
         return _pydantic(value_type, models)
     import msgspec
     import msgspec.inspect
@@ -74,6 +74,11 @@ def _is_immutable(value_type: Any, *around: Any) -> bool:
             )
         )
     return issubclass(value_type, _IMMUTABLE)
+
+
+def models_in(value_type: Any) -> list[Any]:
+    """The pydantic models and dataclasses within a type."""
+    return [one for one in types_in(value_type) if hasattr(one, "__pydantic_validator__")]
 
 
 def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:

@@ -8,7 +8,7 @@ through.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -177,12 +177,19 @@ class Fuser(CodeWriter):
             may_delete=may_delete,
             is_shared=isinstance(table, FoldNode),
         )
+        later = table.children
         if is_source and self._reads_value(table, table.value_serde):
+            # These must retract the old row even if the new one cannot be read.
+            first = [child for child in later if _follows_rows(child)]
+            later = [child for child in later if child not in first]
+            for child in first:
+                with self._on_exception(self._fail):
+                    self._child(child, cursor)
             name = self._name_for("value")
             self._constants["decode_update"] = _known(table.value_serde, table).decode
             self._line(f"{name} = Tombstone if value is Tombstone else decode_update(raw)")
             cursor = replace(cursor, value=name)
-        self._children(table, cursor)
+        self._children(table, cursor, later)
         self._end_of_record(self._fail)
         self._end_of_run()
         return self._finish()
@@ -204,14 +211,14 @@ class Fuser(CodeWriter):
 
     # Steps
 
-    def _children(self, node: Node, cursor: Cursor) -> None:
+    def _children(self, node: Node, cursor: Cursor, only: Sequence[Node] = ()) -> None:
         topic = self._repartitions.get(node)
         if topic is not None:
             self._repartition(node, topic, cursor)
         if not node.children:
             self._line("pass")
         # The other children read the repartition topic.
-        children = [c for c in node.children if topic is None or not leads_to_state(c)]
+        children = [c for c in only or node.children if topic is None or not leads_to_state(c)]
         for at, child in enumerate(children, 1):
             later = children[at:]
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
@@ -674,6 +681,13 @@ def _is_grouped_by_hops(node: TableKeyNode) -> bool:
         isinstance(child, FoldNode) and isinstance(child.window, HoppingWindow)
         for child in node.children
     )
+
+
+def _follows_rows(node: Node) -> bool:
+    """Whether the step keeps something in line with a table's rows, and decodes them itself."""
+    if isinstance(node, JoinInputNode):
+        return not isinstance(node.children[0], StreamJoinNode)
+    return isinstance(node, TableKeyNode | SubscribeNode)
 
 
 def _only_counts(node: Node) -> bool:

@@ -11,6 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, field
 from pydantic.alias_generators import to_camel
 from pydantic.dataclasses import dataclass
 
+import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.serdes.resolve import serde_for
@@ -114,3 +115,8 @@ def test_models_that_look_the_same_need_a_tag() -> None:
 
 def test_the_form_of_a_state_has_its_aliases() -> None:
     assert field_names(Order) == {"totalCents"}
+
+
+def test_a_model_is_refused_as_a_value_of_an_aggregate() -> None:
+    with pytest.raises(ConfigError, match="cannot store"):
+        fl.agg(last=fl.last("order")).for_values(Patch)

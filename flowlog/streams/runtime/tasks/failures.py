@@ -31,6 +31,7 @@ from flowlog.streams.topology.nodes import Node, SourceNode
 from .outputs import Outputs, OutRow
 
 log: Final = logging.getLogger(__name__)
+EXCERPT_CHARACTERS: Final = 4_000
 PREFIX: Final = "__streams.errors."
 OWN_CODE: Final = str(Path(__file__).parents[2])
 
@@ -84,8 +85,8 @@ class Failures:
         if step.on_error is not None:
             return step.on_error
         if isinstance(step, SourceNode):  # decoding is part of the steps that read
-            chosen = [child.on_error for child in step.children if child.on_error is not None]
-            return chosen[0] if chosen else self.default
+            policies = [child.on_error or self.default for child in step.children]
+            return min(policies, key=_leniency, default=self.default)
         return self.default
 
     def _describe(
@@ -95,8 +96,13 @@ class Failures:
         where = "" if message is None else f" at {_place_of(message)}"
         if message is None and key is not None:
             where = f" for key {key.decode(errors='replace')!r}"
-        reason = " ".join(f"{type(error).__name__}: {error}".split())
+        reason = " ".join(_excerpt(f"{type(error).__name__}: {error}").split())
         return f"{self._app}/{place}{where}: {reason}"
+
+
+def _leniency(policy: OnError) -> int:
+    """A record that no step can read is lost to all of them, so the strictest policy applies."""
+    return 2 if policy == SKIP else int(isinstance(policy, Dlq))
 
 
 def _dead_letter(
@@ -116,9 +122,16 @@ def _dead_letter(
         fields["topic"] = message.topic()
         fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
     fields["timestamp"] = str(timestamp_ms)
-    headers += [(PREFIX + name, text.encode()) for name, text in fields.items()]
+    headers += [(PREFIX + name, _excerpt(text).encode()) for name, text in fields.items()]
     # With its event time, retention could delete it at once, or the topic refuse it.
     return key, value, time.time_ns() // 1_000_000, headers, None
+
+
+def _excerpt(text: str) -> str:
+    """An error may quote a huge value, or half a character."""
+    if len(text) > 2 * EXCERPT_CHARACTERS:
+        text = f"{text[:EXCERPT_CHARACTERS]} ... {text[-EXCERPT_CHARACTERS:]}"
+    return text.encode(errors="backslashreplace").decode()
 
 
 def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -19,11 +19,13 @@ from flowlog.streams.serdes.serde import STR
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.topology.nodes import MapNode, Node, UserStateNode
+from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, UserStateNode
 from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 from .async_steps import AsyncRunner, Concurrency, may_suspend, run_at_once
+
+SMALL_STATE_BYTES: Final = 1_000
 
 Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""
@@ -92,16 +94,22 @@ class StoreStage:
 
 
 def _flush_states(table: Any, node: UserStateNode) -> Flushed:
-    """Flush and decode one state: an unreadable one, once committed, would fail every restart.
+    """Flush, and decode the first state and, in a table without windows, all small ones.
+
+    An unreadable one, once committed, would fail every restart.
 
     Raises:
         StateError: a function gave a state that does not fit its annotation.
     """
     try:
         flushed: Flushed = table.flush()
-        for _, state, _ in flushed.changelog[:1]:
-            if state is not None and len(state) <= CHECKED_BYTES_MAX:
-                node.state_serde.decode(state)
+        decode, bytes_max = node.state_serde.decode, CHECKED_BYTES_MAX
+        has_windows = isinstance(node, FoldNode) and node.window is not None
+        checks_all = node.state_serde.name.startswith(("json:", "agg:")) and not has_windows
+        for _, state, _ in flushed.changelog if checks_all else flushed.changelog[:1]:
+            if state is not None and len(state) <= bytes_max:
+                decode(state)
+            bytes_max = SMALL_STATE_BYTES
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise StateError(
             f"a state of {node.name} cannot be stored as {type_name(node.state_serde.type)}: {error}",
