@@ -63,6 +63,7 @@ def test_slow_readers_do_not_have_what_they_fetch_kept_in_memory() -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.slow
 def test_the_scale_benchmark_prints_its_table() -> None:
     table = _run("benchmarks.scale")
 

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.e2e
 ROUNDS = int(os.environ.get("FLOWLOG_KILL_ROUNDS", "1"))
 
 
+@pytest.mark.slow
 def test_nothing_acknowledged_is_lost_when_brokers_die_again_and_again(tmp_path: Path) -> None:
     seed = int(os.environ.get("FLOWLOG_KILL_SEED") or random.randrange(10**6))
     print(f"seed {seed}")

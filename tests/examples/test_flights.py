@@ -37,6 +37,7 @@ def driver() -> Iterator[TopologyTestDriver]:
         yield driver
 
 
+@pytest.mark.slow
 def test_january_gives_the_batch_answers(driver: TopologyTestDriver, january: list[Row]) -> None:
     for part in parts(january):
         with driver.one_commit():

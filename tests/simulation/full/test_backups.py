@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 
 def outcomes(*arguments: str) -> list[str]:
     command = [sys.executable, "-m", "tests.simulation.full.backups", *arguments]
@@ -16,5 +18,6 @@ def test_an_old_copy_loses_nothing_and_a_moved_cluster_starts() -> None:
     assert outcomes() == ["passed"] * 5
 
 
+@pytest.mark.slow
 def test_a_copy_that_is_not_recognised_loses_records() -> None:
     assert outcomes("--unnoticed")[:3] == ["acknowledged records are lost"] * 3

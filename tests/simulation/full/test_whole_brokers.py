@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 
 def simulate(*arguments: str) -> str:
     command = [sys.executable, "-m", "tests.simulation.full", "--jobs", "1", *arguments]
@@ -17,6 +19,7 @@ def test_a_cluster_survives_random_faults() -> None:
     assert simulate("--seeds", "3") == "3 seeds, 0 failed\n"
 
 
+@pytest.mark.slow
 def test_a_seed_replays_exactly() -> None:
     first = simulate("--replay", "7")
     assert first.endswith(" steps\n")
