@@ -339,3 +339,19 @@ def test_a_suspended_task_resumes_only_if_nobody_has_committed_since(
         tasks.assign([Assigned("lines", partition, offset, None)])
     assert (task in tasks.running.values()) == ((partition, offset) == (0, 5))
     assert CountedStore.open_count == 1
+
+
+@pytest.mark.parametrize(
+    ("number", "is_kept"), [(0, True), (10, True), (11, False), (50, True), (60, True), (61, False)]
+)
+def test_a_state_with_commits_that_the_cluster_has_lost_is_not_used(
+    number: int, is_kept: bool
+) -> None:
+    app = fl.App("app")
+    app.topic("lines", value=str).count(name="seen")
+    store = MemoryStore()
+    position = StorePosition(5, changelog_id="new", commit_number=number)
+    store.write([(b"ada", pack_value(0, b"1"))], position)
+    committed = encode_position(TaskPosition(commit_number=60, jumps=((10, 50),)))
+    tasks_of(app, EndingRestorer(), store).assign([Assigned("lines", 0, 5, committed)])
+    assert (store.get(b"ada") is not None) == is_kept
