@@ -93,7 +93,7 @@ def _parts(value: Any) -> dict[Any, Any] | None:
     if isinstance(value, deque):
         return {**dict(enumerate(value)), "maxlen": value.maxlen}
     if hasattr(value, "get_secret_value"):
-        return {"secret": hash(value.get_secret_value())}
+        return {"secret": hash(repr(value.get_secret_value()))}
     if hasattr(value, "__pydantic_private__"):
         return {**vars(value), **(value.__pydantic_private__ or {}), **(value.model_extra or {})}
     declared = fields(value) if is_dataclass(value) else getattr(value, "__attrs_attrs__", None)
