@@ -37,13 +37,14 @@ class CommitCheck:
         self._reader = reader
         self._sender = sender
         self._checked_error_s: float | None = reader.last_error_s
+        """The time of the reader's last error when the commits were checked; None forces a check."""
 
     def note_refusal(self) -> None:
         """A commit was refused, perhaps by a broker that has just come back."""
         self._checked_error_s = None
 
     def maybe_check(self, tasks: Collection[Task], give_up: GiveUp) -> None:
-        """Call it before a commit. Like that, it waits for a broker that is away.
+        """Call it before a commit. It waits for a broker that is away, as the commit would.
 
         Raises:
             CommitsLostError: the cluster has an older commit of a task.
@@ -56,7 +57,7 @@ class CommitCheck:
             except ClientError as error:
                 if not is_transient(error):
                     return  # The commit will say why.
-                time.sleep(RETRY_PAUSE_S)
+                time.sleep(RETRY_PAUSE_S)  # Clients are not notified when a broker is back.
                 continue
             if any(count < 0 for count in ahead.values()):
                 raise CommitsLostError
@@ -64,7 +65,7 @@ class CommitCheck:
 
 
 def commits_ahead(reader: GroupReader, tasks: Collection[Task]) -> dict[TaskId, int]:
-    """How far the number of each task's commit in the group is beyond that of its last one here.
+    """For each task, the group's commit number minus the one that this worker committed last.
 
     Raises:
         ClientError: the cluster does not say.

@@ -27,6 +27,7 @@ _DOWN_MS: Final = str(7 * 86_400_000)
 """An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
 _TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": _DOWN_MS}
 _ESSENTIAL: Final = ("cleanup.policy", "retention.ms", "message.timestamp.type")
+"""The settings of an internal topic that nobody may change."""
 _NEWER: Final = "message.timestamp.after.max.ms"
 """Brokers before Kafka 3.6 neither support nor need this setting."""
 
@@ -45,11 +46,12 @@ def prepare_topics(
     """
     existing = _counts(cluster)
     tables, streams = _source_topics(topology)
+    joined = topology.joined_table_topics()
     for topic in topology.external_topics:
         if topic.name not in existing:
             is_table = topic.name in tables - streams
             config = _TABLE_CONFIG if is_table else {}
-            if is_table and topic.name in topology.joined_table_topics():
+            if is_table and topic.name in joined:
                 config = {**config, "min.compaction.lag.ms": _DOWN_MS}
             count = (
                 topic.partitions

@@ -128,7 +128,7 @@ class FirstKeys:
         self.partitions: dict[bytes, int] = {}
         self.partitioners = [partition_of] if is_own else list(PARTITIONERS)
         self._count = partition_count
-        self._is_known = is_own
+        self._is_own = is_own
 
     def add(self, partition: int, keys: Sequence[bytes]) -> bool:
         """Return whether any was new."""
@@ -138,17 +138,17 @@ class FirstKeys:
                 self.partitions[key] = partition
                 fitting = (one for one in self.partitioners if one(key, self._count) == partition)
                 self.partitioners = list(fitting)
-                self._is_known |= self._count ** len(self.partitions) >= CERTAIN
         return len(self.partitions) > before
 
     def partition_of(self, key: bytes) -> int | None:
         """Where the topic has the key, or would have it; None if that is not known."""
-        if self._is_known and len(self.partitioners) == 1:
+        is_known = self._is_own or self._count ** len(self.partitions) >= CERTAIN
+        if is_known and len(self.partitioners) == 1:
             return self.partitioners[0](key, self._count)
         return self.partitions.get(key)
 
     def contradicts(self, other: FirstKeys) -> bool:
-        """Whether this topic has more than a few of the other's keys in other partitions."""
+        """Whether this topic has more than a quarter of the other's keys in other partitions."""
         places = [(self.partition_of(key), there) for key, there in other.partitions.items()]
         differ = [here != there for here, there in places if here is not None]
         return 4 * sum(differ) > len(differ)
