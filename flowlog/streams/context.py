@@ -21,8 +21,9 @@ T = TypeVar("T")
 K = TypeVar("K", str, int, bytes)
 V = TypeVar("V")
 
-Send = Callable[[Any, Any, Any, int, "Headers | None"], Callable[[], None]]
-"""Adds a record to a task's outputs; returns the function that removes it again."""
+Send = Callable[[Any, Any, Any, int, "Headers | None", Any], Callable[[], None]]
+"""Adds a record to a task's outputs: topic, key, value, time, headers and the source message.
+Returns the function that removes it again."""
 
 
 class StepTimers(Protocol):
@@ -101,7 +102,7 @@ class Ctx:
         at_ms = self.timestamp if timestamp is None else timestamp
         if self._sent is None:
             self._sent = []
-        self._sent.append(self._send(topic, key, value, at_ms, headers))
+        self._sent.append(self._send(topic, key, value, at_ms, headers, self._message))
 
     def timer(
         self,

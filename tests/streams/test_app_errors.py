@@ -393,3 +393,53 @@ def test_any_small_state_that_could_not_be_read_again_is_not_committed() -> None
             t.send_raw("numbers", b"%d" % number, key=b"%d" % number)
         with pytest.raises(StateError, match="cannot be stored"):
             t.restart()
+
+
+TOO_LARGE = "x" * 2_000_000
+
+
+def test_a_record_of_ctx_send_that_is_too_large_follows_its_steps_policy() -> None:
+    app = fl.App("shop")
+    orders, copies = app.topic("orders", value=str), app.topic("copies", value=str)
+
+    @app.stream(orders, on_error=fl.dlq())
+    def copy(order: str, ctx: fl.Ctx) -> None:
+        ctx.send(copies, TOO_LARGE if order == "large" else order)
+
+    with app.test() as t:
+        t.send(orders, "large")
+        t.send(orders, "small")
+        assert [record.value for record in t.read(copies)] == ["small"]
+        [letter] = t.read_raw("shop-dlq")
+        assert letter.value == b"large"
+        assert dict(letter.headers)["__streams.errors.step"] == b"copy"
+
+
+def test_an_update_that_is_too_large_leaves_a_dead_letter_with_its_key() -> None:
+    app = fl.App("shop", on_error=fl.dlq())
+    orders = app.topic("orders", value=str)
+
+    @app.stream(orders.count(name="counts"), to="reports")
+    def report(count: int) -> str:
+        return TOO_LARGE
+
+    with app.test() as t:
+        t.send(orders, "tea", key="ada")
+        assert [(one.key, one.value) for one in t.read_raw("shop-dlq")] == [(b"ada", None)]
+
+
+@pytest.mark.parametrize("strict", ["first", "second"])
+def test_a_refused_result_is_not_skipped_by_the_policy_of_another_writer(strict: str) -> None:
+    app = fl.App("shop", on_error="skip")
+    orders, reports = app.topic("orders", value=str), app.topic("reports", value=str)
+
+    @app.stream(orders, to=reports, on_error="stop" if strict == "first" else "skip")
+    def first(order: str) -> str:
+        return TOO_LARGE if order == "first" else order
+
+    @app.stream(orders, to=reports, on_error="stop" if strict == "second" else "skip")
+    def second(order: str) -> str:
+        return TOO_LARGE if order == "second" else order
+
+    with app.test() as t, pytest.raises(ProcessingError, match="too large"):
+        t.send(orders, strict)

@@ -169,3 +169,22 @@ def test_keys_expire_behind_a_new_key_on_a_backlog(is_joined: bool) -> None:
                 t.send(checks, "now", key="ada", timestamp=at)
         assert t.table(counts)["ada"] == 5
         assert [record.value for record in t.read(out)] == ([2, 0] if is_joined else [])
+
+
+@pytest.mark.parametrize("behind_ms", [0, 60])
+def test_a_key_that_expires_early_because_its_stream_is_behind_is_reported(
+    behind_ms: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("shop")
+    orders = app.topic("orders", value=int)
+
+    @app.table(orders, ttl=f"{TTL_MS}ms")
+    def spent(total: int, order: int) -> int:
+        return total + order
+
+    with app.test() as t:
+        t.send(orders, 1, key="ada", timestamp=1_000)
+        t.send(orders, 1, key="bob", timestamp=1_050 + behind_ms)
+        t.send(orders, 1, key="ada", timestamp=1_050)
+        assert t.table(spent)["ada"] == (1 if behind_ms else 2)
+    assert ("expired that much too early" in caplog.text) == bool(behind_ms)

@@ -20,6 +20,8 @@ from .keyed_table import KeyedTable
 from .rows import Row
 
 SWEEPS_PER_TTL: Final = 10
+LATE_SHARE: Final = 0.01
+"""A row is late if it is behind stream time by more than this share of the `ttl`."""
 
 
 def read_at(
@@ -47,6 +49,8 @@ class ExpiringTable(KeyedTable):
         self._aging: list[tuple[int, bytes]] = []
         """A heap of all keys that were last changed before `_noted_ms`, and of some changed since."""
         self._noted_ms = -1
+        self.on_late: Callable[[Sequence[Row]], None] = lambda rows: None
+        """Gets rows that find no state, and are so far behind that it may have expired too early."""
 
     def process(self, rows: Iterable[Row]) -> None:
         for row in rows:
@@ -58,6 +62,8 @@ class ExpiringTable(KeyedTable):
             gone_ms = entry.timestamp_ms if entry.value is UNSET else -1
             if entry.value is UNSET:
                 entry.timestamp_ms = -1  # the new state does not inherit the old timestamp
+                if row[4] - row[2] > self._ttl_ms * LATE_SHARE:
+                    self.on_late((row,))
             super().process((row,))
             if entry.value is UNSET:
                 entry.timestamp_ms = max(gone_ms, entry.timestamp_ms)

@@ -53,7 +53,7 @@ class CodeWriter:
         self._stages: dict[str, tuple[Node, int]] = {}
         self._lookups: dict[str, StoreNode | GlobalTableNode] = {}
         self._clocks: dict[str, Topic[Any, Any]] = {}
-        self._contexts: dict[str, Serde[Any]] = {}
+        self._contexts: dict[str, tuple[Node, Serde[Any]]] = {}
 
     def _end_of_record(self, fail: str) -> None:
         self._indent = 3

@@ -325,7 +325,7 @@ class Fuser(CodeWriter):
         take_back = None
         if node.function.takes_context:
             context = self._name_for("context")
-            self._contexts[context] = cursor.key_serde or STR
+            self._contexts[context] = node, cursor.key_serde or STR
             self._line(f"{context}.bind({cursor.message}, {cursor.key}, {cursor.time})")
             arguments += f", {context}"
             take_back = f"{context}.take_back(); raise"

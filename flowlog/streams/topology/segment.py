@@ -25,7 +25,7 @@ class Segment:
     stages: names of append functions for rows to steps that gather them, and to which side of them.
     lookups: names of functions from a key to its value in a table.
     clocks: names of the `SentTime`s of repartition topics.
-    contexts: names of `Ctx` objects, with the serde of the keys they show.
+    contexts: names of `Ctx` objects, with their step and the serde of the keys they show.
     step_lines: for each line of the source, the step it belongs to.
     """
 
@@ -38,7 +38,7 @@ class Segment:
     stages: Mapping[str, tuple[Node, int]]
     lookups: Mapping[str, StoreNode | GlobalTableNode]
     clocks: Mapping[str, Topic[Any, Any]]
-    contexts: Mapping[str, Serde[Any]]
+    contexts: Mapping[str, tuple[Node, Serde[Any]]]
     step_lines: tuple[Node | None, ...]
 
     @property

@@ -73,7 +73,7 @@ from flowlog.streams.windows.kinds import (
 )
 
 from .async_steps import AsyncRunner
-from .failures import AFTER_TIMER, PARTLY_LATE, LateWarning, log
+from .failures import AFTER_EXPIRY, AFTER_TIMER, PARTLY_LATE, LateWarning, log
 from .stages import (
     AsyncStage,
     Continue,
@@ -139,7 +139,7 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
     node, now_ms = stage.node, delayed_ms(task.stream_time_ms, stage.delay_ms)
     match node:
         case MapNode():
-            return AsyncStage(node, runner, task.send, _on_failure(task, node), then)
+            return AsyncStage(node, runner, partial(task.send, node), _on_failure(task, node), then)
         case StatefulNode():
             return _stateful(task, node, then, now_ms)
         case StreamJoinNode():
@@ -177,7 +177,7 @@ def build_side_store(app: str, node: SideStoreNode, store: Store) -> Schedule | 
 
 
 def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
-    context, state = Ctx(node.state_key_serde, task.send), State[Any]()
+    context, state = Ctx(node.state_key_serde, partial(task.send, node)), State[Any]()
     maps = {name: task.side_stores[one] for name, one in node.maps.items()}
     inject = partial(_with_injected, node, context=context, state=state, maps=maps)
     call, timers, wall_timers = inject(node.function), None, None
@@ -394,7 +394,9 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
         stage: TableStage
         if node.ttl_ms is not None:
             options |= {"ttl_ms": node.ttl_ms, "stream_time_ms": now_ms}
-            stage = ExpiringStage(ExpiringTable(store, state_serde, fold, **options), then)
+            expiring = ExpiringTable(store, state_serde, fold, **options)
+            expiring.on_late = LateWarning(node.name, task.partition, AFTER_EXPIRY)
+            stage = ExpiringStage(expiring, then)
         else:
             kind = CountTable if node.is_count else KeyedTable
             stage = _table_stage(task, node, kind(store, state_serde, fold, **options), then)
@@ -428,7 +430,7 @@ def _fold(task: Task, node: FoldNode) -> Fold:
     if node.folds_rows:
         guard = _needs_guard(task, node)
         init = node.init if ready is None else ready.init
-        context = Ctx(node.state_key_serde, task.send)
+        context = Ctx(node.state_key_serde, partial(task.send, node))
         bind = context.bind if node.takes_context or node.undo_takes_context else None
         fold = _row_fold(node, context)
         return Fold(
@@ -447,7 +449,7 @@ def _fold(task: Task, node: FoldNode) -> Fold:
         return count(node.name)
     function, bind = node.function, None
     if node.takes_context:
-        context = Ctx(node.state_key_serde, task.send)
+        context = Ctx(node.state_key_serde, partial(task.send, node))
         function, bind = _with_context(function, context), context.bind
     if node.input_value_serde in (None, node.state_serde) and not node.state_serde.is_immutable:
         function = _with_own_state(function, node.state_serde)

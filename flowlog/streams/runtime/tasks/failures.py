@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import time
 import traceback
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -78,6 +78,10 @@ class Failures:
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=_line_of_user(error)) from error
+
+    def strictest(self, steps: Iterable[Node]) -> Node | None:
+        """The step whose policy is least willing to lose a record."""
+        return min(steps, key=lambda step: _leniency(self._policy(step)), default=None)
 
     def _policy(self, step: Node | None) -> OnError:
         if step is None:
@@ -158,6 +162,10 @@ _LATE: Final = (
 AFTER_TIMER: Final = (
     "%s, partition %d: records that came after a later timer of their key had fired: %d, the last"
     " one %.1f s before that timer; the step's input is out of order or behind its task's time"
+)
+AFTER_EXPIRY: Final = (
+    "%s, partition %d: records far behind stream time that found no state: %d, the last one %.1f s"
+    " behind; the ttl counts in stream time, so their keys may have expired that much too early"
 )
 PARTLY_LATE: Final = (
     "%s, partition %d: late records missing from some of their windows so far: %d, the last one"

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from flowlog.streams.records import Headers
 from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.topology.nodes import Node
 
 OutRow = tuple[bytes | None, bytes | None, int, "Headers | None", Any]
-"""Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row)."""
+"""Key, value, timestamp in ms, headers, and the message that it came from (None: a table's row; or
+a `SentBy`)."""
 
 Refused = tuple[Exception, OutRow]
 """A row that cannot be written (too large, for example), and the reason."""
 
 BY_KEY: Final = -1
 """In place of a partition: it follows from the key. The number is librdkafka's."""
+
+
+class SentBy(NamedTuple):
+    """Where a row of `ctx.send` came from."""
+
+    step: Node
+    message: Any
 
 
 class Sender(Protocol):

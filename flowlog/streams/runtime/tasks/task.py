@@ -9,7 +9,7 @@ recreated from them can redo the work.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -17,7 +17,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.logs import RARELY
-from flowlog.streams.context import Ctx, Send
+from flowlog.streams.context import Ctx
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.operators.expiring_table import read_at
 from flowlog.streams.operators.rows import Lookup
@@ -25,7 +25,6 @@ from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.kafka.positions import TaskPosition, fingerprint
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
@@ -53,7 +52,7 @@ from .failures import Failures
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
-from .outputs import Outputs, OutRow, Refused
+from .outputs import Outputs, OutRow, Refused, SentBy
 from .stages import (
     AsyncStage,
     DelayedStage,
@@ -549,18 +548,25 @@ class Task:
     # Wiring
 
     def send(
-        self, topic: Any, key: Any, value: Any, timestamp_ms: int, headers: Headers | None
+        self,
+        step: Node,
+        topic: Any,
+        key: Any,
+        value: Any,
+        timestamp_ms: int,
+        headers: Headers | None,
+        message: Any,
     ) -> Callable[[], None]:
         """See `Send`."""
         if isinstance(topic, str):
             if topic not in self._declared_topics:
                 raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
             topic = self._declared_topics[topic]
-        if step := self._topology.combined_topics.get(topic.name):
-            self._warn_of_own_topic(topic.name, step)
+        if reader := self._topology.combined_topics.get(topic.name):
+            self._warn_of_own_topic(topic.name, reader)
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
-        row = (key_bytes, encoded, timestamp_ms, headers, None)
+        row = (key_bytes, encoded, timestamp_ms, headers, SentBy(step, message))
         if topic.partitioner is None:
             self.outputs.append_to(topic.name)(row)
         else:
@@ -644,9 +650,8 @@ class Task:
                 arguments[parameter] = self._global_rows.reader_of(table)
             else:
                 arguments[parameter] = self.lookup_in(table)
-        send: Send = self.send
-        for parameter, serde in bound.contexts.items():
-            arguments[parameter] = Ctx(serde or STR, send)
+        for parameter, (step, serde) in bound.contexts.items():
+            arguments[parameter] = Ctx(serde, partial(self.send, step))
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
 
         def run_and_advance(rows: Sequence[Any]) -> None:
@@ -677,13 +682,18 @@ class Task:
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
-        error, row = refused
+        error, (key, value, timestamp_ms, _, origin) = refused
+        step: Node | None
+        if isinstance(origin, SentBy):
+            step, message = origin
+        else:  # A row does not say which step wrote it.
+            step, message = self.failures.strictest(self._writers_of(topic)), origin
+        row = key, None if isinstance(error, RecordTooLargeError) else value, timestamp_ms
         is_letter = topic in self._topology.dead_letter_topics
-        fits_letter = not is_letter and not isinstance(error, RecordTooLargeError)
-        self.failures.handle(error, self._writer_of(topic), row[4], row if fits_letter else None)
+        self.failures.handle(error, step, message, None if is_letter else row)
 
-    def _writer_of(self, topic: str) -> Node | None:
-        """The step whose results go to a topic."""
+    def _writers_of(self, topic: str) -> Iterator[Node]:
+        """The steps whose results go to a topic."""
         left: list[Node] = [source.node for source in self.sub_topology.sources]
         seen: set[Node] = set()
         while left:
@@ -691,9 +701,8 @@ class Task:
             if node not in seen:
                 seen.add(node)
                 if any(isinstance(c, SinkNode) and c.topic.name == topic for c in node.children):
-                    return node
+                    yield node
                 left += node.children
-        return None
 
     def _count_dropped(self, message: Any) -> None:
         """Count a record without a value, which steps skip."""
