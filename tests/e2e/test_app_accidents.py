@@ -98,6 +98,28 @@ def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: 
     assert app.refusal() == "TOPIC_DELETED"
 
 
+def test_a_commit_does_not_wait_for_a_changelog_that_was_deleted(
+    bootstrap: str, tmp_path: Path
+) -> None:
+    name, cluster = f"app-{uuid4().hex[:8]}", Cluster(ClientSettings(bootstrap=bootstrap))
+    app = fl.App(name, partitions=1)
+
+    @app.table(app.topic(name, value=int))
+    def total(state: int, number: int) -> int:
+        if state:
+            delete_topic(cluster, f"{name}-total-changelog")
+        return state + number
+
+    endless = {"transaction.timeout.ms": "900000", "topic.metadata.propagation.max.ms": "900000"}
+    running = RunningWorker(app, bootstrap, tmp_path, **endless)  # type: ignore[arg-type]  # only client settings
+    with running, producing(bootstrap) as producer:
+        producer.produce(name, "1", "key")
+        running.wait_until(lambda: running.table("total") == {"key": 1}, "committed")
+        producer.produce(name, "1", "key")
+        with pytest.raises(FlowlogError, match="was deleted"):
+            running.wait_until(lambda: False, "stopped")
+
+
 def test_offsets_that_were_set_back_with_their_metadata_are_refused(
     bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

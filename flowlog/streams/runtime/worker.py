@@ -380,7 +380,8 @@ class Worker:
     def _step(self) -> None:
         self._last_step_s = time.monotonic()
         self._guard.poll()
-        if self._topics.maybe_check():
+        self._topics.maybe_check()
+        if self._topics.take_growth():
             self._reader.rejoin()
         for task in self._tasks.take_restored():
             self._resume(task)
@@ -547,6 +548,7 @@ class Worker:
 
         def give_up() -> bool:
             self._matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
+            self._topics.maybe_check()  # The producer waits for a deleted topic to come back.
             self._last_step_s = time.monotonic()
             releases_all = bool(released) and not self._protocol.is_incremental
             is_late = time.monotonic() > started_s + STOP_WAIT_S

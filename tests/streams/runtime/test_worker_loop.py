@@ -317,7 +317,7 @@ def test_changed_topics_are_noticed(start: Start) -> None:
     run = start(counting(), FIRST)
     run.step({FIRST: 2})
     assert not run.calls("check", "rejoin")
-    run.mocks.topics.maybe_check = lambda: True
+    run.mocks.topics.take_growth = lambda: True
     run.mocks.reader.poll.return_value = Polled(
         {FIRST: [Message(*FIRST, 1, (b"k", b"1", 5, None, None))]}
     )

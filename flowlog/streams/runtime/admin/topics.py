@@ -211,16 +211,16 @@ class TopicWatch:
             # This broker may not know a new topic yet.
             time.sleep(RECHECK_AFTER_S)
 
-    def maybe_check(self) -> bool:
-        """Check periodically, without blocking. Raises the same errors as `check`.
-
-        Returns whether there are new partitions since the last call.
-        """
+    def maybe_check(self) -> None:
+        """Check periodically, without blocking. Raises the same errors as `check`."""
         if self._pending:
             if all(future.done() for future in self._pending.values()):
                 self._take_answers()
         elif time.monotonic() >= self._next_s:
             self._pending = self._describe()
+
+    def take_growth(self) -> bool:
+        """Whether there are new partitions since the last call."""
         has_grown, self._has_grown = self._has_grown, False
         return has_grown
 
