@@ -79,7 +79,9 @@ class MockedWorker:
         mocks.prepare_group.return_value.is_incremental = is_incremental
         mocks.committed_positions.return_value = {}
         mocks.end_offsets.side_effect = lambda _, parts: dict.fromkeys(parts, 40)
-        mocks.topics.configure_mock(ids=dict.fromkeys(topics, "id"), maybe_check=bool, take_growth=bool)
+        mocks.topics.configure_mock(
+            ids=dict.fromkeys(topics, "id"), maybe_check=bool, take_growth=bool
+        )
         mocks.guard.configure_mock(
             wrap_sender=lambda sender: sender,
             admit=lambda polled, _: polled,

@@ -15,14 +15,15 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
 from flowlog.streams.runtime.kafka import sender as module
+from flowlog.streams.runtime.kafka import topic_limits
 from flowlog.streams.runtime.kafka.sender import (
     CommitRefusedError,
     KafkaSender,
     SendError,
-    TopicLimits,
     TransactionalSender,
     end_transaction_of,
 )
+from flowlog.streams.runtime.kafka.topic_limits import TopicLimits
 from flowlog.streams.runtime.sandbox import Message
 
 SETTINGS = ClientSettings(bootstrap="127.0.0.1:1")
@@ -50,7 +51,8 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Mock:
     client.consumer.commit.return_value = [SimpleNamespace(error=None)]
     monkeypatch.setattr("confluent_kafka.Producer", client.create)
     monkeypatch.setattr(module, "time", client)
-    monkeypatch.setattr(module, "describe_settings", client.describe)
+    monkeypatch.setattr(topic_limits, "time", client)
+    monkeypatch.setattr(topic_limits, "describe_settings", client.describe)
     return client
 
 
