@@ -16,6 +16,7 @@ from flowlog.errors import ConfigError
 
 DEFAULT_BOOTSTRAP: Final = "127.0.0.1:9092"
 DEFAULT_TIMEOUT_S: Final = 10.0
+SESSION_TIMEOUT_MS: Final = 45_000  # librdkafka's default
 
 librdkafka_log: Final = logging.getLogger("flowlog.client.librdkafka")
 
@@ -94,7 +95,12 @@ class ClientSettings:
 
     def librdkafka(self, own: Mapping[str, Any]) -> dict[str, Any]:
         """librdkafka's configuration: `own`, overridden by the user's properties."""
+        defaults = {}
+        poll_ms = self.properties.get("max.poll.interval.ms", "")
+        if poll_ms.isdecimal():  # librdkafka refuses a longer session, even if it joins no group.
+            defaults["session.timeout.ms"] = min(int(poll_ms), SESSION_TIMEOUT_MS)
         return {
+            **defaults,
             "bootstrap.servers": ",".join(str(address) for address in self.addresses()),
             "client.id": "flowlog",
             "logger": librdkafka_log,

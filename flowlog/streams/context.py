@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, MutableMapping
 from datetime import datetime
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, NoReturn, Protocol, TypeVar
 
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.operators.state_maps import StateMaps
@@ -32,6 +32,10 @@ class StepTimers(Protocol):
     def now_ms(self, name: str, timestamp_ms: int) -> int: ...
 
     def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None: ...
+
+
+def _refuse_to_send(*_: Any) -> NoReturn:
+    raise RuntimeError("ctx.send after its step has ended: await every task that sends")
 
 
 class Ctx:
@@ -63,6 +67,10 @@ class Ctx:
         """Remove what was sent for this record; the runtime calls this when the function raises."""
         while self._sent:
             self._sent.pop()()
+
+    def close(self) -> None:
+        """Refuse further records; the runtime calls this when an async function has ended."""
+        self._send = _refuse_to_send
 
     @property
     def key(self) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates import Aggregation
@@ -26,6 +26,7 @@ from flowlog.streams.topology.checks import check_arguments, check_returns, fits
 from flowlog.streams.topology.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
+    CONCURRENCY,
     FoldNode,
     MapNode,
     Node,
@@ -58,9 +59,6 @@ K2 = TypeVar("K2")
 V = TypeVar("V")
 R = TypeVar("R")
 S = TypeVar("S")
-
-
-CONCURRENCY: Final = 16
 
 
 class StreamDecorator(Generic[K, V]):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar
 
@@ -24,6 +25,7 @@ from flowlog.streams.runtime.queries.query import (
     key_range_query,
 )
 from flowlog.streams.runtime.queries.texts import Time, time_span
+from flowlog.streams.runtime.tasks.async_steps import is_in_step
 from flowlog.streams.topology.nodes import StoreNode
 
 K = TypeVar("K")
@@ -99,6 +101,8 @@ class Reader(Generic[K, V]):
         self.queries = queries
         self._key_of = node.state_key_serde.decode
         self._value_of = node.result_serde.decode
+        if is_in_step():
+            _warn_of_query_in_step(node.name)
 
     def query(self, key: K, since: Time | None = None, until: Time | None = None) -> Query:
         """A query for all rows of one key. Raises `ConfigError` if the key has the wrong type."""
@@ -201,6 +205,15 @@ class Reader(Generic[K, V]):
                 f"{key!r} is not a key of table {self.node.name}", hint=f"its keys are {serde.name}"
             )
         return encoded
+
+
+@cache
+def _warn_of_query_in_step(table: str) -> None:
+    log.warning(
+        "a step queries table %s, and gets it as of its last commit: that may be before or after the"
+        " step's record. To get the row as of the record, use @app.join",
+        table,
+    )
 
 
 def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:

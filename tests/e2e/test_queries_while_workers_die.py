@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,7 @@ from uuid import uuid4
 import anyio
 import pytest
 
+import flowlog as fl
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.runtime.restoring import standbys
 from tests.e2e.running_worker import RunningWorker, producing
@@ -121,3 +123,37 @@ def test_a_scan_during_which_a_worker_is_killed_leaves_nothing_out(pair: Pair) -
         return found
 
     assert anyio.run(scan) == KEYS
+
+
+def test_a_worker_that_hangs_does_not_answer_for_the_task_that_it_has_lost(
+    flowlog_broker: Any, tmp_path: Path
+) -> None:
+    bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
+    release = threading.Event()
+
+    def worker(disk: str, *, hangs: bool) -> RunningWorker:
+        app = fl.App(name, partitions=1)
+
+        @app.table(app.topic(name, value=int))
+        def total(state: int, number: int) -> int:
+            if hangs and state:
+                release.wait()
+            return state + number
+
+        config: Any = {"max.poll.interval.ms": "3000"}
+        return RunningWorker(app, bootstrap, tmp_path / disk, **config)
+
+    with worker("first", hangs=True) as first:
+        try:
+            with producing(bootstrap) as producer:
+                producer.produce(name, "1", "key")
+                first.wait_until(lambda: first.table("total") == {"key": 1}, "committed")
+                producer.produce(name, "1", "key")
+            with worker("second", hangs=False) as second:
+                second.wait_until(lambda: second.table("total") == {"key": 2}, "taken over")
+                first.wait_until(
+                    lambda: first.ask("/v1/tables/total/key")["value"] == 2, "forwarded"
+                )
+                assert first.table("total") == {"key": 1}, "it still has its old store"
+        finally:
+            release.set()

@@ -301,9 +301,9 @@ def test_a_time_far_ahead_gets_through_repartition_topics(
 
 
 def test_a_table_that_a_step_asks_is_loaded_first(
-    bootstrap: str, name: str, tmp_path: Path
+    bootstrap: str, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The backlog of both is there when the app starts for the first time."""
+    """The backlog of both is there when the app starts, for the first time and again."""
     app = fl.App(name, partitions=3)
     customers = app.table(f"{name}-customers", value=str)
     orders = app.topic(f"{name}-orders", value=int)
@@ -316,15 +316,20 @@ def test_a_table_that_a_step_asks_is_loaded_first(
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     for topic in ("customers", "orders"):
         create_topic(cluster, NewTopic(f"{name}-{topic}", 3))
-    with producing(bootstrap) as producer:
-        for number in range(30_000):
-            producer.produce(f"{name}-customers", f"n{number}", key=f"c{number}")
-        for number in range(29_000, 30_000):
-            producer.produce(f"{name}-orders", str(number))
-    with RunningWorker(app, bootstrap, tmp_path) as running:
-        running.wait_until(lambda: len(read_committed(bootstrap, f"{name}-out")) == 1000, "greeted")
-    found = {message.value().decode() for message in read_committed(bootstrap, f"{name}-out")}
-    assert found == {f"{number} n{number}" for number in range(29_000, 30_000)}
+    expected: set[str] = set()
+    for end in 30_000, 60_000:
+        with producing(bootstrap) as producer:
+            for number in range(end - 30_000, end):
+                producer.produce(f"{name}-customers", f"n{number}", key=f"c{number}")
+            for number in range(end - 500, end):
+                producer.produce(f"{name}-orders", str(number))
+                expected.add(f"{number} n{number}")
+        with RunningWorker(app, bootstrap, tmp_path) as running:
+            running.wait_until(
+                lambda: len(read_committed(bootstrap, out.name)) == len(expected), "greeted"
+            )
+        assert {one.value().decode() for one in read_committed(bootstrap, out.name)} == expected
+    assert caplog.text.count("a step queries table") == 1
 
 
 @pytest.mark.parametrize("worker_count", [1, 2])

@@ -6,6 +6,7 @@ import asyncio
 import functools
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +15,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
+from flowlog.streams.runtime.sandbox import Sandbox
 
 
 def values(records: list[Any]) -> list[Any]:
@@ -463,3 +465,95 @@ def test_an_async_step_behind_a_plain_decorator_is_awaited() -> None:
     with app.test() as t:
         t.send(numbers, 2)
         assert [record.value for record in t.read("out")] == [4]
+
+
+def test_a_task_that_outlives_its_failed_step_cannot_send() -> None:
+    app = fl.App("shop", on_error="skip")
+    orders, parcels = app.topic("orders", value=str), app.topic("parcels", value=str)
+    shipping: list[asyncio.Task[None]] = []
+
+    @app.stream(orders)
+    async def handle(order: str, ctx: fl.Ctx) -> None:
+        async def ship() -> None:
+            await ready.wait()
+            ctx.send(parcels, order)
+
+        if order == "unpaid":
+            shipping.append(asyncio.create_task(ship()))
+            raise ValueError(order)
+        ready.set()
+        await asyncio.wait(shipping)
+
+    ready = asyncio.Event()
+    with app.test() as t:
+        t.send(orders, "unpaid")
+        t.send(orders, "later")
+        assert t.read(parcels) == []
+    assert "after its step has ended" in str(shipping[0].exception())
+
+
+@pytest.mark.parametrize(("key_count", "most_rows"), [(40, 16), (1, 2)])
+def test_an_async_join_gathers_calls_although_its_inputs_alternate(
+    key_count: int, most_rows: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("shop")
+    orders, prices = app.topic("orders", value=int), app.table("prices", value=int)
+    seen: list[tuple[int, int]] = []
+
+    @app.join(orders, prices)
+    async def charge(order: int, price: int) -> int:
+        await asyncio.sleep(0)
+        seen.append((order, price))
+        return price
+
+    charge.count(name="counts", window=fl.tumbling(10))
+    with closing(Sandbox(app.topology(), partitions=1, now_ms=0)) as sandbox:
+        sandbox.start()
+        sandbox.run()
+        for number in range(40):
+            key, value = b"%d" % (number % key_count), b"%d" % number
+            sandbox.write("prices", (key, value, 10 * number, None, None))
+            sandbox.write("orders", (key, value, 10 * number + 1, None, None))
+        [task] = sandbox.running().values()
+        sandbox._give_messages(task)
+        task.process(1, fills_steps=True)
+        assert len(seen) == most_rows
+        sandbox.run()
+    assert sorted(seen) == [(number, number) for number in range(40)]
+    assert "late" not in caplog.text
+
+
+@pytest.mark.parametrize("shape", ["merged", "joined", "looked up"])
+def test_an_async_step_does_not_fall_behind_a_topic_that_meets_its_results(shape: str) -> None:
+    app = fl.App("shop")
+    first, second = app.topic("first", value=int), app.topic("second", value=int)
+    pairs: list[tuple[int, int]] = []
+
+    @app.stream(first)
+    async def slow(number: int) -> int:
+        await asyncio.sleep(0)
+        return number
+
+    def pair(before: int, number: int) -> int:
+        pairs.append((before, number))
+        return number
+
+    def joined(number: int, before: int) -> int:
+        return pair(before, number)
+
+    if shape == "merged":
+        app.table(slow.merge(second))(pair)
+    elif shape == "joined":
+        app.join(slow, second.to_table(name="latest"))(joined)
+    else:
+        app.join(second, slow.to_table(name="latest"))(joined)
+    with closing(Sandbox(app.topology(), partitions=1, now_ms=0)) as sandbox:
+        sandbox.start()
+        for number in range(1, 9):
+            topic = "first" if number % 2 else "second"
+            sandbox.write(topic, (b"key", b"%d" % number, number, None, None))
+        [task] = sandbox.running().values()
+        while sandbox.process(task, limit=100):
+            pass
+    assert len(pairs) >= 3
+    assert {number - before for before, number in pairs} == {1}

@@ -83,10 +83,13 @@ class Intake:
         """The tasks have dropped their buffers."""
         self._reader.resume(self._full)
         self._full.clear()
+        self._load_ends.clear()
 
     def forget(self, parts: Collection[TopicPart]) -> None:
         """The tasks of these partitions end; what was held back for them will be read again."""
         self._full.difference_update(parts)
+        for part in parts:
+            self._load_ends.pop(part, None)
         self._guard.forget(parts)
 
     def _task_of(self, part: TopicPart) -> Task | None:

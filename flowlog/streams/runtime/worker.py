@@ -577,6 +577,8 @@ class Worker:
         for task in tasks:
             task.written()
         self._last_commit_s = time.monotonic()
+        if offsets:
+            self.owners.renew_lease(started_s)
         self._trimmer.maybe_trim(tasks)
         if released:
             self._note_changelog_ends([task for task in tasks if task.id in released])
@@ -771,6 +773,10 @@ class Worker:
     def running(self) -> Mapping[TaskId, Task]:
         return self._tasks.running
 
+    def member_id(self) -> str:
+        """This worker's id in the app's group."""
+        return self._reader.member_id()
+
     def standby_count(self) -> int:
         """The number of standbys that this worker keeps."""
         return 0 if self._standbys is None else len(self._standbys.offsets())
@@ -823,7 +829,7 @@ class Worker:
         if restoring:
             return f"{len(restoring)} tasks are being restored"
         if not all(task.is_loaded for task in list(self._tasks.running.values())):
-            return "tables are being read for the first time"
+            return "tables are being read from their topics"
         return None
 
     def _is_spare(self) -> bool:

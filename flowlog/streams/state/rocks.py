@@ -18,6 +18,7 @@ import shutil
 import socket
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
@@ -206,7 +207,8 @@ class RocksStore:
                 f"store {self.path} cannot be {action}: {error}",
                 hint="check the disk of --state-dir, then restart the worker",
             )
-        (self.path / _DAMAGED_FILE).touch()
+        with suppress(FileNotFoundError):  # Its folder was deleted, so the next start restores it.
+            (self.path / _DAMAGED_FILE).touch()
         return StateError(
             f"store {self.path} is damaged: {error}",
             code="STATE_DAMAGED",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from flowlog.streams.aggregates import ReadyAggregation
 from flowlog.streams.on_error import OnError
@@ -19,6 +19,9 @@ from .functions import Function
 from .topics import Topic
 
 How = Literal["inner", "left", "outer"]
+
+
+CONCURRENCY: Final = 16
 
 
 @dataclass(eq=False, kw_only=True)
@@ -59,7 +62,7 @@ class MapNode(Node):
 
     function: Function
     input_key_serde: Serde[Any] | None
-    concurrency: int = 1
+    concurrency: int = CONCURRENCY
     ordered: str = "key"
     table: StoreNode | None = None
     history: HistoryNode | None = None

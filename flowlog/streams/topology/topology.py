@@ -139,6 +139,27 @@ class SubTopology:
             if not source.moves_time and not any(reaches(source.node, step) for step in steps)
         }
 
+    def independent_from(self, step: Node) -> set[Node]:
+        """A stage and those after it, if they may run later than the others; else an empty set.
+
+        They may if they get no other rows, read no other table, and no other step reads theirs.
+        """
+        after, others = {step}, [source.segment for source in self.sources]
+        for stage in self.stages:
+            if stage.segment is None:
+                continue
+            if stage.node not in after:
+                others.append(stage.segment)
+            elif any(isinstance(table, StoreNode) for table in stage.segment.lookups.values()):
+                return set()
+            else:
+                after.update(node for node, _ in stage.segment.stages.values())
+        fed = {node for segment in others for node, _ in segment.stages.values()} - {step}
+        read = {table for segment in others for table in segment.lookups.values()}
+        if not after.isdisjoint(fed | read):
+            return set()
+        return after
+
     @property
     def stores(self) -> tuple[StoreNode, ...]:
         """The tables of its tasks."""

@@ -114,7 +114,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         take_restored=list,
         task_id_of=lambda *_: task.id,
     )
-    worker._topics = SimpleNamespace(maybe_check=lambda: False)
+    worker._topics = SimpleNamespace(maybe_check=bool, take_growth=bool)
     worker._reader = SimpleNamespace(poll=poll, seen_ends=lambda _: {})
     worker._restorer = SimpleNamespace()
     worker._guard = SimpleNamespace(

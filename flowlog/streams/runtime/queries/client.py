@@ -38,6 +38,9 @@ class QueryClient:
     def running(self) -> Mapping[TaskId, Task]:
         return {}
 
+    def member_id(self) -> str:
+        return ""
+
     def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         return None
 

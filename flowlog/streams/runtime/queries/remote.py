@@ -54,6 +54,10 @@ class QueryHost(TaskHost, Protocol):
         """The owner of each task."""
         ...
 
+    def member_id(self) -> str:
+        """This process's id in the app's group."""
+        ...
+
     def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         """A partition's local standby store, and its lag in changelog records."""
         ...
@@ -85,7 +89,7 @@ class RoutedTables(LocalTables):
         if request.topic_id != self._topic_id(sub_topology):
             raise NotHereError(f"this worker of {request.app} is connected to another cluster")
         try:
-            return self._read_here(request.query, request.partition)
+            return self._read_own(request.query, request.partition, stale_ok=request.stale_ok)
         except NotHereError:
             standby_page = (
                 self._read_standby(request.query, request.partition) if request.stale_ok else None
@@ -99,7 +103,7 @@ class RoutedTables(LocalTables):
         deadline_s = time.monotonic() + options.wait_s
         while True:
             try:
-                return self._read_here(query, partition)
+                return self._read_own(query, partition, stale_ok=options.stale_ok)
             except NotHereError:
                 pass
             standby_page = self._read_standby(query, partition) if options.stale_ok else None
@@ -112,6 +116,23 @@ class RoutedTables(LocalTables):
                 raise self._unavailable_error(options, query, partition, found)
             time.sleep(PAUSE_S)
             self._worker.owners.refresh()
+
+    def _read_own(self, query: Query, partition: int, *, stale_ok: bool) -> Page:
+        """Like `_read_here`, but not from a task that another worker has or may have taken over."""
+        task_id = TaskId(self.node(query.table)[0].number, partition)
+        task, owners = self._worker.running().get(task_id), self._worker.owners
+        is_own: bool | None = False
+        if task is not None:
+            number = task.committed_position.commit_number
+            is_own = owners.is_own(task_id, self._worker.member_id(), number)
+        if is_own:
+            return self._read_here(query, partition)
+        if is_own is None and stale_ok:
+            return msgspec.structs.replace(self._read_here(query, partition), lag=0)
+        reason = "is not here" if is_own is False else f"may have moved: {owners.problem}"
+        raise NotHereError(
+            f"partition {partition} of table {query.table!r} {reason}", owner=owners.get(task_id)
+        )
 
     def _read_standby(self, query: Query, partition: int) -> Page | None:
         """Read from the local standby, if there is one."""
@@ -149,7 +170,7 @@ class RoutedTables(LocalTables):
         elif not owner:
             found = "its worker does not serve queries: start it with --http"
         elif owner == self._worker.own_address:
-            found = "it is being read or restored here"
+            found = owners.problem or "it is being read or restored here"
         else:
             # An unresponsive owner may have lost the task: leave time for another lookup.
             found = query_worker(owner, request, max(ATTEMPT_MIN_S, left_s / 2))

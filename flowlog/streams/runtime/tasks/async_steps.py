@@ -26,6 +26,7 @@ Call = tuple[bytes | None, tuple[Any, ...]]
 _SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
 _NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
 STOP_WAIT_S: Final = 5.0
+_THREAD: Final = "flowlog-async-steps"
 
 
 def may_suspend(function: AsyncFunction) -> bool:
@@ -38,6 +39,11 @@ def may_suspend(function: AsyncFunction) -> bool:
     ):
         return True
     return any(instruction.opname in _SUSPENDING for instruction in dis.get_instructions(code))
+
+
+def is_in_step() -> bool:
+    """Whether the caller runs in an async step of a worker."""
+    return threading.current_thread().name == _THREAD
 
 
 def run_at_once(function: AsyncFunction, calls: Sequence[Call]) -> list[Any]:
@@ -115,7 +121,7 @@ class AsyncRunner:
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
-                target=self._loop.run_forever, name="flowlog-async-steps", daemon=True
+                target=self._loop.run_forever, name=_THREAD, daemon=True
             )
             self._thread.start()
         return self._loop

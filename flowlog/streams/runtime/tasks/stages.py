@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import wraps
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -23,7 +25,7 @@ from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, UserStateNod
 from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
-from .async_steps import AsyncRunner, Concurrency, may_suspend, run_at_once
+from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend, run_at_once
 
 SMALL_STATE_BYTES: Final = 1_000
 
@@ -354,7 +356,7 @@ class AsyncStage:
         then: Continue,
     ) -> None:
         self.inputs: Sequence[list[Any]] = ([],)
-        self._node = node
+        self.node = node
         self._runner = runner
         self._send = send
         self._fail = fail
@@ -369,8 +371,10 @@ class AsyncStage:
         rows = list(gathered)
         gathered.clear()
         calls = [(row[0], self._arguments(row)) for row in rows]
-        function = self._node.function.call
+        function = self.node.function.call
         if self.may_suspend:
+            if self.node.function.takes_context:
+                function = _closing_context(function)
             results = self._runner.run(function, calls, self.concurrency)
         else:
             results = run_at_once(function, calls)
@@ -381,7 +385,7 @@ class AsyncStage:
             if isinstance(result, BaseException):
                 if isinstance(result, TableMovingError) or not isinstance(result, Exception):
                     raise result
-                if self._node.function.takes_context:
+                if self.node.function.takes_context:
                     context: Ctx = call[1][-1]
                     context.take_back()
                 self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
@@ -389,10 +393,29 @@ class AsyncStage:
                 done.append((key, result, timestamp_ms, message, row_time_ms, headers))
         self._then(done)
 
+    def has_room(self, limit: int) -> bool:
+        """Whether more rows would run in the time of `limit` sequential calls."""
+        [rows] = self.inputs
+        keys = Counter(row[0] for row in rows if self.concurrency.by_key and row[0] is not None)
+        return len(rows) < self.concurrency.calls and max(keys.values(), default=0) <= limit
+
     def _arguments(self, row: Any) -> tuple[Any, ...]:
         key, values, timestamp_ms, message, _, _ = row
-        if not self._node.function.takes_context:
+        if not self.node.function.takes_context:
             return tuple(values)
-        context = Ctx(self._node.input_key_serde or STR, self._send)
+        context = Ctx(self.node.input_key_serde or STR, self._send)
         context.bind(message, key, timestamp_ms)
         return (*values, context)
+
+
+def _closing_context(function: AsyncFunction) -> AsyncFunction:
+    """A task that outlives the call must not send: its record may have failed, or be committed."""
+
+    @wraps(function)
+    async def call(*arguments: Any) -> Any:
+        try:
+            return await function(*arguments)
+        finally:
+            arguments[-1].close()
+
+    return call

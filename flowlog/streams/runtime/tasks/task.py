@@ -31,6 +31,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
+    MapNode,
     Node,
     SideStoreNode,
     SinkNode,
@@ -45,7 +46,7 @@ from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 from flowlog.streams.topology.wiring import code_checksums, wiring
 
-from .async_steps import AsyncRunner, Concurrency
+from .async_steps import AsyncRunner, Concurrency, may_suspend
 from .building import build_side_store, build_stage
 from .copartitioning import PlacementCheck
 from .failures import Failures
@@ -53,6 +54,7 @@ from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
 from .outputs import Outputs, OutRow, Refused, SentBy
+from .pace import MOST
 from .stages import (
     AsyncStage,
     DelayedStage,
@@ -184,7 +186,7 @@ class Task:
             self._stages[stage.node] = build_stage(self, stage, then, runner)
         for stage in sub_topology.stages:
             self._followers[stage.node] = self._bind(stage.segment, stage.node)
-        self.queries_tables = any(stage.may_suspend for stage in self._async_stages())
+        self.queries_tables = _may_query(sub_topology)
         """Whether a step may query any table and wait for the result."""
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self._stages.values(), self.upstream, wall_clock
@@ -196,6 +198,7 @@ class Task:
             else DelayedStage(self._stages[stage.node], stage.delay_ms, self.stream_time_ms)
             for stage in sub_topology.stages
         ]
+        self._gathering = self._find_gathering_step()
         self._runs = {
             source.topic.name: self._bind(source.segment, source.node, source.topic.name)
             for source in sub_topology.sources
@@ -294,7 +297,20 @@ class Task:
             self._is_dirty = True
             self._process_stages()
             return fired
-        taken = self.inputs.take(limit, self._concurrency if fills_steps else None)
+        concurrency = self._concurrency if fills_steps else None
+        count = self._take_turn(limit, concurrency)
+        if self._gathering is not None and count:
+            step, _ = self._gathering
+            while count < limit or (fills_steps and count < MOST and step.has_room(limit)):
+                if not (more := self._take_turn(limit, concurrency)):
+                    break
+                count += more
+            self._process_stages()
+        return count
+
+    def _take_turn(self, limit: int, concurrency: Concurrency | None) -> int:
+        """Process messages of the input whose turn it is; return how many."""
+        taken = self.inputs.take(limit, concurrency)
         if taken is None:
             return 0
         topic, messages = taken
@@ -310,7 +326,8 @@ class Task:
                 self._process_stages()
         else:
             run(messages)
-            self._process_stages()
+            for stage in self._in_order if self._gathering is None else self._gathering[1]:
+                stage.process(self.stream_time_ms)
         return len(messages)
 
     def note_idle(self) -> None:
@@ -669,6 +686,20 @@ class Task:
             return None
         return Concurrency(min(step.calls for step in steps), any(step.by_key for step in steps))
 
+    def _find_gathering_step(self) -> tuple[AsyncStage, list[TaskStage]] | None:
+        """The async step that gathers rows over several turns of the inputs, and the stages that do not wait for it.
+
+        Inputs may alternate with every record, so a turn alone would run one call at a time.
+        """
+        if self._concurrency is None or len(self.sub_topology.sources) == 1:
+            return None
+        steps = [step for step in self._async_stages() if step.may_suspend]
+        held = self.sub_topology.independent_from(steps[0].node)
+        if not held.issuperset(step.node for step in steps):
+            return None
+        stages = zip(self.sub_topology.stages, self._in_order, strict=True)
+        return steps[0], [stage for one, stage in stages if one.node not in held]
+
     def _input(self, source: Source, position: TaskPosition) -> InputTopic:
         name, is_source_table = source.topic.name, isinstance(source.node, TableSourceNode)
         is_table = is_source_table or source.is_looked_up
@@ -676,10 +707,19 @@ class Task:
             offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
             return self.upstream.add_merged_input(name, is_table=is_table, offset=offset, done=done)
         is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
-        is_loading = is_source_table and (is_new or name in position.loading)
+        is_loading = is_source_table and (is_new or name in position.loading or self._is_awaited())
         if is_source_table and not source.moves_time:
             return TableInput(name, _time_of(source), is_loading=is_loading)
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
+
+    def _is_awaited(self) -> bool:
+        """Whether the task is a single table that steps of other tasks may query.
+
+        They wait at every start until it has caught up. A task with more inputs may depend on them.
+        """
+        if len(self.sub_topology.sources) > 1 or _may_query(self.sub_topology):
+            return False
+        return any(map(_may_query, self._topology.sub_topologies))
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
         error, (key, value, timestamp_ms, _, origin) = refused
@@ -731,6 +771,11 @@ class Task:
             for node, stage in self._stages_by_node()
             if isinstance(stage, StoreStage)
         ]
+
+
+def _may_query(sub_topology: SubTopology) -> bool:
+    nodes = (stage.node for stage in sub_topology.stages)
+    return any(isinstance(node, MapNode) and may_suspend(node.function.call) for node in nodes)
 
 
 def _time_of(source: Source) -> TimeOf:
