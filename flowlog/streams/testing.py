@@ -225,7 +225,13 @@ class TopologyTestDriver:
 
     def advance(self, duration: Duration) -> None:
         """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due."""
-        self._sandbox.advance(to_ms(duration))
+        sandbox = self._sandbox
+        end_ms = sandbox.now_ms() + to_ms(duration)
+        for _ in sandbox.topology.sub_topologies:  # Closed windows start the next task's wait.
+            if (due_ms := sandbox.next_idle_close_ms()) < end_ms:
+                sandbox.advance(int(due_ms) - sandbox.now_ms())
+                self._work()
+        sandbox.advance(end_ms - sandbox.now_ms())
         self._work()
 
     def commit(self) -> None:

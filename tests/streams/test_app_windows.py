@@ -421,3 +421,49 @@ def test_a_window_over_windowed_keys_is_refused() -> None:
     minutes = app.topic("in", value=int).count(name="minutes", window=fl.tumbling("1m"))
     with pytest.raises(ConfigError, match="include their windows"):
         app.table(minutes, name="hours", window=fl.tumbling("1h"), agg=fl.agg(n=fl.count()))
+
+
+@pytest.mark.parametrize("steps", [1, 60])
+@pytest.mark.parametrize("first", [None, "1s", "3s", "10s"])
+def test_idle_close_waits_for_the_windows_before_it(
+    first: str | None, steps: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = fl.App("site")
+    clicks = app.topic("clicks", value=int)
+    minutes = clicks.count(name="minutes", window=fl.tumbling("1m"), emit="close", idle_close=first)
+
+    @app.table(minutes, by=lambda _: "all", window=fl.tumbling("1h"), emit="close", idle_close="3s")
+    def hours(total: int, count: int) -> int:
+        return total + count
+
+    hours.to("totals")
+    with app.test(partitions=2) as t:
+        for timestamp in 0, 60_000, 60_001:
+            t.send(clicks, 1, key="home", timestamp=timestamp)
+        for _ in range(steps):
+            t.advance(60_000 // steps)
+        assert [record.value for record in t.read("totals")] == ([3] if first else [])
+    assert ("results that minutes still holds" in caplog.text) == (first is None)
+
+
+def test_idle_close_does_not_wait_for_a_timer_before_it() -> None:
+    app = fl.App("site")
+    clicks = app.topic("clicks", value=int)
+
+    @app.stream(clicks)
+    def watch(click: int, ctx: fl.Ctx, last: fl.State[int]) -> int:
+        ctx.timer("silent", after="30d")
+        return click
+
+    @watch.on_timer("silent")
+    def silent(last: fl.State[int]) -> int:
+        return 0
+
+    by_page = watch.by(str, name="by-page")
+    by_page.count(name="hours", window=fl.tumbling("1h"), emit="close", idle_close="3s").to(
+        "totals"
+    )
+    with app.test() as t:
+        t.send(clicks, 1, key="home", timestamp=0)
+        t.advance("3s")
+        assert [record.value for record in t.read("totals")] == [1]

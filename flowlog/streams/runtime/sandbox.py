@@ -239,6 +239,10 @@ class Sandbox:
             self._start_task(task.sub_topology, task.partition)
         self.detect_backlogs([self._tasks[task.id] for task in tasks])
 
+    def next_idle_close_ms(self) -> float:
+        """When an `idle_close` is next due; inf if none is."""
+        return self._idleness.next_due_ms(self._now_ms)
+
     def advance(self, duration_ms: int) -> None:
         """Advance the wall clock; close the windows of tasks that have been idle long enough."""
         self._now_ms += duration_ms

@@ -335,6 +335,10 @@ class StreamTime:
         """Whether an idle writer holds results back."""
         return any(writers.are_holding for writers in self._writers.values())
 
+    def is_holding(self, topic: str) -> bool:
+        """Like `are_writers_holding`, for one topic."""
+        return self._writers[topic].are_holding
+
     @property
     def lag_ms(self) -> int:
         """How far stream time is behind the input that is furthest ahead."""

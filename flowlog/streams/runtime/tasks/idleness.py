@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import logging
+from collections.abc import Collection, Iterable, Iterator
+from math import inf
+from typing import Final
 
-from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
+from flowlog.logs import RARELY
+from flowlog.streams.topology.delays import holders, reaches
+from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StreamJoinNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .task import Task
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_WAITS: Final = (
+    "idle_close of %s waits for results that %s still holds: give that an idle_close too"
+)
 
 
 class Idleness:
@@ -18,13 +29,16 @@ class Idleness:
         """Tables with `idle_close`, and how long they wait in ms, by sub-topology."""
         self._lookups: dict[int, set[str]] = {}
         """Topics whose updates do not keep those tables open, by sub-topology."""
+        self._holders: dict[str, dict[str, str]] = {}
+        """By table with `idle_close`: the repartition topics before it whose writers may hold
+        results back, each with such a step that has no `idle_close`, or ""."""
         for sub_topology in topology.sub_topologies:
-            self._add(sub_topology)
+            self._add(topology, sub_topology)
         self._since_ms: dict[TaskId, float] = {}
         self._stream_since_ms: dict[TaskId, float] = {}
         """Like `_since_ms`, without the lookups."""
 
-    def _add(self, sub_topology: SubTopology) -> None:
+    def _add(self, topology: Topology, sub_topology: SubTopology) -> None:
         waits = {
             node: node.idle_close_ms
             for node in sub_topology.stores
@@ -33,6 +47,9 @@ class Idleness:
         if waits:
             self._waits[sub_topology.number] = {node.name: ms for node, ms in waits.items()}
             self._lookups[sub_topology.number] = sub_topology.topics_only_looked_up(waits)
+        for node in waits:
+            read = {s.topic.name for s in sub_topology.sources if reaches(s.node, node)}
+            self._holders[node.name] = _holding_writers(topology, read)
 
     def has_idle_close(self, task: Task) -> bool:
         """Whether a step of the task has `idle_close`."""
@@ -59,5 +76,36 @@ class Idleness:
             tables = [name for name, wait_ms in self._waits[number].items() if idle_ms >= wait_ms]
             lookups = self._lookups[number]
             is_idle = lookups.issuperset(task.inputs.unfinished())
-            if tables and is_idle and task.upstream.are_idle_except(lookups):
+            is_due = tables and is_idle and task.upstream.are_idle_except(lookups)
+            if is_due and not any(self._waits_for_results(task, table) for table in tables):
                 yield task, tables
+
+    def _waits_for_results(self, task: Task, table: str) -> bool:
+        """Whether the table's windows lack results of records that the app has already read."""
+        for topic, step in self._holders[table].items():
+            if task.upstream.time is not None and task.upstream.time.is_holding(topic):
+                if step:
+                    log.warning(_WAITS, table, step, extra=RARELY)
+                return True
+        return False
+
+    def next_due_ms(self, now_ms: float) -> float:
+        """The next time at which a table will have been idle for long enough; inf if none."""
+        times = (
+            since_ms + wait_ms
+            for task_id, since_ms in self._stream_since_ms.items()
+            for wait_ms in self._waits.get(task_id.sub_topology, {}).values()
+        )
+        return min((time_ms for time_ms in times if time_ms > now_ms), default=inf)
+
+
+def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, str]:
+    """See `Idleness._holders`. Timers do not count: they hold no records, and may never end."""
+    found = {}
+    for sub_topology in topology.sub_topologies:
+        for written in sub_topology.writes:
+            steps = [one for one in holders(written.node, ()) if not isinstance(one, StatefulNode)]
+            if steps and written.topic.name in topics:
+                endless = (one.name for one in steps if not getattr(one, "idle_close_ms", None))
+                found[written.topic.name] = min(endless, default="")
+    return found
