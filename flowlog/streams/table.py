@@ -179,7 +179,7 @@ class Table(_TableBase[K, V]):
         reader = self._reader()
         query = reader.query(key)
         try:
-            found = reader.queries.find_here(query)  # quick enough for an event loop
+            found = reader.queries.find_at_once(query)
             rows, page = list(found), found.pages.popitem()[1]
         except NotHereError:
             rows, page = await reader.find(query, read_options(wait, stale_ok))

@@ -130,6 +130,7 @@ def test_a_worker_that_hangs_does_not_answer_for_the_task_that_it_has_lost(
 ) -> None:
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     release = threading.Event()
+    tables: list[Any] = []
 
     def worker(disk: str, *, hangs: bool) -> RunningWorker:
         app = fl.App(name, partitions=1)
@@ -140,6 +141,7 @@ def test_a_worker_that_hangs_does_not_answer_for_the_task_that_it_has_lost(
                 release.wait()
             return state + number
 
+        tables.append(total)
         config: Any = {"max.poll.interval.ms": "3000"}
         return RunningWorker(app, bootstrap, tmp_path / disk, **config)
 
@@ -154,6 +156,7 @@ def test_a_worker_that_hangs_does_not_answer_for_the_task_that_it_has_lost(
                 first.wait_until(
                     lambda: first.ask("/v1/tables/total/key")["value"] == 2, "forwarded"
                 )
+                assert anyio.run(tables[0].get, "key") == 2
                 assert first.table("total") == {"key": 1}, "it still has its old store"
         finally:
             release.set()

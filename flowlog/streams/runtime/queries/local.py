@@ -93,6 +93,10 @@ class QueryService(Protocol):
         """See `LocalTables.find_here`."""
         ...
 
+    def find_at_once(self, query: Query) -> Rows:
+        """See `LocalTables.find_at_once`."""
+        ...
+
     def scan_here(self, query: Query, *, after: Cursor | None = None) -> Rows:
         """See `LocalTables.scan_here`."""
         ...
@@ -126,6 +130,14 @@ class LocalTables:
             NotHereError: another worker may have the key, or the table is being restored.
         """
         return self._find(query, self._read_here)
+
+    def find_at_once(self, query: Query) -> Rows:
+        """Like `find`, but quick enough for an event loop.
+
+        Raises:
+            NotHereError: it would have to ask another worker or the cluster.
+        """
+        return self.find_here(query)
 
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """All rows of one key, from the worker that owns it.

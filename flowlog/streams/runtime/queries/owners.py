@@ -46,18 +46,20 @@ class Owners:
         """The group has accepted a commit of this worker, so its tasks were its own at this time."""
         self._committed_s = started_s
 
-    def is_own(self, task_id: TaskId, member: str, commit_number: int) -> bool | None:
-        """Whether a task that runs here is still this member's; None if the cluster does not say.
+    def is_own(
+        self, task_id: TaskId, member: str, commit_number: int, *, may_ask: bool = True
+    ) -> bool | None:
+        """Whether a task that runs here is still this member's; None if that is not known.
 
         `commit_number`: of the last commit that the task knows of.
         """
         now_s = time.monotonic()
         if now_s - self._committed_s < LEASE_S:
             return True
-        if now_s - self._known_s >= LEASE_S:
+        if may_ask and now_s - self._known_s >= LEASE_S:
             self.refresh()
-            if now_s - self._known_s >= LEASE_S:
-                return None
+        if now_s - self._known_s >= LEASE_S:
+            return None
         last = self._positions.get(task_id)
         return last is None or last.member == member or last.commit_number <= commit_number
 

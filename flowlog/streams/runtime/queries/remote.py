@@ -6,6 +6,7 @@ While tasks move, a partition may have no owner; the query is then retried until
 from __future__ import annotations
 
 import time
+from functools import partial
 from http.client import HTTPConnection, HTTPException
 from typing import Final, Protocol
 
@@ -17,6 +18,7 @@ from flowlog.streams.topology.topology import SubTopology, TaskId
 
 from .local import LocalTables, ReadOptions, TaskHost, position_of_store
 from .owners import Owners
+from .paging import Rows
 from .query import Page, Query, read_page
 
 PAUSE_S: Final = 0.1
@@ -98,6 +100,9 @@ class RoutedTables(LocalTables):
                 raise
             return standby_page
 
+    def find_at_once(self, query: Query) -> Rows:
+        return self._find(query, partial(self._read_own, stale_ok=False, may_ask=False))
+
     def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
         """Raises `TableMovingError` if no worker responds in time."""
         deadline_s = time.monotonic() + options.wait_s
@@ -117,14 +122,19 @@ class RoutedTables(LocalTables):
             time.sleep(PAUSE_S)
             self._worker.owners.refresh()
 
-    def _read_own(self, query: Query, partition: int, *, stale_ok: bool) -> Page:
-        """Like `_read_here`, but not from a task that another worker has or may have taken over."""
+    def _read_own(
+        self, query: Query, partition: int, *, stale_ok: bool, may_ask: bool = True
+    ) -> Page:
+        """Like `_read_here`, but not from a task that another worker has or may have taken over.
+
+        `may_ask`: whether it may block to ask the cluster.
+        """
         task_id = TaskId(self.node(query.table)[0].number, partition)
         task, owners = self._worker.running().get(task_id), self._worker.owners
         is_own: bool | None = False
         if task is not None:
             number = task.committed_position.commit_number
-            is_own = owners.is_own(task_id, self._worker.member_id(), number)
+            is_own = owners.is_own(task_id, self._worker.member_id(), number, may_ask=may_ask)
         if is_own:
             return self._read_here(query, partition)
         if is_own is None and stale_ok:
