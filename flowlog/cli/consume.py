@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from flowlog.client.offsets import Partition
     from flowlog.client.positions import Position
     from flowlog.client.records import ReceivedRecord
+    from flowlog.client.time_order import TimeOrder
 
 
 _POLL_S: Final = 0.2
@@ -41,11 +42,22 @@ class Tail:
         self._record_count = 0
         self._size_bytes = 0
 
-    def run(self, reader: RecordReader, ends: dict[Partition, int] | None) -> None:
-        """Print until done; `ends` are exclusive, None reads forever."""
+    def run(
+        self, reader: RecordReader, ends: dict[Partition, int] | None, *, by_time: bool = False
+    ) -> None:
+        """Print until done; `ends` are exclusive, None reads forever.
+
+        `by_time`: merge the partitions by timestamp, if they have ends.
+        """
+        from flowlog.client.time_order import TimeOrder
+
         open_ends = None if ends is None else dict(ends)
+        order = TimeOrder(ends) if by_time and ends is not None and len(ends) > 1 else None
         while open_ends is None or open_ends:
-            for record in self._poll(reader, open_ends):
+            records = self._poll(reader, open_ends)
+            if order is not None and open_ends is not None:
+                records = _merged(records, order, reader, open_ends)
+            for record in records:
                 if not self._wanted(record):
                     continue
                 self._show.record(record)
@@ -89,6 +101,23 @@ class Tail:
             f"{self._record_count:,} records, {short_size(self._size_bytes)} "
             f"in {seconds:.1f} s ({rate:,.0f} records/s)"
         )
+
+
+def _merged(
+    polled: Iterator[ReceivedRecord],
+    order: TimeOrder,
+    reader: RecordReader,
+    open_ends: dict[Partition, int],
+) -> Iterator[ReceivedRecord]:
+    """Add the polled records, yield those that are due, and pause the partitions that are ahead."""
+    paused = set(order.full)
+    for record in polled:
+        order.add(record)
+    yield from order.take(open_ends)
+    for partition in order.full - paused:
+        reader.stop_partition(partition)
+    for partition in (paused - order.full) & open_ends.keys():
+        reader.resume_partition(partition)
 
 
 def _close(reader: RecordReader, open_ends: dict[Partition, int], partition: Partition) -> None:
@@ -161,6 +190,7 @@ def command(
     """Print records as they arrive, starting at the end by default.
 
     Prints only the value when piped, and also its origin on a terminal; see -f and -o.
+    With -e or --to, and without -g, the partitions are merged by timestamp.
     Ctrl-C stops it and prints the record count and rate.
     """
     from flowlog.client.consuming import RecordReader
@@ -182,7 +212,7 @@ def command(
                 first = start or ("start" if exit_at_end or stop else "end")
                 starts, ends = _bounds(cluster, wanted, first, "end" if exit_at_end else stop)
                 reader.assign(starts)
-                tail.run(reader, ends)
+                tail.run(reader, ends, by_time=True)
     except KeyboardInterrupt:
         sys.stdout.flush()
         chosen.note(tail.summary())

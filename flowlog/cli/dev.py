@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -30,11 +31,13 @@ from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
 
+RESCAN_MS: Final = 1_000
+
 
 def watch_folders(source: Path) -> list[Path]:
     """The folders whose Python files trigger a reload; each is watched non-recursively.
 
-    A file's own folder, without its sub-folders except packages: so an app in a home folder does
+    A file's own folder, and those below it that have Python files themselves: so an app in a home folder does
     not watch the whole disk.
     """
     folder = source if source.is_dir() else source.parent
@@ -42,8 +45,8 @@ def watch_folders(source: Path) -> list[Path]:
 
 
 def _packages_in(folder: Path) -> Iterator[Path]:
-    for entry in sorted(folder.iterdir()):
-        if (entry / "__init__.py").is_file():
+    for entry in sorted(folder.glob("*")):
+        if entry.name.isidentifier() and not entry.is_symlink() and any(entry.glob("*.py")):
             yield entry
             yield from _packages_in(entry)
 
@@ -52,7 +55,7 @@ class Watcher:
     """A context manager: while inside, saved Python files become `FilesChanged` events."""
 
     def __init__(self, source: Path, events: Events) -> None:
-        self._folders = watch_folders(source)
+        self._source = source
         self._events = events
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="watch", daemon=True)
@@ -66,17 +69,29 @@ class Watcher:
         self._thread.join(5)
 
     def _watch(self) -> None:
+        while not self._stop.is_set():
+            try:
+                self._watch_until_folders_change(watch_folders(self._source))
+            except FileNotFoundError:  # A folder has just been deleted.
+                self._stop.wait(RESCAN_MS / 1000)
+
+    def _watch_until_folders_change(self, folders: list[Path]) -> None:
         from watchfiles import PythonFilter, watch
 
         for changes in watch(
-            *self._folders,
+            *folders,
             watch_filter=PythonFilter(),
             stop_event=self._stop,
             recursive=False,
             debounce=300,
             raise_interrupt=False,
+            rust_timeout=RESCAN_MS,
+            yield_on_timeout=True,
         ):
-            self._events.put(FilesChanged(tuple(sorted(path for _kind, path in changes))))
+            if changes:
+                self._events.put(FilesChanged(tuple(sorted(path for _kind, path in changes))))
+            elif watch_folders(self._source) != folders:
+                return
 
 
 @click.command("dev", cls=ProcessCommand)

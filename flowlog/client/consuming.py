@@ -51,6 +51,12 @@ class RecordReader:
 
         self._consumer.pause([TopicPartition(partition.topic, partition.number)])
 
+    def resume_partition(self, partition: Partition) -> None:
+        """Fetch again, from after the last record that `poll` returned."""
+        from confluent_kafka import TopicPartition
+
+        self._consumer.resume([TopicPartition(partition.topic, partition.number)])
+
     def poll(self, timeout_s: float) -> Iterator[ReceivedRecord | Partition]:
         """Records in partition order; a `Partition` says that its end was reached.
 
@@ -104,6 +110,7 @@ def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool) -> A
             "isolation.level": "read_committed" if committed_only else "read_uncommitted",
             "allow.auto.create.topics": False,
             "fetch.wait.max.ms": 100,
+            "fetch.queue.backoff.ms": 5,  # By default a full queue stops fetching for a second.
         }
     )
     try:

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from queue import Empty
 
 import pytest
 
-from flowlog.cli.dev import start_box, watch_folders
+from flowlog.cli.dev import Watcher, start_box, watch_folders
+from flowlog.cli.processes.children import Events, FilesChanged
 from flowlog.cli.processes.session import DevSession, address_in, broker_failed
 from flowlog.ports import free_port
+from tests.e2e.waiting import wait_until
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -84,15 +88,32 @@ def test_a_port_that_is_taken_is_replaced() -> None:
         assert free_port(port) != port
 
 
-def test_packages_beside_the_file_are_watched_and_other_folders_are_not(tmp_path: Path) -> None:
-    for name in ("shop.py", "pack/__init__.py", "pack/inner/__init__.py", "data/x.py"):
+def test_folders_with_python_files_are_watched_and_others_are_not(tmp_path: Path) -> None:
+    others = "data/x.csv", ".cache/x.py", "venv/lib/x.py"
+    for name in ("shop.py", "pack/__init__.py", "pack/inner/__init__.py", "steps/x.py", *others):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     assert watch_folders(tmp_path / "shop.py") == [
         tmp_path,
         tmp_path / "pack",
         tmp_path / "pack/inner",
+        tmp_path / "steps",
     ]
+
+
+def test_a_folder_that_is_created_later_is_watched(tmp_path: Path) -> None:
+    events = Events()
+
+    def is_noticed(file: Path) -> bool:
+        file.parent.mkdir(exist_ok=True)
+        file.write_text("x = 1")
+        with suppress(Empty):
+            return events.get(timeout=0.3) == FilesChanged((str(file),))
+        return False
+
+    with Watcher(tmp_path, events):
+        wait_until(lambda: is_noticed(tmp_path / "shop.py"), what="watching")
+        wait_until(lambda: is_noticed(tmp_path / "steps/x.py"), what="watching the new folder")
 
 
 def test_the_data_of_one_broker_are_not_hidden_by_several(run: Run, tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from uuid import uuid4
 import confluent_kafka
 import pytest
 
+from flowlog.client import time_order
 from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
 from tests.records.malformed import MANY_CUT_SHORT
@@ -226,3 +227,18 @@ def test_consuming_stops_at_records_that_cannot_be_read(
     assert code != 0
     assert out.startswith("good\n")
     assert "offset 100" in error
+
+
+@pytest.mark.parametrize("budget_bytes", [3_000, time_order.BUDGET_BYTES])
+def test_partitions_that_are_read_to_an_end_are_merged_by_time(
+    ask: Ask, monkeypatch: pytest.MonkeyPatch, budget_bytes: int
+) -> None:
+    """A copy places the records anew. If they came partition by partition, most would be late."""
+    monkeypatch.setattr(time_order, "BUDGET_BYTES", budget_bytes)
+    topic, count = f"topic-{uuid4().hex[:8]}", 1_800
+    ask("topics", "create", topic, "--partitions", "4")
+    for partition in range(3):
+        records = ({"value": n, "timestamp_ms": 10**12 + n} for n in range(partition, count, 3))
+        lines = "\n".join(map(json.dumps, records))
+        ask("produce", topic, "--format", "jsonl", "-p", str(partition), stdin=lines)
+    assert ask("consume", topic, "-e").split() == [str(n) for n in range(count)]

@@ -16,6 +16,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.clock import SystemClock
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.restoring import global_tables
 from tests.e2e.running_worker import RunningWorker, producing
 
@@ -102,7 +103,7 @@ def test_a_global_table_is_not_loaded_while_a_transaction_hides_rows(flowlog_bro
 
 
 def test_of_a_key_in_several_partitions_the_newest_row_counts(
-    flowlog_broker: Any, tmp_path: Path
+    flowlog_broker: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     app = fl.App(name, partitions=1)
@@ -114,5 +115,10 @@ def test_of_a_key_in_several_partitions_the_newest_row_counts(
         for key, newer in ("a", 0), ("b", 1):
             producer.produce(rates.name, "old", key, 1 - newer, timestamp=now_ms - 1)
             producer.produce(rates.name, "new", key, newer, timestamp=now_ms)
+        for key in "01234567":  # With equal timestamps, the key's own partition counts.
+            home = partition_of(key.encode(), 2)
+            producer.produce(rates.name, "old", key, 1 - home, timestamp=now_ms)
+            producer.produce(rates.name, "new", key, home, timestamp=now_ms)
     with RunningWorker(app, bootstrap, tmp_path):
-        assert dict(rates.items()) == {"a": "new", "b": "new"}
+        assert dict(rates.items()) == dict.fromkeys("ab01234567", "new")
+    assert caplog.text.count("has keys in several partitions") == 1

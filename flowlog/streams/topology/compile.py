@@ -203,7 +203,8 @@ def _check_names(nodes: Sequence[Node]) -> None:
             raise TopologyError(
                 f"two steps are named {node.name}",
                 code="NAME_TAKEN",
-                hint="topics and stores are named after steps: rename one with name=",
+                hint="topics and stores are named after steps: rename one with name=. In a notebook, run the"
+                " cell that creates the app again",
             )
 
 

@@ -14,6 +14,7 @@ from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.tasks.key_spelling import SpellingCheck
 from flowlog.streams.topology.nodes import GlobalTableNode
 
@@ -24,6 +25,10 @@ POLL_S: Final = 0.2
 LOAD_WAIT_S: Final = 600.0
 POLL_INTERVAL_S: Final = 5.0
 RECHECK_AFTER_S: Final = 1.0
+_SEVERAL_PARTITIONS: Final = (
+    "%s has keys in several partitions, such as %r. The global table takes the row with the latest"
+    " timestamp, which may not be the last one written"
+)
 _SETTINGS: Final = {
     "enable.auto.commit": False,
     "auto.offset.reset": "earliest",
@@ -73,18 +78,34 @@ class GlobalRows:
         self._rows.update(other._rows)
 
 
-_Newest = dict[tuple[str, bytes | None], tuple[int, int]]
-"""By topic and key, the partition and timestamp of the row that was applied."""
+class _Newest:
+    """Chooses among the rows of a key that is in several partitions, as it is once its topic has grown.
 
+    The timestamp decides, and then the partition that the key belongs to now.
+    """
 
-def _is_newest(message: Any, newest: _Newest) -> bool:
-    """A key is in several partitions once its topic has grown. Among those, the timestamp decides."""
-    key, now = (message.topic(), message.key()), (message.partition(), message.timestamp()[1])
-    partition, timestamp_ms = newest.get(key, now)
-    if partition != now[0] and timestamp_ms > now[1]:
-        return False
-    newest[key] = now
-    return True
+    def __init__(self, topics: Mapping[str, TopicIdentity]) -> None:
+        self._topics = topics
+        self._applied: dict[tuple[str, bytes], tuple[int, int]] = {}
+        """By topic and key, the partition and timestamp of the row that was applied."""
+        self._warned: set[str] = set()
+
+    def takes(self, message: Any) -> bool:
+        """Whether the message replaces the key's row."""
+        topic, key = message.topic(), message.key()
+        if key is None:
+            return False
+        new = message.partition(), message.timestamp()[1]
+        old = self._applied.get((topic, key), new)
+        if old[0] != new[0]:
+            if topic not in self._warned:
+                self._warned.add(topic)
+                log.warning(_SEVERAL_PARTITIONS, topic, key)
+            home = partition_of(key, self._topics[topic].partition_count)
+            if (old[1], old[0] == home) > (new[1], new[0] == home):
+                return False
+        self._applied[topic, key] = new
+        return True
 
 
 class GlobalReader:
@@ -149,7 +170,7 @@ class GlobalReader:
         ]
         loading = {(p.topic, p.number): end for p, end in end_offsets(self._cluster, parts).items()}
         rows = GlobalRows(self._rows.tables)
-        newest: _Newest = {}
+        newest = _Newest(topics)
         next_poll_s = time.monotonic() + POLL_INTERVAL_S
         consumer = Consumer(self._settings.librdkafka({**_SETTINGS, "group.id": "flowlog-global"}))
         try:
@@ -159,7 +180,7 @@ class GlobalReader:
                 for message in first + consumer.consume(BATCH_RECORDS, 0):
                     error, part = message.error(), (message.topic(), message.partition())
                     if error is None:
-                        if not loading or _is_newest(message, newest):
+                        if not loading or newest.takes(message):
                             rows.apply(names[message.topic()], (message,))
                         if part in loading and message.offset() + 1 >= loading[part]:
                             del loading[part]  # A busy partition reports no EOF.
@@ -172,7 +193,7 @@ class GlobalReader:
                         log.warning("%s", error.str())
                 if not loading and rows is not self._rows:
                     self._rows.become(rows)
-                    rows, newest = self._rows, {}
+                    rows, newest = self._rows, _Newest(topics)
                     self._loaded.set()
                 if time.monotonic() >= next_poll_s:
                     if self._have_changed(topics):

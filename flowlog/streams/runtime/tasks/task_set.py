@@ -49,8 +49,8 @@ from .task import Task
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 _COMMITS_LOST: Final = (
-    "table %s, partition %d: the local state has commits that the cluster has lost; restoring it from"
-    " scratch"
+    "table %s, partition %d: the local state has commits that the cluster has lost, or that an"
+    " earlier version made from other inputs; restoring it from scratch"
 )
 
 OpenStore = Callable[[str, int], Store]
