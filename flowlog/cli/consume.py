@@ -110,10 +110,11 @@ def _merged(
     open_ends: dict[Partition, int],
 ) -> Iterator[ReceivedRecord]:
     """Add the polled records, yield those that are due, and pause the partitions that are ahead."""
-    paused = set(order.full)
     for record in polled:
         order.add(record)
     yield from order.take(open_ends)
+    paused = order.full
+    order.update_full()
     for partition in order.full - paused:
         reader.stop_partition(partition)
     for partition in (paused - order.full) & open_ends.keys():
