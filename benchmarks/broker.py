@@ -18,6 +18,7 @@ from benchmarks.loads import LOADS
 from benchmarks.loads.load import FULL, QUICK, Load, Part, Size
 from benchmarks.results import Results
 from benchmarks.servers import (
+    KAFKA_PORT,
     BaselineServer,
     FlowlogCluster,
     FlowlogServer,
@@ -107,7 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         FlowlogCluster(count) if count > 1 else FlowlogServer(processes=options.processes)
     ]
     if options.kafka_script:
-        port = options.kafka_port or free_port()
+        port = options.kafka_port or free_port(KAFKA_PORT)
         servers.append(KafkaServer(Path(options.kafka_script), port, nodes=count))
     if options.baseline:
         servers.append(BaselineServer(options.baseline))

@@ -22,7 +22,14 @@ from benchmarks import report, slow_disk
 from benchmarks.loads.topics import fresh_topic
 from benchmarks.measured import Measured
 from benchmarks.raw_loads import produce_singles
-from benchmarks.servers import FlowlogServer, KafkaServer, Server, cpu_seconds, resident_mb
+from benchmarks.servers import (
+    KAFKA_PORT,
+    FlowlogServer,
+    KafkaServer,
+    Server,
+    cpu_seconds,
+    resident_mb,
+)
 from benchmarks.wire import record_batch
 from flowlog.ports import free_port
 
@@ -115,7 +122,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         FlowlogServer(f"flowlog, a sync {EXTRA_MS} ms slower", module="benchmarks.slow_disk"),
     ]
     if options.kafka_script:
-        servers.append(KafkaServer(Path(options.kafka_script), options.kafka_port or free_port()))
+        servers.append(
+            KafkaServer(Path(options.kafka_script), options.kafka_port or free_port(KAFKA_PORT))
+        )
     seconds, rounds = (0.2, 1) if options.quick else (options.seconds, options.rounds)
     print(report.machine(), flush=True)
     figures = {server.name: Figures() for server in servers}

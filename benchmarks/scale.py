@@ -22,7 +22,14 @@ import confluent_kafka as ck
 from benchmarks import report
 from benchmarks.loads.topics import create_topics, expect_records, wait_led
 from benchmarks.results import Results
-from benchmarks.servers import FlowlogServer, KafkaServer, Server, cpu_seconds, resident_mb
+from benchmarks.servers import (
+    KAFKA_PORT,
+    FlowlogServer,
+    KafkaServer,
+    Server,
+    cpu_seconds,
+    resident_mb,
+)
 from flowlog.ports import free_port
 
 TOPIC_PARTITIONS: Final = 50
@@ -121,7 +128,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         partitions, segments, idle_s = 2 * TOPIC_PARTITIONS, 10, 0.2
     servers: list[Server] = [FlowlogServer()]
     if options.kafka_script:
-        servers.append(KafkaServer(Path(options.kafka_script), options.kafka_port or free_port()))
+        servers.append(
+            KafkaServer(Path(options.kafka_script), options.kafka_port or free_port(KAFKA_PORT))
+        )
     results = Results([server.name for server in servers])
     print(report.machine(), flush=True)
     for server in servers:

@@ -20,6 +20,7 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
 
 
 # As in KafkaServer's script: a group waits for nobody, and fewer partitions to load at a start.
+KAFKA_PORT = 21_092  # Its script may add to it, and a random port can be near 65535.
 _PROPERTIES = {"group.initial.rebalance.delay.ms": "0", "offsets.topic.num.partitions": "8"}
 
 

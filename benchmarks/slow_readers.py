@@ -24,7 +24,7 @@ from benchmarks import report, wire
 from benchmarks.loads.topics import fresh_topic
 from benchmarks.measured import Measured
 from benchmarks.raw_loads import produce_batches
-from benchmarks.servers import FlowlogServer, KafkaServer, Server, resident_mb
+from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, Server, resident_mb
 from flowlog.ports import free_port
 
 READ_BYTES = 65536
@@ -162,7 +162,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _options(arguments)
     servers: list[Server] = [FlowlogServer()]
     if options.kafka_script:
-        servers.append(KafkaServer(Path(options.kafka_script), options.kafka_port or free_port()))
+        servers.append(
+            KafkaServer(Path(options.kafka_script), options.kafka_port or free_port(KAFKA_PORT))
+        )
     seconds, rounds = (0.5, 1) if options.quick else (options.seconds, options.rounds)
     print(report.machine(), flush=True)
     costs: dict[str, list[Cost]] = {server.name: [] for server in servers}

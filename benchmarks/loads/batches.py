@@ -16,6 +16,7 @@ def through_librdkafka(value_bytes: int, partitions: int, acks: str) -> Load:
     def run(server: Server, size: Size) -> Iterator[Part]:
         total = size.batch_bytes // value_bytes
         with fresh_topic(server, partitions) as topic:
+            _touch_memory(size)
             produced = rdkafka.produce(
                 server.port,
                 topic,
@@ -39,6 +40,7 @@ def over_a_socket(value_bytes: int, partitions: int) -> Load:
     def run(server: Server, size: Size) -> Iterator[Part]:
         with fresh_topic(server, partitions) as topic:
             port = leader_port(server, topic)
+            _touch_memory(size)
             produced = raw_loads.produce_batches(
                 port,
                 topic,
@@ -54,6 +56,15 @@ def over_a_socket(value_bytes: int, partitions: int) -> Load:
 
     name = f"{value_bytes} B, {_partitions(partitions)}, acks=all"
     return Load("plain socket, batches of 1 MB", name, run)
+
+
+def _touch_memory(size: Size) -> None:
+    """Write to as much memory as three copies and the client will take, and free it.
+
+    A virtual machine may return free memory to its host. Getting it back halves the rate of whichever
+    server happens to need it.
+    """
+    bytearray(b"x") * (5 * size.batch_bytes)
 
 
 def _partitions(count: int) -> str:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks import report
-from benchmarks.servers import FlowlogServer, KafkaServer, Server, cpu_seconds
+from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, Server, cpu_seconds
 from benchmarks.streams.drain import drain
 from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Framework
 from benchmarks.streams.inputs import Inputs
@@ -91,7 +91,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _server(options: argparse.Namespace) -> Server:
     if options.kafka_script:
-        return KafkaServer(Path(options.kafka_script), options.kafka_port or free_port())
+        return KafkaServer(Path(options.kafka_script), options.kafka_port or free_port(KAFKA_PORT))
     return FlowlogServer()
 
 

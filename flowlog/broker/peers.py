@@ -46,7 +46,8 @@ class PeerGoneError(PeerError):
 
 
 FollowUp = Callable[[memoryview], Buffer | None]
-"""Takes a response, and returns the next request; None ends the exchange."""
+"""Takes a response, and returns the next request; None ends the exchange. Otherwise the response's
+memory is used again."""
 
 
 class _Link(asyncio.BufferedProtocol):
@@ -55,6 +56,8 @@ class _Link(asyncio.BufferedProtocol):
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._buffer = self._small = memoryview(bytearray(SMALL_BYTES))
+        self._spare = bytearray()
+        """Shared by the large responses of one exchange: a new buffer would have to be zeroed."""
         self._filled = 0
         self._response: asyncio.Future[memoryview] | None = None
         self._follow_up: FollowUp | None = None
@@ -74,6 +77,7 @@ class _Link(asyncio.BufferedProtocol):
             return await self._response
         finally:
             self._response = self._follow_up = None
+            self._spare = bytearray()
             self._timer.cancel()
 
     def _set_timer(self, delay_s: float, timeout_s: float) -> None:
@@ -114,7 +118,9 @@ class _Link(asyncio.BufferedProtocol):
         elif filled > end or self._response is None or self._response.done():
             self._fail(PeerError("a response without a request"))
         elif end > len(buffer):
-            self._buffer = memoryview(bytearray(end))
+            if len(self._spare) < end:
+                self._spare = bytearray(end)
+            self._buffer = memoryview(self._spare)[:end]
             self._buffer[:filled] = buffer[:filled]
         elif filled == end:
             frame = buffer[SIZE_BYTES:end]

@@ -113,6 +113,21 @@ async def test_follow_ups_are_sent_until_there_is_none() -> None:
         assert bytes(await peer.exchange(API_VERSIONS, 0, b"good", timeout_s=60)) == b"good"
 
 
+async def test_large_responses_of_one_exchange_do_not_mix() -> None:
+    sizes = (100_000, 50_000, 5, 200_000, 30_000)
+    bodies = [random.Random(size).randbytes(size) for size in sizes]
+    got: list[bytes] = []
+
+    def next_body(response: memoryview) -> bytes | None:
+        got.append(bytes(response))
+        return bodies[len(got)] if len(got) < len(bodies) else None
+
+    async with echo(lambda response: response) as peer:
+        last = await peer.exchange(API_VERSIONS, 0, bodies[0], timeout_s=60, follow_up=next_body)
+        await peer.exchange(API_VERSIONS, 0, bodies[0], timeout_s=60)
+    assert (got, bytes(last)) == (bodies, bodies[-1])
+
+
 async def test_each_follow_up_has_the_whole_timeout() -> None:
     link, transport = _Link(), Mock(is_closing=lambda: False)
     link.connection_made(transport)

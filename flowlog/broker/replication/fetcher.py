@@ -375,7 +375,8 @@ class ReplicaFetcher:
                 throttle.record(len(records))
             if log.log_start_offset == log.log_end_offset > 0:
                 followed.align_with(records)
-            log.append_as_follower(records, now_ms=self._clock.now_ms())
+            now_ms = self._clock.now_ms()
+            log.append_as_follower(records, now_ms=now_ms, leader_epoch=followed.leader_epoch)
         high_watermark = min(row.high_watermark, log.log_end_offset)
         if high_watermark > followed.high_watermark:
             followed.advance(high_watermark)

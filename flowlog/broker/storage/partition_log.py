@@ -384,11 +384,16 @@ class PartitionLog:
             batch, leader_epoch=leader_epoch, now_ms=now_ms, origin=AppendOrigin.COORDINATOR
         )
 
-    def append_as_follower(self, batches: Buffer, *, now_ms: int) -> AppendResult:
+    def append_as_follower(
+        self, batches: Buffer, *, now_ms: int, leader_epoch: int | None = None
+    ) -> AppendResult:
         """Write batches as the leader stored them, offsets and epochs included.
 
         A batch cut short at the end is left for the next fetch; offsets may have gaps, where the
         leader compacted.
+
+        `leader_epoch`: of the leader that sent them. A batch of a later one means that it was deposed
+        and rewrote its file while the bytes were on their way (KAFKA-18723).
 
         Raises:
             KafkaError: CORRUPT_MESSAGE for a damaged batch or one that does not continue the log;
@@ -413,6 +418,10 @@ class PartitionLog:
                     if batch.base_offset < end_offset:
                         raise CorruptBatchError(
                             f"batch at {batch.base_offset} in a log that ends at {end_offset}"
+                        )
+                    if leader_epoch is not None and batch.leader_epoch > leader_epoch:
+                        raise CorruptBatchError(
+                            f"batch of epoch {batch.leader_epoch} from the leader of {leader_epoch}"
                         )
                     if batch.attributes & CONTROL_BIT:
                         markers[batch.base_offset] = _read_marker(batch)

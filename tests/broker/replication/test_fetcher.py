@@ -216,6 +216,16 @@ async def test_an_error_of_one_partition_holds_up_no_other(partitions: Partition
     assert leader.asked[1:] == [[(0, 0, -1, 3), (1, 0, -1, 3)], [(1, 2, 3, 3)]]
 
 
+@pytest.mark.parametrize(("epoch", "end_offset"), [(3, 5), (4, 2)])
+async def test_a_batch_that_its_leader_cannot_have_written_is_refused(
+    partitions: Partitions, epoch: int, end_offset: int
+) -> None:
+    """A deposed leader may rewrite its file while `sendfile` still refers to it."""
+    leader = ScriptedLeader([{0: {"records": records(0, 2) + records(2, 3, epoch=epoch)}}])
+    await copy_until_done(partitions, leader)
+    assert partitions.followed[CLICKS, 0].log.log_end_offset == end_offset
+
+
 async def test_a_copy_is_cut_to_where_both_agree(partitions: Partitions) -> None:
     leader = ScriptedLeader(
         [
