@@ -69,6 +69,7 @@ class Group(click.Group):
     """A group with the common options whose commands may live in modules not yet imported."""
 
     command_class = Command
+    connects = True
 
     def __init__(
         self, *args: Any, lazy: Mapping[str, tuple[str, str]] | None = None, **kwargs: Any
@@ -77,7 +78,7 @@ class Group(click.Group):
         kwargs.setdefault("subcommand_metavar", "COMMAND [ARGS]...")
         super().__init__(*args, **kwargs)
         self._lazy = dict(lazy or {})
-        self.params.extend(_common(connects=True, prints=True))
+        self.params.extend(_common(connects=self.connects, prints=True))
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [*self._lazy, *(name for name in self.commands if name not in self._lazy)]

@@ -38,6 +38,7 @@ class StateGroup(Group):
     """Its commands query a worker, not a broker."""
 
     command_class = LocalCommand
+    connects = False
 
 
 @click.group("state", cls=StateGroup)

@@ -198,7 +198,8 @@ class Task:
             else DelayedStage(self._stages[stage.node], stage.delay_ms, self.stream_time_ms)
             for stage in sub_topology.stages
         ]
-        self._gathering = self._find_gathering_step()
+        self._gathering, self._after_turn = self._find_gathering_step()
+        """The async step that gathers rows over several turns, and the stages that run after each."""
         self._runs = {
             source.topic.name: self._bind(source.segment, source.node, source.topic.name)
             for source in sub_topology.sources
@@ -300,8 +301,8 @@ class Task:
         concurrency = self._concurrency if fills_steps else None
         count = self._take_turn(limit, concurrency)
         if self._gathering is not None and count:
-            step, _ = self._gathering
-            while count < limit or (fills_steps and count < MOST and step.has_room(limit)):
+            has_room = self._gathering.has_room
+            while count < limit or (fills_steps and count < MOST and has_room(limit)):
                 if not (more := self._take_turn(limit, concurrency)):
                     break
                 count += more
@@ -326,7 +327,7 @@ class Task:
                 self._process_stages()
         else:
             run(messages)
-            for stage in self._in_order if self._gathering is None else self._gathering[1]:
+            for stage in self._after_turn:
                 stage.process(self.stream_time_ms)
         return len(messages)
 
@@ -686,17 +687,14 @@ class Task:
             return None
         return Concurrency(min(step.calls for step in steps), any(step.by_key for step in steps))
 
-    def _find_gathering_step(self) -> tuple[AsyncStage, list[TaskStage]] | None:
-        """The async step that gathers rows over several turns of the inputs, and the stages that do not wait for it.
-
-        Inputs may alternate with every record, so a turn alone would run one call at a time.
-        """
+    def _find_gathering_step(self) -> tuple[AsyncStage | None, list[TaskStage]]:
+        """Inputs may alternate with every record, so a turn alone would run one call at a time."""
         if self._concurrency is None or len(self.sub_topology.sources) == 1:
-            return None
+            return None, self._in_order
         steps = [step for step in self._async_stages() if step.may_suspend]
         held = self.sub_topology.independent_from(steps[0].node)
         if not held.issuperset(step.node for step in steps):
-            return None
+            return None, self._in_order
         stages = zip(self.sub_topology.stages, self._in_order, strict=True)
         return steps[0], [stage for one, stage in stages if one.node not in held]
 
