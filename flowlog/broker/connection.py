@@ -9,15 +9,14 @@ A small Produce request on an idle connection is appended together with those of
 (`SmallProduces`); requests that follow it are treated as behind any other that waits.
 A client that does not read its responses, or sends faster than it is served, is paused.
 
-A response of many records (`StoredRecords`) leaves in pieces, each taken from its file when the
-client has taken the one before: with `sendfile` while the socket has room.
+A response of many records (`StoredRecords`) leaves in pieces, each read from its file when the
+client has taken the one before.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import select
 import sys
 from collections import deque
@@ -58,8 +57,6 @@ WAITING_BYTES_MAX: Final = 1024 * 1024
 PIPELINED_MAX: Final = 5
 """Produce requests in progress at once: as many as an idempotent producer has in flight."""
 COPIED_BYTES_MAX: Final = 65536
-PIECE_BYTES: Final = 65536 + 1
-"""Records that are read for a full socket: enough that the transport pauses, and reports room again."""
 TURN_BYTES: Final = 1024 * 1024
 """Yield to other connections after this many bytes of a large response."""
 TURN_BUFFERS: Final = 64
@@ -136,7 +133,6 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._socket = transport.get_extra_info("socket")
         peer = transport.get_extra_info("peername") or ("", 0)
         local = transport.get_extra_info("sockname") or ("", 0)
         self.client = Client(peer[0], peer[1], local[0], local[1])
@@ -596,9 +592,6 @@ class Connection(asyncio.Protocol):
             if written >= TURN_BYTES:
                 self._loop.call_soon(self._send_more)
                 return
-            if sent_bytes := self._send_directly():
-                written += sent_bytes
-                continue
             try:
                 pieces = self._next_pieces()
             except OSError as error:
@@ -610,34 +603,10 @@ class Connection(asyncio.Protocol):
         if not unsent:
             self._busy = False
 
-    def _send_directly(self) -> int:
-        """Give the socket the next part itself, so that stored records need no copy.
-
-        Returns how many bytes it took. What it does not take goes through the transport, which
-        knows when there is room again.
-        """
-        if self._socket is None or self._transport.get_write_buffer_size():
-            return 0
-        part, descriptor = self._unsent[0], self._socket.fileno()
-        if isinstance(part, StoredRecords):
-            sent_bytes = part.send(descriptor)
-            if not part:
-                part.close()
-        else:
-            try:
-                sent_bytes = os.write(descriptor, part)
-            except OSError:
-                return 0
-            part = self._unsent[0] = memoryview(part)[sent_bytes:]
-        if not part:
-            self._unsent.popleft()
-        self.was_active = True
-        return sent_bytes
-
     def _next_pieces(self) -> list[Buffer]:
         """The buffers for one write call; stored records are read up to a limit."""
         pieces: list[Buffer] = []
-        room = PIECE_BYTES
+        room = self._services.read_max_bytes
         while self._unsent:
             part = self._unsent[0]
             if isinstance(part, StoredRecords):

@@ -23,9 +23,6 @@ class FaultyFile:
         self._files.maybe_fail("read", self._path)
         return self._file.pread(size, position)
 
-    def send(self, socket_fd: int, size: int, position: int) -> int:
-        return 0
-
     def pwrite(self, data: Buffer, position: int) -> None:
         self.pwritev((data,), position)
 

@@ -111,9 +111,6 @@ class MemoryFile:
         self._check("read")
         return bytes(self._inode.content[position : position + size])
 
-    def send(self, socket_fd: int, size: int, position: int) -> int:
-        return 0
-
     def pwrite(self, data: Buffer, position: int) -> None:
         self.pwritev((data,), position)
 

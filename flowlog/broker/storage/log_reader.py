@@ -101,27 +101,20 @@ class LogReader:
         assert isinstance(found, bytes), "nothing is too large to be checked or read here"
         return found
 
-    def read_tail(
-        self, start_offset: int, max_bytes: int, read_max_bytes: int = NO_LIMIT
-    ) -> bytes | StoredRecords:
-        """As `read` up to the log's end; quicker for batches that were just appended.
-
-        `read_max_bytes`: see `maybe_read`.
-        """
+    def read_tail(self, start_offset: int, max_bytes: int) -> bytes:
+        """As `read` up to the log's end; quicker for batches that were just appended."""
         log, segment = self._log, self._segments.active
         is_readable = not log.is_closed and self._environment.health.failure is None
         if is_readable and start_offset >= log.log_start_offset:
             position, size_bytes = segment.recent.extent_from(start_offset)
-            if 0 < size_bytes <= min(max_bytes, read_max_bytes):
+            if 0 < size_bytes <= max_bytes:
                 try:
                     records = segment.log.pread(size_bytes, position)
                 except DISK_ERRORS as error:
                     raise self._read_error(segment.log, error) from error
                 if len(records) == size_bytes:
                     return records
-        found = self.maybe_read(start_offset, max_bytes=max_bytes, read_max_bytes=read_max_bytes)
-        assert not isinstance(found, RangeCheck), "nothing is too large to be checked here"
-        return found
+        return self.read(start_offset, max_bytes=max_bytes)
 
     def maybe_read(
         self,

@@ -392,8 +392,8 @@ class PartitionLog:
         A batch cut short at the end is left for the next fetch; offsets may have gaps, where the
         leader compacted.
 
-        `leader_epoch`: of the leader that sent them. A batch of a later one means that it was deposed
-        and rewrote its file while the bytes were on their way (KAFKA-18723).
+        `leader_epoch`: of the leader that sent them. An Apache Kafka leader can send a batch of a later
+        epoch, if it is deposed and rewrites its file while `sendfile` refers to it (KAFKA-18723).
 
         Raises:
             KafkaError: CORRUPT_MESSAGE for a damaged batch or one that does not continue the log;

@@ -65,16 +65,6 @@ class StoredRecords:
         self._size_bytes -= size
         return data
 
-    def send(self, socket_fd: int) -> int:
-        """Pass the next bytes to a socket, as many as it takes; `read` reports any error."""
-        assert self._file is not None, "it is closed"
-        if self._segment.checked.generation != self._generation:
-            return 0
-        size = self._file.send(socket_fd, self._size_bytes, self._position)
-        self._position += size
-        self._size_bytes -= size
-        return size
-
     def close(self) -> None:
         """Release the file. Idempotent."""
         if self._file is not None:

@@ -220,7 +220,7 @@ async def test_an_error_of_one_partition_holds_up_no_other(partitions: Partition
 async def test_a_batch_that_its_leader_cannot_have_written_is_refused(
     partitions: Partitions, epoch: int, end_offset: int
 ) -> None:
-    """A deposed leader may rewrite its file while `sendfile` still refers to it."""
+    """A deposed Apache Kafka leader may rewrite its file while `sendfile` still refers to it."""
     leader = ScriptedLeader([{0: {"records": records(0, 2) + records(2, 3, epoch=epoch)}}])
     await copy_until_done(partitions, leader)
     assert partitions.followed[CLICKS, 0].log.log_end_offset == end_offset

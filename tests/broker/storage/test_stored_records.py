@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
@@ -65,15 +64,6 @@ def test_a_log_that_is_cut_meanwhile_gives_an_error_and_no_other_records(
         log.append_as_leader(make_batch(size=9), leader_epoch=0, now_ms=NOW_MS)
     with pytest.raises(StorageError):
         records.read(10)
-
-
-def test_records_are_not_sent_from_a_log_that_was_cut(log: PartitionLog) -> None:
-    records = stored(log)
-    size_bytes = len(records)
-    with patch.object(type(records._file), "send", return_value=10):
-        assert (records.send(0), len(records)) == (10, size_bytes - 10)
-        log.truncate_to(0)
-        assert records.send(0) == 0
 
 
 def test_files_are_kept_open_for_few_and_the_others_get_less(log: PartitionLog) -> None:

@@ -114,7 +114,7 @@ class Services:
 
     @property
     def read_max_bytes(self) -> int:
-        """How many bytes of a response are read into memory; the rest is sent from the log file.
+        """How many bytes of a response are read from a log file into memory at once.
 
         The limit drops while many clients read slowly. Large chunks save a fifth of the CPU time,
         but take too much memory with thousands of clients.

@@ -16,12 +16,11 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.handlers.common.context import READ_BYTES_SHORT, RequestContext
+from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.parked import Parked
 from flowlog.broker.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from flowlog.broker.replication.follower_sessions import FollowerSession, Row, SessionPartition
 from flowlog.broker.replication.partition import Partition
-from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
 from flowlog.wire.fetch import (
@@ -105,8 +104,7 @@ def _is_small(rows: list[Row], request: FetchRequest, context: RequestContext) -
     partition, throttle = one.partition, context.cluster.leader_throttle
     return (
         partition is not None
-        and isinstance(row.records, bytes)
-        and 0 < len(row.records) < SMALL_BYTES
+        and 0 < len(row.records or b"") < SMALL_BYTES
         and not throttle.applies_to(partition.topic, partition.index, request.replica_id)
     )
 
@@ -151,8 +149,7 @@ def _read_partitions(
                 size_bytes += request.min_bytes  # Return it without waiting.
             elif wanted.fetch_offset < partition.log.log_end_offset:
                 room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
-                records = _read_records(one, partition, room_bytes, request, context)
-                row.records = records if isinstance(records, bytes) else (records,)
+                row.records = records = _read_records(one, partition, room_bytes, request, context)
                 size_bytes += len(records)
             else:
                 partition.watch_appends(one)
@@ -211,7 +208,7 @@ def _read_records(
     room_bytes: int,
     request: FetchRequest,
     context: RequestContext,
-) -> bytes | StoredRecords:
+) -> bytes:
     """Read from the fetch offset, as much as the throttle allows. Raises KafkaError."""
     throttle = context.cluster.leader_throttle
     is_throttled = throttle.applies_to(partition.topic, partition.index, request.replica_id)
@@ -221,9 +218,7 @@ def _read_records(
         return b""  # Nor do more records end the wait.
     partition.watch_appends(one)  # These may be fewer than `min_bytes`.
     try:
-        records = partition.log.reader.read_tail(
-            one.wanted.fetch_offset, room_bytes, READ_BYTES_SHORT
-        )
+        records = partition.log.reader.read_tail(one.wanted.fetch_offset, room_bytes)
     except OSError as error:
         logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
         raise KafkaError(ErrorCode.kafka_storage_error) from error

@@ -45,10 +45,6 @@ class File(Protocol):
         """Up to `size` bytes; fewer only where the file ends."""
         ...
 
-    def send(self, socket_fd: int, size: int, position: int) -> int:
-        """Pass up to `size` bytes to a socket without a copy; 0 if that is not possible now."""
-        ...
-
     def pwrite(self, data: Buffer, position: int) -> None:
         """Write all of `data`. After an OSError any part of it may have been written."""
         ...

@@ -85,12 +85,6 @@ class OsFile:
             done += len(part)
         return b"".join(parts)
 
-    def send(self, socket_fd: int, size: int, position: int) -> int:
-        try:
-            return os.sendfile(socket_fd, self._fd, position, size)
-        except OSError:  # A read and a write will tell whether the disk or the socket has failed.
-            return 0
-
     def pwrite(self, data: Buffer, position: int) -> None:
         written = os.pwrite(self._fd, data, position)
         while written != len(data):
