@@ -96,11 +96,14 @@ def command(
     common = tuple(parse_header(text) for text in headers)
     convert = _converter(form=form, key=key, separator=key_separator, tombstone=tombstone)
     writer = RecordWriter(chosen.cluster(), topic, on_delivery=_printer(chosen))
+    check_age = _age_check(chosen, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
     lines = _one_line() if tombstone and key is not None else _lines(file, count)
     with writer, closing(lines):
         for number, line in enumerate(lines, start=1):
             record = _record(convert, line, number)
+            if check_age is not None:
+                check_age(record, number)
             writer.write(_completed(record, common, partition))
             if number == count:
                 break
@@ -128,6 +131,29 @@ def _converter(
     if fixed_key is not None:
         raise click.UsageError("-k and -K are mutually exclusive")
     return _splitter(unescape(separator).encode())
+
+
+def _age_check(chosen: options.Options, topic: str) -> Callable[[OutgoingRecord, int], None] | None:
+    """A function that raises for a record that retention would delete; None if there is no limit."""
+    from flowlog.client.configs import settings_of
+
+    cluster = chosen.cluster()
+    settings = settings_of(cluster, topic)
+    kept_ms = int(settings.get("retention.ms", -1))
+    keeps_times = settings.get("message.timestamp.type") == "CreateTime"
+    if kept_ms < 0 or not keeps_times or "delete" not in settings.get("cleanup.policy", ""):
+        return None
+    oldest_ms = time.time_ns() // 1_000_000 - kept_ms
+
+    def check(record: OutgoingRecord, number: int) -> None:
+        if record.timestamp_ms and record.timestamp_ms < oldest_ms:
+            raise FlowlogError(
+                f"line {number}: {topic!r} has retention.ms={kept_ms}, and would delete this record at once",
+                code="RECORD_EXPIRED",
+                try_command=f"flowlog topics alter {topic} -s retention.ms=-1{cluster.settings.option}",
+            )
+
+    return check
 
 
 def _splitter(separator: bytes) -> Callable[[bytes], OutgoingRecord]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from confluent_kafka.admin import NewPartitions
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
@@ -23,6 +24,7 @@ from flowlog.client.topics import NewTopic, create_topic, delete_records, delete
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.reset import compacted
+from flowlog.streams.runtime.admin.topics import prepare_topics
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
@@ -118,6 +120,35 @@ def test_a_commit_does_not_wait_for_a_changelog_that_was_deleted(
         producer.produce(name, "1", "key")
         with pytest.raises(FlowlogError, match="was deleted"):
             running.wait_until(lambda: False, "stopped")
+
+
+def test_nothing_is_committed_after_an_input_has_grown(bootstrap: str, tmp_path: Path) -> None:
+    """A producer may already have placed the record by the new count."""
+    name, cluster = f"app-{uuid4().hex[:8]}", Cluster(ClientSettings(bootstrap=bootstrap))
+    app = fl.App(name, partitions=1)
+
+    @app.stream(app.topic(name, value=int), to=f"{name}-out")
+    def grow(number: int, last: fl.State[int]) -> int:
+        cluster.admin.create_partitions([NewPartitions(name, 2)])[name].result()
+        return number
+
+    with RunningWorker(app, bootstrap, tmp_path) as running, producing(bootstrap) as producer:
+        producer.produce(name, "1", "key")
+        with pytest.raises(FlowlogError, match="partition count"):
+            running.wait_until(lambda: False, "stopped")
+    assert read_committed(bootstrap, f"{name}-out") == []
+
+
+def test_a_topic_that_differs_from_its_config_is_reported(
+    bootstrap: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    name, cluster = f"app-{uuid4().hex[:8]}", Cluster(ClientSettings(bootstrap=bootstrap))
+    create_topic(cluster, NewTopic(name, 1))
+    app, config = fl.App(name), {"retention.ms": "-1"}
+    app.topic(name, value=int, config=config).to(app.topic(f"{name}-out", value=int, config=config))
+    prepare_topics(cluster, app.topology())
+    [warning] = [line for line in caplog.messages if "config=" in line]
+    assert f"topics alter {name} -s retention.ms=-1" in warning
 
 
 def test_offsets_that_were_set_back_with_their_metadata_are_refused(

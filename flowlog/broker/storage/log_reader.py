@@ -232,6 +232,8 @@ class LogReader:
 
         If the check fails, the whole segment is scanned to locate the damage.
         """
+        if not any(segment is check.segment for segment in self._segments):
+            return  # Retention or compaction removed it while an earlier check ran.
         log, survey = check.segment.log, SegmentSurvey(check.segment)
         try:
             file = log.pin()

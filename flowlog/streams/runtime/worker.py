@@ -561,6 +561,8 @@ class Worker:
         if released:
             self._matches.refresh()  # The rebalance may be that of a worker that saw a change.
         self._matches.check_commit()
+        if any(task.next_offsets != task.committed_offsets for task in tasks):
+            self._topics.check_before_commit()
         self._commit_check.maybe_check(running, give_up)
         for task in tasks:
             self._has_more_work |= task.marks.is_waking

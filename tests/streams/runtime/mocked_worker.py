@@ -80,7 +80,10 @@ class MockedWorker:
         mocks.committed_positions.return_value = {}
         mocks.end_offsets.side_effect = lambda _, parts: dict.fromkeys(parts, 40)
         mocks.topics.configure_mock(
-            ids=dict.fromkeys(topics, "id"), maybe_check=bool, take_growth=bool
+            ids=dict.fromkeys(topics, "id"),
+            maybe_check=bool,
+            take_growth=bool,
+            check_before_commit=bool,
         )
         mocks.guard.configure_mock(
             wrap_sender=lambda sender: sender,

@@ -22,6 +22,7 @@ log: Final = logging.getLogger("flowlog.streams.topics")
 
 APPEAR_WAIT_S: Final = 30.0
 WATCH_S: Final = 5.0
+COUNTS_WAIT_S: Final = 1.0
 RECHECK_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is asked again
 _DOWN_MS: Final = str(7 * 86_400_000)
 """An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
@@ -67,6 +68,8 @@ def prepare_topics(
     existing = _wait_for(cluster, names)
     for name in tables:
         _warn_of_retention(cluster, name)
+    for topic in topology.external_topics:
+        _warn_of_other_settings(cluster, topic.name, topic.config)
     wanted = check_partition_counts(topology, existing)
     for internal in topology.internal_topics:
         count = wanted[internal.name]
@@ -122,6 +125,20 @@ def _warn_of_retention(cluster: Cluster, topic: str) -> None:
             topic,
             kept_ms,
             topic,
+            cluster.settings.option,
+        )
+
+
+def _warn_of_other_settings(cluster: Cluster, topic: str, declared: Mapping[str, str]) -> None:
+    settings = settings_of(cluster, topic) if declared else {}
+    other = {key: value for key, value in declared.items() if settings.get(key, value) != value}
+    if other:
+        log.warning(
+            "%s has %s; config= applies only when the app creates a topic: flowlog topics alter %s %s%s",
+            topic,
+            ", ".join(f"{key}={settings[key]}" for key in other),
+            topic,
+            " ".join(f"-s {key}={value}" for key, value in other.items()),
             cluster.settings.option,
         )
 
@@ -186,6 +203,13 @@ class TopicWatch:
         partitioned = {topic.name for topic in topology.external_topics if topic.partitioner}
         self._watched = [*names | partitioned]
         """A partitioner needs the current partition count of its topic."""
+        stateful = (part for part in topology.sub_topologies if part.stores)
+        sources = (source for part in stateful for source in part.sources)
+        self._placed = [
+            s.topic.name for s in sources if not s.is_repartition and s.topic.name in names
+        ]
+        """The topics whose producers decide which task's state a key meets."""
+        self._asked: Mapping[str, Future[Any]] = {}
         self._cluster = cluster
         self._app = topology.app
         self._topology = topology
@@ -203,7 +227,7 @@ class TopicWatch:
             TopologyError: PARTITIONS_CHANGED, and the tables do not fit them.
         """
         for is_final in (False, True):
-            self._pending = self._describe()
+            self._pending = self._describe(self._watched)
             wait(self._pending.values())
             self._take_answers()
             if is_final or not self._missing:
@@ -217,20 +241,39 @@ class TopicWatch:
             if all(future.done() for future in self._pending.values()):
                 self._take_answers()
         elif time.monotonic() >= self._next_s:
-            self._pending = self._describe()
+            self._pending = self._describe(self._watched)
 
     def take_growth(self) -> bool:
         """Whether there are new partitions since the last call."""
         has_grown, self._has_grown = self._has_grown, False
         return has_grown
 
-    def _describe(self) -> Mapping[str, Future[Any]]:
+    def check_before_commit(self) -> None:
+        """In a topic that has grown, keys come to tasks that do not have their state.
+
+        A broker that is slow to respond does not hold up commits.
+
+        Raises:
+            TopologyError: PARTITIONS_CHANGED.
+        """
+        if not all(future.done() for future in self._asked.values()):
+            return
+        self._asked = self._describe(self._placed)
+        wait(self._asked.values(), COUNTS_WAIT_S)
+        for name, future in self._asked.items():
+            is_known = future.done() and future.exception() is None
+            if is_known and len(future.result().partitions) > self._counts[name]:
+                self._counts[name] = len(future.result().partitions)
+                check_partition_counts(self._topology, self._counts)
+                self._has_grown = True
+
+    def _describe(self, names: list[str]) -> Mapping[str, Future[Any]]:
         from confluent_kafka import TopicCollection
 
-        if not self._watched:
+        if not names:
             return {}
         futures: Mapping[str, Future[Any]] = self._cluster.admin.describe_topics(
-            TopicCollection(self._watched), request_timeout=self._cluster.timeout_s
+            TopicCollection(names), request_timeout=self._cluster.timeout_s
         )
         return futures
 
