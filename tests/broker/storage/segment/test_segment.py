@@ -312,3 +312,17 @@ def test_a_check_notices_batches_that_overlap(
     file.pwrite(batch_at(1, 1, 1) + batch_at(1, base_offset=2), 0)
     with pytest.raises(CorruptBatchError):
         lookup.check_range(file, 0, file.size_bytes(), next_offset=0)
+
+
+@pytest.mark.anyio
+async def test_a_check_of_a_segment_that_retention_has_deleted_is_no_error(
+    memory_home: LogHome, caplog: pytest.LogCaptureFixture
+) -> None:
+    log = unchecked(memory_home)
+    check = log.reader.maybe_read(BASE, max_bytes=300, check_max_bytes=0)
+    assert isinstance(check, RangeCheck)
+    log.roll()
+    log.delete_records_before(log.log_end_offset)
+    assert log.apply_retention(0, log.log_end_offset) == 1
+    await log.reader.run_check(check)
+    assert "storage.removed" not in caplog.text
