@@ -263,9 +263,14 @@ class TopicWatch:
         for name, future in self._asked.items():
             is_known = future.done() and future.exception() is None
             if is_known and len(future.result().partitions) > self._counts[name]:
-                self._counts[name] = len(future.result().partitions)
-                check_partition_counts(self._topology, self._counts)
-                self._has_grown = True
+                self._take_counts({name: len(future.result().partitions)})
+
+    def _take_counts(self, counts: dict[str, int]) -> None:
+        """Counts that do not fit are not kept, so that every later check raises too."""
+        if (merged := self._counts | counts) != self._counts:
+            check_partition_counts(self._topology, merged)
+            self._counts.update(counts)
+            self._has_grown = True
 
     def _describe(self, names: list[str]) -> Mapping[str, Future[Any]]:
         from confluent_kafka import TopicCollection
@@ -281,17 +286,15 @@ class TopicWatch:
         pending, self._pending = self._pending, {}
         self._next_s = time.monotonic() + WATCH_S
         missing = ""
-        before = dict(self._counts)
+        counts = {}
         for name, future in pending.items():
             error = future.exception()
             if error is None:
                 self._check_id(name, future.result().topic_id)
-                self._counts[name] = len(future.result().partitions)
+                counts[name] = len(future.result().partitions)
             elif error.args[0].name() == "UNKNOWN_TOPIC_OR_PART":
                 missing = name
-        if self._counts != before:
-            check_partition_counts(self._topology, self._counts)
-            self._has_grown = True
+        self._take_counts(counts)
         if missing and missing == self._missing:
             raise StateError(
                 f"topic {missing}, which {self._app} uses, was deleted",

@@ -69,6 +69,11 @@ class RestoreJob:
     error: Exception | None = None
     cancelled: threading.Event = field(default_factory=threading.Event)
     finished: threading.Event = field(default_factory=threading.Event)
+    _claim: threading.Lock = field(default_factory=threading.Lock)
+
+    def claim(self) -> bool:
+        """Whether the caller is the first to want the stores: the restorer, or who cancels."""
+        return self._claim.acquire(blocking=False)
 
 
 class Restorer:
@@ -102,7 +107,8 @@ class Restorer:
     def cancel(self, job: RestoreJob) -> None:
         """Cancel a job and wait until it has released its stores."""
         job.cancelled.set()
-        job.finished.wait()
+        if not job.claim():
+            job.finished.wait()
 
     def close(self) -> None:
         """End the thread; jobs must be cancelled before."""
@@ -127,19 +133,21 @@ class Restorer:
         self._done.put(job)
 
     def _ranges(self, jobs: Sequence[RestoreJob]) -> dict[Partition, OffsetRange]:
-        wanted = [item.changelog for job in jobs for item in job.stores]
-        while True:
+        """Retry for as long as any of the jobs is wanted."""
+        while jobs := [job for job in jobs if not job.cancelled.is_set()]:
             try:
-                return offset_ranges(self._cluster, wanted)
+                return offset_ranges(self._cluster, [s.changelog for j in jobs for s in j.stores])
             except ClientError as error:
-                if not is_transient(error) or all(job.cancelled.is_set() for job in jobs):
+                if not is_transient(error):
                     raise
                 log.warning("restore delayed: %s", error)
                 time.sleep(_RETRY_PAUSE_S)
+        return {}
 
     def _restore(self, jobs: Sequence[RestoreJob]) -> None:
         started = time.monotonic()
         ranges = self._ranges(jobs)
+        jobs = [job for job in jobs if not job.cancelled.is_set() and job.claim()]
         running: dict[Partition, _Running] = {}
         for job in jobs:
             for item in job.stores:
