@@ -18,7 +18,8 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 CHECK_S: Final = 1.0
 PATIENCE_S: Final = 30.0
 _STUCK: Final = (
-    "task %s has been in %s for %d s, and the whole worker waits. Does it need a timeout?"
+    "task %s has been in %s for %d s, and the whole worker waits. Does it need a timeout? Or did"
+    " many windows or timers come due at once?"
 )
 _STOPPING: Final = "task %s has been in %s for %d s. The worker stops when that returns"
 

@@ -39,6 +39,7 @@ from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol, prepare_
 from flowlog.streams.runtime.kafka.group_reader import (
     BATCH_RECORDS,
     OFFSET_UNKNOWN,
+    POLL_INTERVAL_MS,
     GroupReader,
 )
 from flowlog.streams.runtime.kafka.positions import (
@@ -64,7 +65,7 @@ from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import SETTLE_S
 from flowlog.streams.runtime.tasks.outputs import Sender
-from flowlog.streams.runtime.tasks.pace import Pace
+from flowlog.streams.runtime.tasks.pace import BatchTooLongError, Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import (
     Assigned,
@@ -232,7 +233,9 @@ class Worker:
 
     def _restart(self, stop: threading.Event) -> None:
         """Run again, with the commits and the topics matching a pattern that the cluster has now."""
-        self._pace, self._restart_reason = Pace(), None
+        self._restart_reason = None
+        if self._matches.has_changed:
+            self._pace = Pace()
         try:
             self._run_tasks(stop)
         except ClientError as error:
@@ -316,6 +319,11 @@ class Worker:
             self._drop_work()
             if self._standbys is not None:
                 self._standbys.close(clears=True)
+        except BatchTooLongError as error:
+            log.warning("%s: %s", self._topology.app, error)
+            self._drop_work()
+            longer = {**self._settings.properties, "max.poll.interval.ms": str(error.interval_ms)}
+            self._settings = dataclasses.replace(self._settings, properties=longer)
         except BaseException:
             self._drop_work()  # do not commit partial work during shutdown
             raise
@@ -448,8 +456,7 @@ class Worker:
                 if self._pace.is_slow(task.id) and any(map(len, task.inputs.topics)):
                     self._commit()
                     started_s = time.monotonic()
-                if count := self._process(task, started_s):
-                    self._pace.note(task.id, count, time.monotonic() - started_s)
+                if self._process(task, started_s):
                     is_busy = True
                     self._queries_failing_since_s = (
                         None if task.queries_tables else self._queries_failing_since_s
@@ -460,11 +467,24 @@ class Worker:
 
     def _process(self, task: Task, now_s: float) -> int:
         limit, fills_steps = self._pace.limit(task.id), self._pace.may_fill_steps(task.id)
-        self._watchdog.batch = task.id, now_s
+        with self._calling_steps(task):
+            if count := task.process(limit, fills_steps=fills_steps):
+                self._pace.note(task.id, count, time.monotonic() - now_s)
+        return count
+
+    @contextmanager
+    def _calling_steps(self, task: Task) -> Iterator[None]:
+        """Watch a block that runs the app's functions. Raises BatchTooLongError after it."""
+        started_s = time.monotonic()
+        self._watchdog.batch = task.id, started_s
         try:
-            return task.process(limit, fills_steps=fills_steps)
+            yield
         finally:
             self._watchdog.batch = None
+        duration_s = time.monotonic() - started_s
+        interval_ms = self._settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
+        if duration_s * 1000 > int(interval_ms):
+            raise BatchTooLongError(task.id, duration_s)
 
     def _tasks_to_run(self) -> list[Task]:
         """The running tasks, except those that must wait for others.
@@ -510,7 +530,8 @@ class Worker:
             elif not self._guard.drain_request:
                 task.heartbeat()
         for _, tables in self._idleness.idle_tables([task], processed_ms):
-            task.close_idle_windows(tables)
+            with self._calling_steps(task):
+                task.close_idle_windows(tables)
             task.outputs.drain(self._outlet)
 
     def _misses_broker(self, now_s: float) -> bool:
@@ -567,7 +588,8 @@ class Worker:
         for task in tasks:
             self._has_more_work |= task.marks.is_waking
             task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
-            task.flush()
+            with self._calling_steps(task):
+                task.flush()
             task.outputs.drain(self._outlet)
         offsets = [
             part for task in tasks for part in self._offsets(task, released=task.id in released)

@@ -44,6 +44,7 @@ def test_stores_are_not_written_before_the_offsets_are_committed() -> None:
     sandbox.run(commit=False)
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
     worker._tasks = SimpleNamespace(running=sandbox.running())
+    worker._watchdog = SimpleNamespace()
     worker._topics = SimpleNamespace(ids={}, check_before_commit=bool)
     worker._sender = worker._outlet = RefusedSender()
     worker._reader, worker._commit_check = SimpleNamespace(member_id=str), Mock()

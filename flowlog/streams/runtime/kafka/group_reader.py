@@ -30,6 +30,7 @@ log: Final = logging.getLogger("flowlog.streams.group")
 BATCH_RECORDS: Final = 1_000  # larger batches fall out of the processor's cache between two steps
 COMMITTED_TIMEOUT_S: Final = 10.0
 RETRY_PAUSE_S: Final = 0.2
+POLL_INTERVAL_MS: Final = 300_000
 GIVE_BACK_S: Final = 10.0
 OFFSET_BEGINNING: Final = -2
 OFFSET_UNKNOWN: Final = -1001
@@ -44,7 +45,7 @@ _SETTINGS: Final = {
     "auto.offset.reset": "earliest",
     "isolation.level": "read_committed",
     "enable.partition.eof": True,  # says that a task need not wait for more
-    "max.poll.interval.ms": 300_000,
+    "max.poll.interval.ms": POLL_INTERVAL_MS,
     "queued.min.messages": 50_000,
     "queued.max.messages.kbytes": 65_536,
     "fetch.message.max.bytes": 1 << 20,

@@ -6,8 +6,10 @@ group considers it dead, so slow steps get small batches.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
+from flowlog.errors import FlowlogError
 from flowlog.streams.topology.topology import TaskId
 
 FIRST: Final = 1
@@ -15,6 +17,25 @@ MOST: Final = 2_000
 MOMENT_S: Final = 0.1
 SLOW_S: Final = 1.0
 FILLED_MAX_S: Final = 60.0
+POLL_INTERVAL_MAX_MS: Final = 86_400_000  # librdkafka's limit
+BURST_S: Final = 45.0  # with what came before it, nearly the transaction timeout
+CAREFUL_BATCHES: Final = 1_000
+"""After a burst, this many batches count as slow: if it is redone, it comes among fast ones."""
+
+
+class BatchTooLongError(FlowlogError):
+    """The group has dropped the worker meanwhile. It rejoins with a longer `max.poll.interval.ms`.
+
+    Smaller batches may not help: one record can close any number of windows, or fire as many timers.
+    """
+
+    def __init__(self, task_id: TaskId, duration_s: float) -> None:
+        self.interval_ms = min(round(2 * duration_s * 1000), POLL_INTERVAL_MAX_MS)
+        super().__init__(
+            f"a batch of task {task_id} took {duration_s:.0f} s, and is redone with"
+            f" -X max.poll.interval.ms={self.interval_ms}; pass that to all workers if it may recur",
+            code="BATCH_TOO_LONG",
+        )
 
 
 class Pace:
@@ -24,6 +45,7 @@ class Pace:
         self._limits: dict[TaskId, int] = {}
         self._slow: set[TaskId] = set()
         self._unfilled: set[TaskId] = set()
+        self._careful: Counter[TaskId] = Counter()
 
     def limit(self, task_id: TaskId) -> int:
         """How many messages the task should get now."""
@@ -31,7 +53,7 @@ class Pace:
 
     def is_slow(self, task_id: TaskId) -> bool:
         """Whether the next batch may take so long that no transaction should be open meanwhile."""
-        return task_id in self._slow
+        return task_id in self._slow or self._careful[task_id] > 0
 
     def may_fill_steps(self, task_id: TaskId) -> bool:
         """Whether a batch may exceed `limit` when async steps process it concurrently.
@@ -44,6 +66,8 @@ class Pace:
         """Record that the task processed `count` messages."""
         if duration_s > FILLED_MAX_S and count > self.limit(task_id):
             self._unfilled.add(task_id)
+        left = max(0, self._careful[task_id] - 1)
+        self._careful[task_id] = CAREFUL_BATCHES if duration_s > BURST_S else left
         if duration_s > SLOW_S:
             self._slow.add(task_id)
         else:
