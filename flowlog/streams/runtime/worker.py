@@ -112,6 +112,7 @@ IDLE_POLL_S: Final = 0.1
 IDLE_CHECK_S: Final = 0.2
 IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+BURST_S: Final = 5.0
 WORK_S: Final = 0.5  # processing time between polls
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
@@ -191,6 +192,9 @@ class Worker:
         self._idleness = Idleness(self._topology)
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
+        self._has_bursts = False
+        """Whether steps have run for so long at once that a transaction might time out meanwhile.
+        Results then stay in memory until the commit, so that none is open while steps run."""
         self._guard = VersionGuard(self._cluster, self._topology)
         self._matches = MatchWatch(self._cluster, self._topology)
         self._server: HttpServer | None = None
@@ -233,9 +237,7 @@ class Worker:
 
     def _restart(self, stop: threading.Event) -> None:
         """Run again, with the commits and the topics matching a pattern that the cluster has now."""
-        self._restart_reason = None
-        if self._matches.has_changed:
-            self._pace = Pace()
+        self._pace, self._restart_reason = Pace(), None
         try:
             self._run_tasks(stop)
         except ClientError as error:
@@ -461,7 +463,7 @@ class Worker:
                     self._queries_failing_since_s = (
                         None if task.queries_tables else self._queries_failing_since_s
                     )
-                    task.outputs.drain(self._outlet)
+                    self._maybe_send(task)
         self._has_more_work = False
         self._intake.maybe_resume()
 
@@ -471,6 +473,10 @@ class Worker:
             if count := task.process(limit, fills_steps=fills_steps):
                 self._pace.note(task.id, count, time.monotonic() - now_s)
         return count
+
+    def _maybe_send(self, task: Task) -> None:
+        if not self._has_bursts:
+            task.outputs.drain(self._outlet)
 
     @contextmanager
     def _calling_steps(self, task: Task) -> Iterator[None]:
@@ -482,6 +488,7 @@ class Worker:
         finally:
             self._watchdog.batch = None
         duration_s = time.monotonic() - started_s
+        self._has_bursts |= duration_s > BURST_S
         interval_ms = self._settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         if duration_s * 1000 > int(interval_ms):
             raise BatchTooLongError(task.id, duration_s)
@@ -532,7 +539,7 @@ class Worker:
         for _, tables in self._idleness.idle_tables([task], processed_ms):
             with self._calling_steps(task):
                 task.close_idle_windows(tables)
-            task.outputs.drain(self._outlet)
+            self._maybe_send(task)
 
     def _misses_broker(self, now_s: float) -> bool:
         """Whether a broker was unreachable just now, so that it may have more input."""
@@ -590,6 +597,7 @@ class Worker:
             task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
             with self._calling_steps(task):
                 task.flush()
+        for task in tasks:
             task.outputs.drain(self._outlet)
         offsets = [
             part for task in tasks for part in self._offsets(task, released=task.id in released)

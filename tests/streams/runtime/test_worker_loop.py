@@ -313,6 +313,26 @@ def test_the_previous_owners_transaction_is_ended(
         run.assign(SECOND)
 
 
+@pytest.mark.parametrize("duration_s", [1, 61])
+def test_after_a_burst_no_transaction_is_open_while_steps_run(
+    start: Start, duration_s: int
+) -> None:
+    app = fl.App("app")
+    numbers = app.topic("in", value=int)
+    numbers.to("copies")
+    sent_before: list[int] = []
+
+    @app.stream(numbers.count(name="counts"))
+    def slow(count: int) -> None:
+        sent_before.append(len(run.sent))
+        run.now_s += duration_s
+
+    run = start(app, FIRST)
+    for _ in range(2):
+        run.step({FIRST: 1}, after_s=1)
+    assert (sent_before, len(run.sent)) == ([1, 2 if duration_s == 1 else 1], 2)
+
+
 def test_changed_topics_are_noticed(start: Start) -> None:
     run = start(counting(), FIRST)
     run.step({FIRST: 2})

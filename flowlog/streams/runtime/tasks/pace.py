@@ -6,7 +6,6 @@ group considers it dead, so slow steps get small batches.
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Final
 
 from flowlog.errors import FlowlogError
@@ -18,9 +17,6 @@ MOMENT_S: Final = 0.1
 SLOW_S: Final = 1.0
 FILLED_MAX_S: Final = 60.0
 POLL_INTERVAL_MAX_MS: Final = 86_400_000  # librdkafka's limit
-BURST_S: Final = 45.0  # with what came before it, nearly the transaction timeout
-CAREFUL_BATCHES: Final = 1_000
-"""After a burst, this many batches count as slow: if it is redone, it comes among fast ones."""
 
 
 class BatchTooLongError(FlowlogError):
@@ -45,7 +41,6 @@ class Pace:
         self._limits: dict[TaskId, int] = {}
         self._slow: set[TaskId] = set()
         self._unfilled: set[TaskId] = set()
-        self._careful: Counter[TaskId] = Counter()
 
     def limit(self, task_id: TaskId) -> int:
         """How many messages the task should get now."""
@@ -53,7 +48,7 @@ class Pace:
 
     def is_slow(self, task_id: TaskId) -> bool:
         """Whether the next batch may take so long that no transaction should be open meanwhile."""
-        return task_id in self._slow or self._careful[task_id] > 0
+        return task_id in self._slow
 
     def may_fill_steps(self, task_id: TaskId) -> bool:
         """Whether a batch may exceed `limit` when async steps process it concurrently.
@@ -66,8 +61,6 @@ class Pace:
         """Record that the task processed `count` messages."""
         if duration_s > FILLED_MAX_S and count > self.limit(task_id):
             self._unfilled.add(task_id)
-        left = max(0, self._careful[task_id] - 1)
-        self._careful[task_id] = CAREFUL_BATCHES if duration_s > BURST_S else left
         if duration_s > SLOW_S:
             self._slow.add(task_id)
         else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flowlog.streams.runtime.tasks.pace import BURST_S, CAREFUL_BATCHES, FIRST, MOMENT_S, MOST, Pace
+from flowlog.streams.runtime.tasks.pace import FIRST, MOMENT_S, MOST, Pace
 from flowlog.streams.topology.topology import TaskId
 
 TASK = TaskId(0, 0)
@@ -21,7 +21,7 @@ def test_slow_steps_get_small_batches_and_quick_ones_large() -> None:
 def test_after_a_slow_batch_the_next_may_be_slow_too() -> None:
     pace = Pace()
     assert not pace.is_slow(TASK)
-    pace.note(TASK, 1, 5.0)
+    pace.note(TASK, 1, 61.0)
     assert pace.is_slow(TASK)
     pace.note(TASK, 1, 0.1)
     assert not pace.is_slow(TASK)
@@ -43,13 +43,3 @@ def test_a_full_batch_grows_if_the_larger_one_would_still_be_quick() -> None:
         pace = Pace()
         pace.note(TASK, count, share * MOMENT_S)
         assert pace.limit(TASK) == limit
-
-
-def test_after_a_burst_fast_batches_count_as_slow_for_a_while() -> None:
-    """If the burst is redone, no transaction may be open when it comes."""
-    pace, task_id = Pace(), TaskId(0, 0)
-    pace.note(task_id, 1, BURST_S + 1)
-    for _ in range(CAREFUL_BATCHES):
-        assert pace.is_slow(task_id)
-        pace.note(task_id, 1, 0.001)
-    assert not pace.is_slow(task_id)
