@@ -149,7 +149,9 @@ async def test_many_slow_readers_get_smaller_pieces(
         await client.send_body(FETCH, 11, fetch_body("large", max_bytes=8 * MIB))
         connection = connection_of(broker, client)
         await until(lambda: connection._write_paused)
-        assert held_bytes(connection) <= context.READ_BYTES_SHORT + 100
+        # The socket may take part of a piece. The transport pauses only above its limit.
+        _, limit = connection._transport.get_write_buffer_limits()
+        assert held_bytes(connection) <= limit + context.READ_BYTES_SHORT + 100
 
 
 async def test_a_fetch_ends_with_its_client(broker: LocalBroker) -> None:

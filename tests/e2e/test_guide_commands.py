@@ -95,15 +95,16 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     port = free_port()
     terminal.start(f"flowlog dev --port {port}", until=f":{port}")
     # The others need a cluster with SASL, or an address that is not the loopback.
-    worker, _, copy, _, _ = (
+    worker, _, create, copy, _, _ = (
         command.replace("kafka1:9092", f"127.0.0.1:{port}")
         .replace(",kafka2:9092", "")
         .replace("/var/lib/", "")
         .replace("orders", "names")
         for command in commands("kafka-cluster")
     )
-    terminal.start(worker, until="worker started")
+    terminal.run(create)
     terminal.run(copy)
+    terminal.start(worker, until="worker started")
     terminal.start(f"{consume} -b 127.0.0.1:{port}", until="hello Ada")
 
 

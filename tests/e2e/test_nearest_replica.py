@@ -14,6 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.load import client_settings
+from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -35,7 +36,14 @@ def test_a_consumer_reads_from_its_own_rack(cluster: ClusterProcess, isolation: 
     settings = client_settings(cluster.bootstrap)
     admin = AdminClient(settings)
     admin.create_topics([NewTopic(topic, 1)])[topic].result(30)
-    leader = admin.list_topics(topic).topics[topic].partitions[0].leader
+    known: dict[int, Any] = {}
+
+    def is_known() -> bool:  # The broker that answers may not have heard of it yet.
+        known.update(admin.list_topics(topic).topics[topic].partitions)
+        return bool(known)
+
+    wait_until(is_known, what="the new topic")
+    leader = known[0].leader
     follower = next(node for node in cluster.brokers if node != leader)
     sources: set[int] = set()
 
