@@ -37,18 +37,18 @@ RESCAN_MS: Final = 1_000
 def watch_folders(source: Path) -> list[Path]:
     """The folders whose Python files trigger a reload; each is watched non-recursively.
 
-    A file's own folder, and those below it that have Python files themselves: so an app in a home folder does
-    not watch the whole disk.
+    The search stops at folders without Python files, so an app in a home folder does not watch the
+    whole disk.
     """
     folder = source if source.is_dir() else source.parent
-    return [folder, *_packages_in(folder)]
+    return [folder, *_python_folders_in(folder)]
 
 
-def _packages_in(folder: Path) -> Iterator[Path]:
+def _python_folders_in(folder: Path) -> Iterator[Path]:
     for entry in sorted(folder.glob("*")):
         if entry.name.isidentifier() and not entry.is_symlink() and any(entry.glob("*.py")):
             yield entry
-            yield from _packages_in(entry)
+            yield from _python_folders_in(entry)
 
 
 class Watcher:

@@ -19,6 +19,7 @@ from .exits import ExitCode
 from .text import plural
 
 if TYPE_CHECKING:
+    from flowlog.client.cluster import Cluster
     from flowlog.client.producing import Delivery
     from flowlog.client.records import OutgoingRecord
 
@@ -86,7 +87,7 @@ def command(
     """Write lines of FILE or standard input to TOPIC as records.
 
     The topic must exist. Exits with 1 if any record could not be written; -v prints where each
-    one went.
+    one went. With jsonl, it stops at a record that is older than the topic's retention.
     """
     from flowlog.client.producing import RecordWriter
 
@@ -95,8 +96,9 @@ def command(
     chosen = options.current()
     common = tuple(parse_header(text) for text in headers)
     convert = _converter(form=form, key=key, separator=key_separator, tombstone=tombstone)
-    writer = RecordWriter(chosen.cluster(), topic, on_delivery=_printer(chosen))
-    check_age = _age_check(chosen, topic) if form == "jsonl" else None
+    cluster = chosen.cluster()
+    writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))
+    check_age = _age_check(cluster, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
     lines = _one_line() if tombstone and key is not None else _lines(file, count)
     with writer, closing(lines):
@@ -133,11 +135,10 @@ def _converter(
     return _splitter(unescape(separator).encode())
 
 
-def _age_check(chosen: options.Options, topic: str) -> Callable[[OutgoingRecord, int], None] | None:
+def _age_check(cluster: Cluster, topic: str) -> Callable[[OutgoingRecord, int], None] | None:
     """A function that raises for a record that retention would delete; None if there is no limit."""
     from flowlog.client.configs import settings_of
 
-    cluster = chosen.cluster()
     settings = settings_of(cluster, topic)
     kept_ms = int(settings.get("retention.ms", -1))
     keeps_times = settings.get("message.timestamp.type") == "CreateTime"

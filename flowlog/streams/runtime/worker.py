@@ -112,7 +112,7 @@ IDLE_POLL_S: Final = 0.1
 IDLE_CHECK_S: Final = 0.2
 IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
-BURST_S: Final = 5.0
+BURST_S: Final = 5.0  # steps that run this long at once may outlast a transaction next time
 WORK_S: Final = 0.5  # processing time between polls
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
@@ -193,8 +193,8 @@ class Worker:
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
         self._has_bursts = False
-        """Whether steps have run for so long at once that a transaction might time out meanwhile.
-        Results then stay in memory until the commit, so that none is open while steps run."""
+        """Whether steps have ever run for more than `BURST_S` at once. Results then stay in memory
+        until the commit, so that no transaction is open while steps run."""
         self._guard = VersionGuard(self._cluster, self._topology)
         self._matches = MatchWatch(self._cluster, self._topology)
         self._server: HttpServer | None = None
@@ -452,13 +452,11 @@ class Worker:
         while is_busy and not self._stop.is_set():
             is_busy = False
             for task in self._tasks_to_run():
-                started_s = time.monotonic()
-                if started_s >= end_s:
+                if time.monotonic() >= end_s:
                     return
                 if self._pace.is_slow(task.id) and any(map(len, task.inputs.topics)):
                     self._commit()
-                    started_s = time.monotonic()
-                if self._process(task, started_s):
+                if self._process(task):
                     is_busy = True
                     self._queries_failing_since_s = (
                         None if task.queries_tables else self._queries_failing_since_s
@@ -467,11 +465,12 @@ class Worker:
         self._has_more_work = False
         self._intake.maybe_resume()
 
-    def _process(self, task: Task, now_s: float) -> int:
+    def _process(self, task: Task) -> int:
+        started_s = time.monotonic()
         limit, fills_steps = self._pace.limit(task.id), self._pace.may_fill_steps(task.id)
         with self._calling_steps(task):
             if count := task.process(limit, fills_steps=fills_steps):
-                self._pace.note(task.id, count, time.monotonic() - now_s)
+                self._pace.note(task.id, count, time.monotonic() - started_s)
         return count
 
     def _maybe_send(self, task: Task) -> None:

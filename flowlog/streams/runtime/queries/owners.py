@@ -21,7 +21,7 @@ LEASE_S: Final = 2.0
 
 
 class Owners:
-    """A thread-safe cache of task owners, refreshed from committed offsets on a miss."""
+    """A thread-safe cache of task owners, refreshed on a miss and when the lease ends."""
 
     def __init__(self, cluster: Cluster, group: str, topology: Topology) -> None:
         self.problem = ""

@@ -131,18 +131,17 @@ class RoutedTables(LocalTables):
         """
         task_id = TaskId(self.node(query.table)[0].number, partition)
         task, owners = self._worker.running().get(task_id), self._worker.owners
-        is_own: bool | None = False
-        if task is not None:
-            number = task.committed_position.commit_number
-            is_own = owners.is_own(task_id, self._worker.member_id(), number, may_ask=may_ask)
+        place = f"partition {partition} of table {query.table!r}"
+        if task is None:
+            raise NotHereError(f"{place} is not here", owner=owners.get(task_id))
+        number = task.committed_position.commit_number
+        is_own = owners.is_own(task_id, self._worker.member_id(), number, may_ask=may_ask)
         if is_own:
             return self._read_here(query, partition)
         if is_own is None and stale_ok:
             return msgspec.structs.replace(self._read_here(query, partition), lag=0)
         reason = "is not here" if is_own is False else f"may have moved: {owners.problem}"
-        raise NotHereError(
-            f"partition {partition} of table {query.table!r} {reason}", owner=owners.get(task_id)
-        )
+        raise NotHereError(f"{place} {reason}", owner=owners.get(task_id))
 
     def _read_standby(self, query: Query, partition: int) -> Page | None:
         """Read from the local standby, if there is one."""

@@ -30,8 +30,7 @@ class Idleness:
         self._lookups: dict[int, set[str]] = {}
         """Topics whose updates do not keep those tables open, by sub-topology."""
         self._holders: dict[str, dict[str, str]] = {}
-        """By table with `idle_close`: the repartition topics before it whose writers may hold
-        results back, each with such a step that has no `idle_close`, or ""."""
+        """`_holding_writers` of the topics before each table with `idle_close`."""
         for sub_topology in topology.sub_topologies:
             self._add(topology, sub_topology)
         self._since_ms: dict[TaskId, float] = {}
@@ -100,7 +99,10 @@ class Idleness:
 
 
 def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, str]:
-    """See `Idleness._holders`. Timers do not count: they hold no records, and may never end."""
+    """The topics whose writers may hold results back. Timers do not count: they hold no records.
+
+    Each has the name of a step that holds them and has no `idle_close`, or "" if there is none.
+    """
     found = {}
     for sub_topology in topology.sub_topologies:
         for written in sub_topology.writes:
