@@ -97,7 +97,8 @@ class ClientSettings:
         """librdkafka's configuration: `own`, overridden by the user's properties."""
         defaults = {}
         poll_ms = self.properties.get("max.poll.interval.ms", "")
-        if poll_ms.isdecimal():  # librdkafka refuses a longer session, even if it joins no group.
+        if poll_ms.isdecimal() and self.properties.get("group.protocol") != "consumer":
+            # librdkafka refuses a longer session, even if it joins no group.
             defaults["session.timeout.ms"] = min(int(poll_ms), SESSION_TIMEOUT_MS)
         return {
             **defaults,

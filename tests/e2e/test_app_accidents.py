@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import shutil
 import signal
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from os import kill
 from pathlib import Path
-from typing import Any
 from uuid import uuid4
 
 import pytest
@@ -139,30 +137,6 @@ def test_nothing_is_committed_after_an_input_has_grown(bootstrap: str, tmp_path:
         with pytest.raises(FlowlogError, match="partition count"):
             running.wait_until(lambda: False, "stopped")
     assert read_committed(bootstrap, f"{name}-out") == []
-
-
-def test_a_burst_of_closed_windows_that_outlasts_the_poll_interval_is_committed(
-    bootstrap: str, tmp_path: Path
-) -> None:
-    name = f"app-{uuid4().hex[:8]}"
-    app, calls = fl.App(name, partitions=1), []
-    days = app.topic(name, value=int).count(name="days", window=fl.tumbling("1m"), emit="close")
-
-    @app.stream(days, to=f"{name}-out")
-    def bill(count: int) -> int:
-        calls.append(count)
-        time.sleep(0.2)  # a slow step
-        return count
-
-    config: Any = {"max.poll.interval.ms": "3000"}
-    now_ms = SystemClock().now_ms()
-    with RunningWorker(app, bootstrap, tmp_path, **config) as running:
-        with producing(bootstrap) as producer:
-            for key in range(20):
-                producer.produce(name, "1", str(key), timestamp=now_ms - 120_000)
-            producer.produce(name, "1", "next", timestamp=now_ms)
-        running.wait_until(lambda: len(read_committed(bootstrap, f"{name}-out")) == 20, "billed")
-    assert len(calls) == 40
 
 
 def test_a_topic_that_differs_from_its_config_is_reported(

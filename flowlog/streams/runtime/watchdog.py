@@ -1,4 +1,10 @@
-"""Logs the step that a worker is stuck in. The worker cannot: it runs all its tasks in one thread."""
+"""Tells a long batch from a call that hangs. A worker runs all its tasks in one thread.
+
+While the app's functions keep returning, the worker stays in its group, however long the batch takes.
+The batch ends early, to be redone, only if the group or an open transaction cannot wait for it.
+A call that does not return is logged, and the group drops the worker after `max.poll.interval.ms`.
+See docs/decisions/0034-long-batches.md.
+"""
 
 from __future__ import annotations
 
@@ -7,48 +13,169 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
+from flowlog.client.errors import ClientError
+from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
+from flowlog.streams.runtime.kafka.group_reader import GroupReader
+from flowlog.streams.runtime.kafka.sender import KafkaSender
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
+from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.topology.topology import TaskId
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
-CHECK_S: Final = 1.0
+CHECK_S: Final = 0.25
 PATIENCE_S: Final = 30.0
+STOP_PATIENCE_S: Final = 1.0
+POLL_INTERVAL_MAX_MS: Final = 86_400_000  # librdkafka's limit
 _STUCK: Final = (
-    "task %s has been in %s for %d s, and the whole worker waits. Does it need a timeout? Or did"
-    " many windows or timers come due at once?"
+    "task %s has been in %s for %d s, and the whole worker waits. Does it need a timeout?"
 )
-_STOPPING: Final = "task %s has been in %s for %d s. The worker stops when that returns"
+_LONG: Final = (
+    "task %s has been calling %s for %d s in one batch, and the whole worker waits. If many results"
+    " come at once, write them to a topic and let the slow step read that"
+)
+_STOPPING: Final = "task %s has been in %s for %d s. The worker stops after this batch"
+
+
+class BatchEndedError(FlowlogError):
+    """A long batch was ended early; all work since the last commit must be redone."""
+
+    def __init__(self, task_id: TaskId, reason: str) -> None:
+        super().__init__(f"ended a long batch of task {task_id}: {reason}", code="BATCH_ENDED")
+
+
+class CallTooLongError(FlowlogError):
+    """The group has dropped the worker during a call. It rejoins with a longer poll interval."""
+
+    def __init__(self, task_id: TaskId, duration_s: float) -> None:
+        self.interval_ms = min(round(2 * duration_s * 1000), POLL_INTERVAL_MAX_MS)
+        super().__init__(
+            f"a call in task {task_id} took {duration_s:.0f} s, and is redone with"
+            f" -X max.poll.interval.ms={self.interval_ms}; pass that to all workers if it may recur",
+            code="CALL_TOO_LONG",
+        )
+
+
+class _Escape(BaseException):
+    """Carries an error out of a batch, past the steps' `except Exception`."""
 
 
 class Watchdog:
     """Watches the thread that creates it."""
 
-    def __init__(self, runner: AsyncRunner, stop: threading.Event) -> None:
-        """`stop`: set when the worker is asked to stop."""
-        self.batch: tuple[TaskId, float] | None = None
+    def __init__(
+        self,
+        pulse: Pulse,
+        runner: AsyncRunner,
+        reader: GroupReader,
+        sender: KafkaSender,
+        *,
+        is_group_waiting: Callable[[], bool],
+        stop: threading.Event,
+    ) -> None:
+        """Start watching.
+
+        Args:
+            is_group_waiting: asks the broker whether a rebalance waits for this worker.
+            stop: set when the worker is asked to stop.
+        """
+        self.progress_s = self._group_checked_s = time.monotonic()
+        """When the task thread last showed that it does not hang."""
+        self._batch: tuple[TaskId, float] | None = None
         """The task that is processing a batch, and since when."""
+        self._pulse = pulse
         self._runner = runner
+        self._reader = reader
+        self._sender = sender
+        self._is_group_waiting = is_group_waiting
         self._stop = stop
         self._watched = threading.get_ident()
         self._closed = threading.Event()
+        pulse.on_beat = self._on_beat
         threading.Thread(target=self._watch, name="flowlog-watchdog", daemon=True).start()
 
     def close(self) -> None:
         """Stop watching."""
         self._closed.set()
 
+    # The task thread
+
+    def note_poll(self) -> None:
+        """The worker is about to answer any rebalance."""
+        self.progress_s = self._group_checked_s = time.monotonic()
+
+    @contextmanager
+    def watching(self, task_id: TaskId) -> Iterator[None]:
+        """Watch a block that calls the app's functions.
+
+        Raises:
+            BatchEndedError: the group or the open transaction could not wait any longer.
+            CallTooLongError: one call took longer than the poll interval.
+        """
+        self.progress_s = time.monotonic()
+        self._batch = task_id, self.progress_s
+        try:
+            yield
+        except _Escape as escape:
+            raise escape.args[0] from None
+        finally:
+            self._batch = None
+        self._note_progress(task_id)
+
+    def _on_beat(self) -> None:
+        if self._batch is None:
+            return
+        task_id, _ = self._batch
+        try:
+            self._note_progress(task_id)
+            self._reader.keep_alive()
+            if self._sender.is_expiring():
+                raise BatchEndedError(task_id, "the open transaction would time out")
+            if self._holds_up_group():
+                raise BatchEndedError(task_id, "the group is rebalancing")
+        except FlowlogError as error:
+            raise _Escape(error) from None
+
+    def _note_progress(self, task_id: TaskId) -> None:
+        before_s, self.progress_s = self.progress_s, time.monotonic()
+        if self.progress_s - before_s > self._reader.poll_interval_s:
+            raise CallTooLongError(task_id, self.progress_s - before_s)
+
+    def _holds_up_group(self) -> bool:
+        """A rebalance waits for one poll interval. A third each is for this batch, for the commit
+        that gives up the partitions, and for their last calls."""
+        if self.progress_s - self._group_checked_s < self._reader.poll_interval_s / 3:
+            return False
+        try:
+            if self._is_group_waiting():
+                return True
+            self._group_checked_s = self.progress_s
+        except ClientError as error:
+            log.warning("cannot tell whether the group is rebalancing: %s", error, extra=RARELY)
+        return False
+
+    # The watchdog's thread
+
     def _watch(self) -> None:
         while not self._closed.wait(CHECK_S):
-            if (batch := self.batch) is None:
-                continue
-            task_id, busy_s = batch[0], time.monotonic() - batch[1]
-            if busy_s > (CHECK_S if self._stop.is_set() else PATIENCE_S):
-                text = _STOPPING if self._stop.is_set() else _STUCK
-                log.warning(text, task_id, self._place(), busy_s, extra=RARELY)
+            self._pulse.is_due = True
+            if (batch := self._batch) is not None:
+                self._maybe_warn(*batch)
+
+    def _maybe_warn(self, task_id: TaskId, started_s: float) -> None:
+        now_s = time.monotonic()
+        call_s, batch_s = now_s - self.progress_s, now_s - started_s
+        if self._stop.is_set() and batch_s > STOP_PATIENCE_S:
+            log.warning(_STOPPING, task_id, self._place(), batch_s, extra=RARELY)
+        elif call_s > PATIENCE_S:
+            log.warning(_STUCK, task_id, self._place(), call_s, extra=RARELY)
+        elif batch_s - call_s > PATIENCE_S:
+            log.warning(_LONG, task_id, self._place(), batch_s, extra=RARELY)
 
     def _place(self) -> str:
         """The function that flowlog called last, and the line that it is at."""

@@ -35,11 +35,14 @@ from flowlog.streams.runtime.admin.start_checks import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
 from flowlog.streams.runtime.kafka.abandoned_commits import end_abandoned_commits
-from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol, prepare_group
+from flowlog.streams.runtime.kafka.group_protocol import (
+    GroupProtocol,
+    is_waiting_for,
+    prepare_group,
+)
 from flowlog.streams.runtime.kafka.group_reader import (
     BATCH_RECORDS,
     OFFSET_UNKNOWN,
-    POLL_INTERVAL_MS,
     GroupReader,
 )
 from flowlog.streams.runtime.kafka.positions import (
@@ -65,7 +68,8 @@ from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import SETTLE_S
 from flowlog.streams.runtime.tasks.outputs import Sender
-from flowlog.streams.runtime.tasks.pace import BatchTooLongError, Pace
+from flowlog.streams.runtime.tasks.pace import Pace
+from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import (
     Assigned,
@@ -83,7 +87,7 @@ from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from .commit_check import CommitCheck, CommitsLostError, commits_ahead
 from .intake import Intake
 from .runnable import RunnableApp
-from .watchdog import Watchdog
+from .watchdog import BatchEndedError, CallTooLongError, Watchdog
 
 GC_THRESHOLDS: Final = (100_000, 50, 100)
 
@@ -113,6 +117,7 @@ IDLE_CHECK_S: Final = 0.2
 IDLE_AFTER_MS: Final = 1_000  # after this, an idle task stops blocking downstream tasks
 JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
 BURST_S: Final = 5.0  # steps that run this long at once may outlast a transaction next time
+EARLY_ROWS: Final = 1_000  # so many results are worth sending before the commit
 WORK_S: Final = 0.5  # processing time between polls
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
@@ -120,6 +125,8 @@ STORE_FLUSH_S: Final = 30.0
 TABLE_AWAY_MAX_S: Final = 120.0
 OWNERS_WAIT_S: Final = 2.0
 RESTART_PAUSE_S: Final = 1.0
+_REDONE: Final = (BatchEndedError, CommitRefusedError, TableMovingError)
+"""After these the work since the last commit is done again."""
 
 
 class Worker:
@@ -175,7 +182,6 @@ class Worker:
         self._stop = threading.Event()
         self._counts: dict[str, int] = {}
         self._address = ""
-        self._last_step_s = time.monotonic()
         self._last_commit_s = self._last_tick_s = -inf
         self._next_idle_check_s = 0.0
         self._next_store_flush_s = 0.0
@@ -192,9 +198,9 @@ class Worker:
         self._idleness = Idleness(self._topology)
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
-        self._has_bursts = False
-        """Whether steps have ever run for more than `BURST_S` at once. Results then stay in memory
-        until the commit, so that no transaction is open while steps run."""
+        self._early_rows: float = 1 if app.processing == "at_least_once" else EARLY_ROWS
+        """A task's results are sent before the commit once there are so many. That opens the
+        transaction, which a long batch may outlast. So none are sent early after the first such batch."""
         self._guard = VersionGuard(self._cluster, self._topology)
         self._matches = MatchWatch(self._cluster, self._topology)
         self._server: HttpServer | None = None
@@ -255,7 +261,8 @@ class Worker:
         self._topology = dataclasses.replace(topology, sorted_before=inventory.sorted_topics)
         self._topics = TopicWatch(self._cluster, self._topology, self._counts)
         self._protocol = prepare_group(self._cluster, self._topology)
-        runner = AsyncRunner()
+        pulse = Pulse()
+        runner = AsyncRunner(pulse)
         global_reader = GlobalReader(self._cluster, self._settings, self.global_rows)
         global_reader.start()
         restorer = self._restorer = Restorer(self._cluster, self._settings, self._topology.app)
@@ -272,6 +279,7 @@ class Worker:
             reads_from_start=self._settings.reads_from_start,
             cluster_option=self._settings.option,
             memory=self._memory,
+            pulse=pulse,
         )
         self._tasks.is_taken_over = self._has_commit
         self._guard.running_parts = self._running_parts
@@ -303,9 +311,9 @@ class Worker:
         self._trimmer = Trimmer(self._cluster, self._topology)
         self._idle_writers = IdleWriters(self._quick_cluster(), self._topology)
         self.owners = Owners(self._quick_cluster(), self._topology.app, self._topology)
+        self._watchdog = self._make_watchdog(pulse, runner)
         tables = RoutedTables(self)
         self._app.set_query_service(tables)
-        self._watchdog = Watchdog(runner, stop)
         try:
             if self._http_address is not None and self._server is None:
                 server = HttpServer(self, tables, self._http_address, self._settings.addresses())
@@ -321,7 +329,7 @@ class Worker:
             self._drop_work()
             if self._standbys is not None:
                 self._standbys.close(clears=True)
-        except BatchTooLongError as error:
+        except CallTooLongError as error:
             log.warning("%s: %s", self._topology.app, error)
             self._drop_work()
             longer = {**self._settings.properties, "max.poll.interval.ms": str(error.interval_ms)}
@@ -352,6 +360,17 @@ class Worker:
     def _quick_cluster(self) -> Cluster:
         """A cluster client with a short timeout."""
         return Cluster(dataclasses.replace(self._settings, timeout_s=OWNERS_WAIT_S))
+
+    def _make_watchdog(self, pulse: Pulse, runner: AsyncRunner) -> Watchdog:
+        cluster, app, reader = self._quick_cluster(), self._topology.app, self._reader
+        return Watchdog(
+            pulse,
+            runner,
+            reader,
+            self._sender,
+            is_group_waiting=lambda: is_waiting_for(cluster, app, reader.member_id()),
+            stop=self._stop,
+        )
 
     def _make_standbys(self) -> Standbys | None:
         if not self._keeps_standbys:
@@ -388,7 +407,7 @@ class Worker:
     # The loop
 
     def _step(self) -> None:
-        self._last_step_s = time.monotonic()
+        self._watchdog.note_poll()
         self._guard.poll()
         self._topics.maybe_check()
         if self._topics.take_growth():
@@ -414,7 +433,7 @@ class Worker:
             self._work()
             self._check_idle()
             self._maybe_commit(is_behind=is_behind)
-        except (CommitRefusedError, TableMovingError) as error:
+        except _REDONE as error:
             self._roll_back(error)
 
     def _announce_tasks(self) -> None:
@@ -474,23 +493,19 @@ class Worker:
         return count
 
     def _maybe_send(self, task: Task) -> None:
-        if not self._has_bursts:
+        if task.outputs.row_count() >= self._early_rows:
             task.outputs.drain(self._outlet)
 
     @contextmanager
     def _calling_steps(self, task: Task) -> Iterator[None]:
-        """Watch a block that runs the app's functions. Raises BatchTooLongError after it."""
+        """Run a block that calls the app's functions. Raises as `Watchdog.watching`."""
         started_s = time.monotonic()
-        self._watchdog.batch = task.id, started_s
         try:
-            yield
+            with self._watchdog.watching(task.id):
+                yield
         finally:
-            self._watchdog.batch = None
-        duration_s = time.monotonic() - started_s
-        self._has_bursts |= duration_s > BURST_S
-        interval_ms = self._settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
-        if duration_s * 1000 > int(interval_ms):
-            raise BatchTooLongError(task.id, duration_s)
+            if time.monotonic() - started_s > BURST_S or self._sender.is_expiring():
+                self._early_rows = inf
 
     def _tasks_to_run(self) -> list[Task]:
         """The running tasks, except those that must wait for others.
@@ -576,7 +591,7 @@ class Worker:
         def give_up() -> bool:
             self._matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
             self._topics.maybe_check()  # The producer waits for a deleted topic to come back.
-            self._last_step_s = time.monotonic()
+            self._watchdog.progress_s = time.monotonic()
             releases_all = bool(released) and not self._protocol.is_incremental
             is_late = time.monotonic() > started_s + STOP_WAIT_S
             return is_late and (releases_all or self._stop.is_set())
@@ -750,7 +765,7 @@ class Worker:
         try:
             if not self._commit(released=gone):
                 return
-        except (CommitRefusedError, TableMovingError) as error:
+        except _REDONE as error:
             log.warning("%s: %s; other workers will redo its work", self._topology.app, error)
             if not self._protocol.is_incremental:
                 self._drop_work()
@@ -837,7 +852,7 @@ class Worker:
 
     def is_stuck(self) -> bool:
         """Whether the task loop has stalled because a function does not return."""
-        return time.monotonic() - self._last_step_s > STALLED_AFTER_S
+        return time.monotonic() - self._watchdog.progress_s > STALLED_AFTER_S
 
     def query_refusal_reason(self) -> str | None:
         """Why external queries are refused; None if they are served."""

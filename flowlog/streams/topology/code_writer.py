@@ -14,7 +14,17 @@ from .nodes import GlobalTableNode, Node, StoreNode
 from .segment import Run, Segment, filename_of
 from .topics import Topic
 
-_ALWAYS: Final = ("fail", "dropped", "keyless", "leads", "moved", "seen", "time_in", "version")
+_ALWAYS: Final = (
+    "fail",
+    "dropped",
+    "keyless",
+    "leads",
+    "moved",
+    "pulse",
+    "seen",
+    "time_in",
+    "version",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +64,11 @@ class CodeWriter:
         self._lookups: dict[str, StoreNode | GlobalTableNode] = {}
         self._clocks: dict[str, Topic[Any, Any]] = {}
         self._contexts: dict[str, tuple[Node, Serde[Any]]] = {}
+
+    def _loop(self, line: str) -> None:
+        """Open a loop that may run for long; see `Pulse`."""
+        self._open(line)
+        self._line("if pulse.is_due: pulse.beat()")
 
     def _end_of_record(self, fail: str) -> None:
         self._indent = 3

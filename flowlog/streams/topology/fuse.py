@@ -107,7 +107,7 @@ class Fuser(CodeWriter):
         self._open("def run(messages, stream_time):")
         if self._has_marks and not is_repartition:
             self._line("latest = -1")
-        self._open("for message in messages:")
+        self._loop("for message in messages:")
         self._open("try:")
         cursor = Cursor(
             None, "raw", topic.value_serde, "key", topic.key_serde, "time", "headers", "message"
@@ -162,7 +162,7 @@ class Fuser(CodeWriter):
         self._open("def run(updates, stream_time):")
         self._line("message = None")
         self._line("headers = None")
-        self._open("for key, value, time, raw, old in updates:")
+        self._loop("for key, value, time, raw, old in updates:")
         self._open("try:")
         is_source = isinstance(table, TableSourceNode)
         cursor = Cursor(
@@ -200,7 +200,7 @@ class Fuser(CodeWriter):
         self._late_at = "late_at"
         self._joined_at = "min(late_at, stream_time)" if self._has_marks else "late_at"
         self._open("def run(rows, stream_time):")
-        self._open("for key, value, time, message, late_at, headers in rows:")
+        self._loop("for key, value, time, message, late_at, headers in rows:")
         self._open("try:")
         key_serde = node.input_key_serde if isinstance(node, MapNode) else node.state_key_serde
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
@@ -332,7 +332,7 @@ class Fuser(CodeWriter):
         result = self._name_for("value")
         if node.function.form is Form.GENERATOR:
             with self._on_exception(take_back):
-                self._open(f"for {result} in {function}({arguments}):")
+                self._loop(f"for {result} in {function}({arguments}):")
                 with self._on_exception(self._fail):
                     self._after_function(node, replace(cursor, value=result))
         else:

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import flowlog as fl
+from flowlog.streams.runtime import watchdog
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
@@ -34,7 +35,6 @@ CLASSES = {
     "TopicWatch": "topics",
     "TransactionalSender": "sender",
     "Trimmer": "trimmer",
-    "Watchdog": "watchdog",
 }
 FUNCTIONS = (
     "check_start",
@@ -42,6 +42,7 @@ FUNCTIONS = (
     "end_offsets",
     "end_transaction_of",
     "detect_backlogs",
+    "is_waiting_for",
     "prepare_group",
     "prepare_topics",
 )
@@ -72,12 +73,14 @@ class MockedWorker:
         )
         patch.setattr(module, "time", time)
         patch.setattr(task_set, "time", time)
+        patch.setattr(watchdog, "time", time)
         patch.setattr(freshness, "GAP_S", inf)  # A jump in time stands for polls without messages.
         topics = app.topology().source_topics()
         mocks.prepare_topics.return_value = dict.fromkeys(topics, 2)
         mocks.check_start.return_value.sorted_topics = frozenset()
         mocks.prepare_group.return_value.is_incremental = is_incremental
         mocks.committed_positions.return_value = {}
+        mocks.is_waiting_for.return_value = False
         mocks.end_offsets.side_effect = lambda _, parts: dict.fromkeys(parts, 40)
         mocks.topics.configure_mock(
             ids=dict.fromkeys(topics, "id"),
@@ -97,10 +100,11 @@ class MockedWorker:
         mocks.reader.configure_mock(
             member_id=lambda: "member",
             last_error_s=0,
+            poll_interval_s=300,
             seen_ends=lambda parts: {p: self._offsets[p] + self.hidden[p] for p in parts},
             committed=lambda parts: [self.committed[part] for part in parts],
         )
-        mocks.sender.configure_mock(transactional_id="producer", send=self._send)
+        mocks.sender.configure_mock(transactional_id="producer", send=self._send, is_expiring=bool)
         mocks.sender.commit.side_effect = self.commit
         mocks.restorer.configure_mock(
             submit=self._restored.extend, finished_jobs=self._restored.copy

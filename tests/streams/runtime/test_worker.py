@@ -23,6 +23,9 @@ class RefusedSender:
 
     transactional_id = ""
 
+    def is_expiring(self) -> bool:
+        return False
+
     def send(self, topic: str, rows: Any) -> Any:
         return ()
 
@@ -44,7 +47,7 @@ def test_stores_are_not_written_before_the_offsets_are_committed() -> None:
     sandbox.run(commit=False)
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
     worker._tasks = SimpleNamespace(running=sandbox.running())
-    worker._watchdog = SimpleNamespace()
+    worker._watchdog = MagicMock()
     worker._topics = SimpleNamespace(ids={}, check_before_commit=bool)
     worker._sender = worker._outlet = RefusedSender()
     worker._reader, worker._commit_check = SimpleNamespace(member_id=str), Mock()
@@ -77,7 +80,7 @@ def test_calls_of_a_slow_async_step_still_run_at_the_same_time() -> None:
     task.add("numbers", [Message("numbers", 0, n, (None, b"1", n, None, None)) for n in range(3)])
     worker: Any = Worker(app, bootstrap="127.0.0.1:1")
     worker._tasks = SimpleNamespace(running=sandbox.running(), restoring_jobs=list)
-    worker._outlet = RefusedSender()
+    worker._sender = worker._outlet = RefusedSender()
     worker._intake = worker._watchdog = MagicMock()
     worker._pace.note(task.id, 1, 1_000.0)
     worker._pace.note(task.id, 1, 0.05)
@@ -126,7 +129,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
         drain_request=0,
         role=None,
     )
-    worker._outlet = RefusedSender()
+    worker._sender = worker._outlet = RefusedSender()
     parts = worker._reader, worker._tasks, worker._guard, worker._freshness, worker._idleness
     worker._intake = Intake(*parts, Mock(), on_repeat=lambda: None)
     for _ in range(2):
@@ -161,7 +164,7 @@ def test_backlogs_are_checked_again_after_a_rollback(monkeypatch: pytest.MonkeyP
     worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
     for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender", "_intake":
         setattr(worker, part, MagicMock())
-    worker._commit_check = Mock()
+    worker._commit_check = worker._watchdog = Mock()
     worker._step()
     check.assert_not_called()
     worker._roll_back(CommitRefusedError("fenced"))

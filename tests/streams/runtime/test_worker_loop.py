@@ -141,7 +141,10 @@ def test_many_changed_keys_force_a_commit(start: Start, monkeypatch: pytest.Monk
     assert run.calls("commit")
 
 
-def test_a_slow_step_commits_and_polls_between_batches(start: Start) -> None:
+def test_a_slow_step_commits_and_polls_between_batches(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "EARLY_ROWS", 1)
     app = fl.App("app")
 
     @app.stream(app.topic("in", value=int), to="out")
@@ -313,10 +316,17 @@ def test_the_previous_owners_transaction_is_ended(
         run.assign(SECOND)
 
 
-@pytest.mark.parametrize("duration_s", [1, 61])
-def test_after_a_burst_no_transaction_is_open_while_steps_run(
-    start: Start, duration_s: int
+@pytest.mark.parametrize(
+    ("count", "duration_s", "sent_early"), [(1, 1, [0, 1]), (2, 1, [2, 4]), (2, 61, [2, 2])]
+)
+def test_results_open_a_transaction_early_only_if_they_are_many_and_there_was_no_burst(
+    start: Start,
+    monkeypatch: pytest.MonkeyPatch,
+    count: int,
+    duration_s: int,
+    sent_early: list[int],
 ) -> None:
+    monkeypatch.setattr(module, "EARLY_ROWS", 2)
     app = fl.App("app")
     numbers = app.topic("in", value=int)
     numbers.to("copies")
@@ -329,8 +339,8 @@ def test_after_a_burst_no_transaction_is_open_while_steps_run(
 
     run = start(app, FIRST)
     for _ in range(2):
-        run.step({FIRST: 1}, after_s=1)
-    assert (sent_before, len(run.sent)) == ([1, 2 if duration_s == 1 else 1], 2)
+        run.step({FIRST: count}, after_s=1)
+    assert (sent_before, len(run.sent)) == (sent_early, 2 * count)
 
 
 def test_changed_topics_are_noticed(start: Start) -> None:
@@ -528,12 +538,12 @@ def test_only_an_orderly_stop_commits_but_any_closes_everything(
     assert run.mocks.sender.roll_back.called == bool(error)
     closed = "reader standbys restorer sender guard runner global_reader"
     assert set(run.calls("close", "stop")) == {
-        "watchdog.close",
         "server.stop",
         *(f"{name}.close" for name in closed.split()),
     }
     assert set_query_service.mock_calls == [call(run.mocks.tables), call(None)]
     assert not run.worker.state.has(TaskId(0, 0))
+    assert run.worker._watchdog._closed.is_set()
     assert gc.get_threshold() == thresholds
 
 
@@ -628,7 +638,10 @@ def test_tasks_are_told_the_time_five_times_a_second(start: Start) -> None:
     assert note_held.mock_calls == [call(run.now_s - 0.125, is_restoring=False)]
 
 
-def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start: Start) -> None:
+def test_a_step_that_may_query_tables_waits_until_they_are_loaded(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "EARLY_ROWS", 1)
     app = fl.App("app")
     app.table("other", value=int).to("copy")
     app.topic("in", value=int).to("out")

@@ -19,6 +19,7 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.streams.topology.topology import Topology
@@ -85,6 +86,16 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
             hint="leave the setting out",
         )
     return GroupProtocol.CLASSIC
+
+
+def is_waiting_for(cluster: Cluster, group: str, member_id: str) -> bool:
+    """Whether a rebalance may need this member to poll, or has gone on without it.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    found = describe_group(cluster, group)
+    return found.state != "stable" or all(one.member_id != member_id for one in found.members)
 
 
 def _broker_settings(cluster: Cluster) -> dict[str, str]:

@@ -119,6 +119,7 @@ class GroupReader:
         self._member_id = ""
         self.last_error_s = -inf
         """When a broker was last unreachable; the worker's backlog is unknown at such times."""
+        interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self._stop = stop
         self._protocol = protocol
         own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": _ClientLog()}
@@ -126,6 +127,7 @@ class GroupReader:
             self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
         except KafkaException as error:
             raise client_error(error.args[0], "start the worker's consumer") from None
+        self.poll_interval_s = int(interval_ms) / 1000
         self._tables = tables
         self._from_start = {*tables, *from_start}
         self._before_assigned = before_assigned
@@ -155,6 +157,10 @@ class GroupReader:
             messages += self.consumer.consume(limit, 0)
             self._raise_callback_error()
         return self._split(messages)
+
+    def keep_alive(self) -> None:
+        """Restart the poll interval. Asking for no message runs no callback either."""
+        self.consumer.consume(0, 0)
 
     def pause(self, parts: Collection[TopicPart]) -> None:
         """Pause fetching these partitions."""

@@ -46,8 +46,7 @@ _SETTINGS: Final = {
     "metadata.recovery.strategy": "none",
 }
 TRANSACTION_TIMEOUT_MS: Final = 60_000
-"""Limits how long a function may spend on one batch. A dead worker's transaction is ended sooner,
-by the worker that takes over its tasks."""
+"""A dead worker's transaction is ended sooner, by the worker that takes over its tasks."""
 TRANSACTION_LINGER_MS: Final = 500
 """Nobody reads a record before the commit, which sends what is left. With a short linger,
 librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
@@ -216,6 +215,10 @@ class KafkaSender:
         """Discard the rows sent since the last commit, as far as possible."""
         self._drop_queued()
         self._forget_errors()
+
+    def is_expiring(self) -> bool:
+        """Whether an open transaction has used up half of its time."""
+        return False
 
     def close(self) -> None:
         """Drop what is not committed."""
@@ -401,6 +404,7 @@ class TransactionalSender(KafkaSender):
         """
         self.transactional_id = f"{app}-{uuid4().hex[:12]}"
         self._is_open = False
+        self._expiring_s = 0.0
         self._is_stopping = is_stopping
         super().__init__(settings)
 
@@ -444,6 +448,9 @@ class TransactionalSender(KafkaSender):
                 self._abort()
         self._forget_errors()
 
+    def is_expiring(self) -> bool:
+        return self._is_open and time.monotonic() > self._expiring_s
+
     def _abort(self) -> None:
         from confluent_kafka import KafkaException
 
@@ -478,6 +485,7 @@ class TransactionalSender(KafkaSender):
             self._is_broken = True
             raise CommitRefusedError(error.args[0].str()) from None
         self._is_open = True
+        self._expiring_s = time.monotonic() + _timeout_ms(self._settings) / 1000 / 2
 
     def _call(self, call: Callable[[], None], give_up: GiveUp) -> bool:
         """Call until it succeeds; False if `give_up` ended it.
@@ -514,6 +522,10 @@ def end_transaction_of(settings: ClientSettings, transactional_id: str) -> None:
     _transactional_producer(settings, transactional_id, {})
 
 
+def _timeout_ms(settings: ClientSettings) -> int:
+    return int(settings.properties.get("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS))
+
+
 def _transactional_producer(
     settings: ClientSettings,
     transactional_id: str,
@@ -529,7 +541,7 @@ def _transactional_producer(
     """
     from confluent_kafka import KafkaException, Producer
 
-    timeout_ms = int(settings.properties.get("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS))
+    timeout_ms = _timeout_ms(settings)
     own = {
         **_SETTINGS,
         "socket.timeout.ms": min(SILENT_BROKER_MS, timeout_ms),  # librdkafka refuses a longer one.

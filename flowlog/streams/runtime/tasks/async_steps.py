@@ -11,13 +11,16 @@ import concurrent.futures
 import dis
 import threading
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from inspect import CO_COROUTINE
+from itertools import chain
 from typing import Any, Final
 
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.records import UNSET
+
+from .pulse import Pulse
 
 AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
 Call = tuple[bytes | None, tuple[Any, ...]]
@@ -26,6 +29,7 @@ Call = tuple[bytes | None, tuple[Any, ...]]
 _SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
 _NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
 STOP_WAIT_S: Final = 5.0
+CHECK_S: Final = 0.25
 _THREAD: Final = "flowlog-async-steps"
 
 
@@ -44,22 +48,6 @@ def may_suspend(function: AsyncFunction) -> bool:
 def is_in_step() -> bool:
     """Whether the caller runs in an async step of a worker."""
     return threading.current_thread().name == _THREAD
-
-
-def run_at_once(function: AsyncFunction, calls: Sequence[Call]) -> list[Any]:
-    """Results or exceptions of calls to a function that never suspends."""
-    results: list[Any] = []
-    for _, arguments in calls:
-        coroutine = function(*arguments)
-        try:
-            coroutine.send(None)
-        except StopIteration as stop:
-            results.append(stop.value)
-        except BaseException as error:
-            results.append(_as_result(error))
-        else:
-            raise AssertionError(f"{function} suspended without an await")
-    return results
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +79,8 @@ class Concurrency:
 class AsyncRunner:
     """An event loop in a thread, started with the first call that needs it."""
 
-    def __init__(self) -> None:
+    def __init__(self, pulse: Pulse | None = None) -> None:
+        self._pulse = pulse or Pulse()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self.awaited: AsyncFunction | None = None
@@ -101,13 +90,39 @@ class AsyncRunner:
         self, function: AsyncFunction, calls: Sequence[Call], concurrency: Concurrency
     ) -> list[Any]:
         """Results or exceptions, in the order of the calls."""
-        loop = self._started()
-        batch = _run_all(function, calls, concurrency)
-        self.awaited = function
+        batch = _Batch(function, calls)
+        running = asyncio.run_coroutine_threadsafe(batch.run(concurrency), self._started())
+        self.awaited, done_count = function, 0
         try:
-            return asyncio.run_coroutine_threadsafe(batch, loop).result()
+            while not concurrent.futures.wait([running], CHECK_S).done:
+                if batch.done_count > done_count:
+                    done_count = batch.done_count
+                    self._pulse.beat()
+        except BaseException:
+            batch.is_ended = True
+            concurrent.futures.wait([running])  # Calls for one key must not overlap with the redo.
+            raise
         finally:
             self.awaited = None
+        running.result()
+        return batch.results
+
+    def run_at_once(self, function: AsyncFunction, calls: Sequence[Call]) -> list[Any]:
+        """Results or exceptions of calls to a function that never suspends."""
+        results: list[Any] = []
+        for _, arguments in calls:
+            if self._pulse.is_due:
+                self._pulse.beat()
+            coroutine = function(*arguments)
+            try:
+                coroutine.send(None)
+            except StopIteration as stop:
+                results.append(stop.value)
+            except BaseException as error:
+                results.append(_as_result(error))
+            else:
+                raise AssertionError(f"{function} suspended without an await")
+        return results
 
     def close(self) -> None:
         """Stop the loop and wait for its thread."""
@@ -127,26 +142,35 @@ class AsyncRunner:
         return self._loop
 
 
-async def _run_all(
-    function: AsyncFunction, calls: Sequence[Call], concurrency: Concurrency
-) -> list[Any]:
-    results: list[Any] = [UNSET] * len(calls)
-    queues: dict[Any, list[int]] = {}
-    for index, (key, _) in enumerate(calls):
-        waits = concurrency.by_key and key is not None
-        queues.setdefault(key if waits else index, []).append(index)
-    waiting = iter(queues.values())
+class _Batch:
+    """The calls of one step for a batch of records."""
 
-    async def work() -> None:
-        for queue in waiting:
-            for index in queue:
-                try:
-                    results[index] = await function(*calls[index][1])
-                except BaseException as error:  # Only the step itself can cancel this task.
-                    results[index] = _as_result(error)
+    def __init__(self, function: AsyncFunction, calls: Sequence[Call]) -> None:
+        self.results: list[Any] = [UNSET] * len(calls)
+        self.done_count = 0
+        self.is_ended = False
+        """Set by the task thread: start no more calls."""
+        self._function = function
+        self._calls = calls
 
-    await asyncio.gather(*(work() for _ in range(min(concurrency.calls, len(queues)))))
-    return results
+    async def run(self, concurrency: Concurrency) -> None:
+        queues: dict[Any, list[int]] = {}
+        for index, (key, _) in enumerate(self._calls):
+            waits = concurrency.by_key and key is not None
+            queues.setdefault(key if waits else index, []).append(index)
+        waiting = iter(queues.values())
+        count = min(concurrency.calls, len(queues))
+        await asyncio.gather(*(self._work(chain.from_iterable(waiting)) for _ in range(count)))
+
+    async def _work(self, indexes: Iterable[int]) -> None:
+        for index in indexes:
+            if self.is_ended:
+                return
+            try:
+                self.results[index] = await self._function(*self._calls[index][1])
+            except BaseException as error:  # Only the step itself can cancel this task.
+                self.results[index] = _as_result(error)
+            self.done_count += 1
 
 
 def _as_result(error: BaseException) -> BaseException:

@@ -74,6 +74,7 @@ from flowlog.streams.windows.kinds import (
 
 from .async_steps import AsyncRunner
 from .failures import AFTER_EXPIRY, AFTER_TIMER, PARTLY_LATE, LateWarning, log
+from .pulse import Pulse
 from .stages import (
     AsyncStage,
     Continue,
@@ -179,7 +180,9 @@ def build_side_store(app: str, node: SideStoreNode, store: Store) -> Schedule | 
 def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
     context, state = Ctx(node.state_key_serde, partial(task.send, node)), State[Any]()
     maps = {name: task.side_stores[one] for name, one in node.maps.items()}
-    inject = partial(_with_injected, node, context=context, state=state, maps=maps)
+    inject = partial(
+        _with_injected, node, pulse=task.pulse, context=context, state=state, maps=maps
+    )
     call, timers, wall_timers = inject(node.function), None, None
     if node.schedule is not None:
         timers = StreamTimers(task.side_stores[node.schedule], node.timers, stream_time_ms=now_ms)
@@ -218,6 +221,7 @@ def _with_injected(
     node: StatefulNode,
     function: Function,
     *,
+    pulse: Pulse,
     context: Ctx,
     state: State[Any],
     maps: Mapping[str, StateMaps],
@@ -239,6 +243,8 @@ def _with_injected(
     )
 
     def call(*values: Any) -> Sequence[Any]:
+        if pulse.is_due:
+            pulse.beat()
         try:
             given = user_function(*values, *injected)
             if is_generator:
@@ -269,7 +275,7 @@ def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin 
             task.stores[node.name],
             left,
             right,
-            node.function.call,
+            task.pulse.before(node.function.call),
             is_inner=node.how == "inner",
             history_ms=node.history_ms,
             grace_ms=node.grace_ms,
@@ -280,7 +286,7 @@ def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin 
         task.stores[node.name],
         left,
         right,
-        node.function.call,
+        task.pulse.before(node.function.call),
         how=node.how,
         before_ms=node.before_ms,
         after_ms=node.after_ms,
@@ -296,7 +302,7 @@ def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
     join = TableJoin(
         task.stores[node.name],
         with_round_trips(node.state_serde, "value", node.name),
-        node.function,
+        task.pulse.before(node.function),
         task.reader_of(left),
         task.reader_of(right),
         how=node.how,
@@ -333,7 +339,7 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
         task.stores[node.name],
         node.row_serde,
         with_round_trips(node.joined_serde, "value", node.name),
-        node.function,
+        task.pulse.before(node.function),
         task.reader_of(node.table),
         how="inner" if node.is_inner else "left",
         on_failure=_on_failure(task, node),
@@ -432,7 +438,7 @@ def _fold(task: Task, node: FoldNode) -> Fold:
         init = node.init if ready is None else ready.init
         context = Ctx(node.state_key_serde, partial(task.send, node))
         bind = context.bind if node.takes_context or node.undo_takes_context else None
-        fold = _row_fold(node, context)
+        fold = task.pulse.before(_row_fold(node, context))
         return Fold(
             node.name, fold, init, needs_guard=guard, bind=bind, result=result, folds_rows=True
         )
@@ -453,7 +459,7 @@ def _fold(task: Task, node: FoldNode) -> Fold:
         function, bind = _with_context(function, context), context.bind
     if node.input_value_serde in (None, node.state_serde) and not node.state_serde.is_immutable:
         function = _with_own_state(function, node.state_serde)
-    guard = _needs_guard(task, node)
+    function, guard = task.pulse.before(function), _needs_guard(task, node)
     return Fold(node.name, function, node.init, needs_guard=guard, bind=bind, merge=node.merge)
 
 

@@ -59,6 +59,10 @@ class Outputs:
         """The topics that steps write, or have sent records to."""
         return self._rows.keys()
 
+    def row_count(self) -> int:
+        """How many results wait to be sent."""
+        return sum(map(len, self._rows.values()))
+
     def append_to(self, topic: str) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic; stays valid."""
         return self._rows.setdefault(topic, []).append

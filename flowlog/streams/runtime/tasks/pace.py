@@ -1,14 +1,13 @@
 """Sizes each task's batches so that they finish quickly.
 
-A step may take a microsecond or a minute per record. The worker must poll between batches or the
-group considers it dead, so slow steps get small batches.
+A step may take a microsecond or a minute per record. Between batches the worker commits, answers
+rebalances and turns to its other tasks, so slow steps get small batches.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from flowlog.errors import FlowlogError
 from flowlog.streams.topology.topology import TaskId
 
 FIRST: Final = 1
@@ -16,22 +15,6 @@ MOST: Final = 2_000
 MOMENT_S: Final = 0.1
 SLOW_S: Final = 1.0
 FILLED_MAX_S: Final = 60.0
-POLL_INTERVAL_MAX_MS: Final = 86_400_000  # librdkafka's limit
-
-
-class BatchTooLongError(FlowlogError):
-    """The group has dropped the worker meanwhile. It rejoins with a longer `max.poll.interval.ms`.
-
-    Smaller batches may not help: one record can close any number of windows, or fire as many timers.
-    """
-
-    def __init__(self, task_id: TaskId, duration_s: float) -> None:
-        self.interval_ms = min(round(2 * duration_s * 1000), POLL_INTERVAL_MAX_MS)
-        super().__init__(
-            f"a batch of task {task_id} took {duration_s:.0f} s, and is redone with"
-            f" -X max.poll.interval.ms={self.interval_ms}; pass that to all workers if it may recur",
-            code="BATCH_TOO_LONG",
-        )
 
 
 class Pace:

@@ -25,7 +25,7 @@ from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, UserStateNod
 from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
-from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend, run_at_once
+from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend
 
 SMALL_STATE_BYTES: Final = 1_000
 
@@ -377,7 +377,7 @@ class AsyncStage:
                 function = _closing_context(function)
             results = self._runner.run(function, calls, self.concurrency)
         else:
-            results = run_at_once(function, calls)
+            results = self._runner.run_at_once(function, calls)
         done = []
         for (key, values, timestamp_ms, message, row_time_ms, headers), call, result in zip(
             rows, calls, results, strict=True

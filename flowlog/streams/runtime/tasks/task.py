@@ -55,6 +55,7 @@ from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
 from .outputs import Outputs, OutRow, Refused, SentBy
 from .pace import MOST
+from .pulse import Pulse
 from .stages import (
     AsyncStage,
     DelayedStage,
@@ -101,6 +102,7 @@ class Task:
         wall_clock: Callable[[], int],
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
+        pulse: Pulse | None = None,
         placement_check: PlacementCheck,
     ) -> None:
         """Build the task on its stores.
@@ -113,6 +115,7 @@ class Task:
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
         self.wall_clock = wall_clock
+        self.pulse = pulse or Pulse()
         self.sub_topology = sub_topology
         self.stores = dict(stores)
         self.outputs = Outputs(self._on_refused)
@@ -646,6 +649,7 @@ class Task:
         arguments["fail"] = lambda error, message, row=None: self.failures.handle(
             error, bound.step_of(error.__traceback__), message, row, origin.value_serde
         )
+        arguments["pulse"] = self.pulse
         arguments["dropped"] = self._count_dropped
         arguments["keyless"] = self._count_keyless
         arguments["version"] = lambda: (self.stream_time_ms, self._commit_number)

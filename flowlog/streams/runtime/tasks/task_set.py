@@ -43,6 +43,7 @@ from flowlog.streams.topology.topology import TaskId, Topology
 from .async_steps import AsyncRunner
 from .building import columns_not_in, stored_state_serde
 from .copartitioning import PlacementCheck
+from .pulse import Pulse
 from .start_position import start_position
 from .task import Task
 
@@ -115,6 +116,7 @@ class TaskSet:
         reads_from_start: bool = True,
         cluster_option: str = "",
         memory: StateMemory | None = None,
+        pulse: Pulse | None = None,
     ) -> None:
         """Nothing runs yet.
 
@@ -133,6 +135,7 @@ class TaskSet:
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
         self._memory = memory or StateMemory()
+        self._pulse = pulse
         self._topology = topology
         self._placement_check = PlacementCheck(topology, partition_counts)
         self._open_store = open_store
@@ -507,6 +510,7 @@ class TaskSet:
             global_rows=self._global_rows,
             wall_clock=lambda: time.time_ns() // 1_000_000,
             memory=self._memory,
+            pulse=self._pulse,
             placement_check=self._placement_check,
         )
         task.inputs.waits_to_settle = True

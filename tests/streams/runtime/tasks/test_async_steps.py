@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+from contextlib import closing
 
 import pytest
 
@@ -8,11 +10,10 @@ from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks.async_steps import (
     AsyncRunner,
     Concurrency,
-    _run_all,
     may_suspend,
-    run_at_once,
 )
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
+from flowlog.streams.runtime.tasks.pulse import Pulse
 
 
 async def waits(value: int) -> int:
@@ -27,7 +28,7 @@ async def never_waits(value: int) -> int:
 def test_a_function_without_an_await_never_suspends() -> None:
     assert may_suspend(waits)
     assert not may_suspend(never_waits)
-    assert run_at_once(never_waits, [(None, (1,)), (b"k", (2,))]) == [1, 2]
+    assert AsyncRunner().run_at_once(never_waits, [(None, (1,)), (b"k", (2,))]) == [1, 2]
 
 
 def test_exceptions_stand_in_the_place_of_results() -> None:
@@ -67,18 +68,37 @@ def test_calls_of_one_key_run_one_after_the_other(concurrency: int) -> None:
 
 
 def test_calls_without_a_key_run_at_the_same_time() -> None:
-    async def main() -> list[int]:
-        together = asyncio.Barrier(4)
+    together = asyncio.Barrier(4)
 
-        async def meets(value: int) -> int:
-            async with asyncio.timeout(30):
-                await together.wait()
-            return value
+    async def meets(value: int) -> int:
+        async with asyncio.timeout(30):
+            await together.wait()
+        return value
 
-        calls = [(None, (n,)) for n in range(8)]
-        return await _run_all(meets, calls, Concurrency(4, by_key=True))
+    with closing(AsyncRunner()) as runner:
+        results = runner.run(meets, [(None, (n,)) for n in range(8)], Concurrency(4, by_key=True))
+    assert results == list(range(8))
 
-    assert asyncio.run(main()) == list(range(8))
+
+def test_a_batch_that_is_ended_finishes_its_running_calls_and_starts_no_others() -> None:
+    pulse, beaten, done = Pulse(), threading.Event(), list[int]()
+
+    def end_batch() -> None:
+        beaten.set()
+        raise KeyError
+
+    async def step(value: int) -> None:
+        if value:
+            assert await asyncio.to_thread(beaten.wait, 30)
+            await asyncio.sleep(0.05)  # a slow step
+        done.append(value)
+
+    pulse.on_beat = end_batch
+    with closing(AsyncRunner(pulse)) as runner:
+        with pytest.raises(KeyError):
+            runner.run(step, [(None, (n,)) for n in range(1_000)], Concurrency(2, by_key=False))
+        assert 3 <= len(done) < 1_000
+        assert sorted(done) == list(range(len(done)))
 
 
 A, B, C, NONE = b"a", b"b", b"c", None

@@ -1,0 +1,40 @@
+"""Lets the worker act between two calls of the app's functions, in the middle of a batch.
+
+`Pace` cannot keep every batch short. One record may close any number of windows, fire as many timers
+or make as many results, each for a slow step. So every loop that calls the app's functions has this
+line, which costs a few nanoseconds:
+
+    if pulse.is_due: pulse.beat()
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+
+class Pulse:
+    """Shared by the tasks of one worker."""
+
+    __slots__ = ("is_due", "on_beat")
+
+    def __init__(self) -> None:
+        self.is_due = False
+        """Set by another thread."""
+        self.on_beat: Callable[[], None] = lambda: None
+        """Ends the batch by raising a `BaseException`, to which no `on_error=` applies."""
+
+    def beat(self) -> None:
+        """Called by the task thread."""
+        self.is_due = False
+        self.on_beat()
+
+    def before(self, function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+        """Wrap the function of a fold or a join: operators know nothing of the pulse."""
+
+        def call(first: Any, second: Any) -> Any:
+            if self.is_due:
+                self.beat()
+            return function(first, second)
+
+        return call
