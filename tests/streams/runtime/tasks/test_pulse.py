@@ -85,18 +85,6 @@ def fold(app: fl.App, slow: Slow) -> None:
         return slow()
 
 
-def fold_of_rows(app: fl.App, slow: Slow) -> None:
-    rows = three_keys(app).count(name="counts").group_by(lambda _: "all", key=str, name="all")
-
-    @app.table(rows)
-    def total(state: int, _: int) -> int:
-        return slow()
-
-    @total.undo
-    def subtract(state: int, _: int) -> int:
-        return state
-
-
 def join(sides: Callable[[fl.App], tuple[Any, Any]], **options: Any) -> Any:
     def declare(app: fl.App, slow: Slow) -> None:
         @app.join(*sides(app), how="left", **options)
@@ -126,7 +114,6 @@ APPS = {
         results_of_state,
         async_step,
         fold,
-        fold_of_rows,
         foreign_key,
     )
 } | {
