@@ -170,10 +170,10 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
     return (EachRowStage if emits_each_row else TableStage)(source, then)
 
 
-def build_side_store(app: str, node: SideStoreNode, store: Store) -> Schedule | StateMaps:
+def build_side_store(task: Task, node: SideStoreNode, store: Store) -> Schedule | StateMaps:
     """Build one more store of a step, before the step's own stage."""
     if isinstance(node, StateMapNode):
-        return StateMaps(store, stored_state_serde(app, node))
+        return StateMaps(store, _state_serde(task, node))
     return Schedule(store)
 
 
@@ -197,7 +197,7 @@ def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> Ta
     step = StatefulStep(
         node.name,
         task.stores[node.name],
-        stored_state_serde(task.app, node),
+        _state_serde(task, node),
         call,
         state,
         bind=_bind_with_maps(context, maps) if maps else bind,
@@ -248,6 +248,7 @@ def _with_injected(
         try:
             given = user_function(*values, *injected)
             if is_generator:
+                given = pulse.before_each(given)
                 results: Sequence[Any] = list(map(copy_value, given) if needs_copy else given)
             else:
                 results = (copy_value(given) if needs_copy else given,)
@@ -269,7 +270,7 @@ def _stream_join(task: Task, node: StreamJoinNode, then: Continue, now_ms: int) 
 
 
 def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
-    left, right = (with_round_trips(serde, "value", node.name) for serde in node.side_serdes)
+    left, right = (_value_serde(task, node, serde) for serde in node.side_serdes)
     if isinstance(node, AsOfJoinNode):
         return AsOfJoin(
             task.stores[node.name],
@@ -301,7 +302,7 @@ def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
     left, right = node.tables
     join = TableJoin(
         task.stores[node.name],
-        with_round_trips(node.state_serde, "value", node.name),
+        _value_serde(task, node, node.state_serde),
         task.pulse.before(node.function),
         task.reader_of(left),
         task.reader_of(right),
@@ -338,13 +339,21 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
     subscriptions = Subscriptions(
         task.stores[node.name],
         node.row_serde,
-        with_round_trips(node.joined_serde, "value", node.name),
+        _value_serde(task, node, node.joined_serde),
         task.pulse.before(node.function),
         task.reader_of(node.table),
         how="inner" if node.is_inner else "left",
         on_failure=_on_failure(task, node),
     )
     return SubscriptionsStage(subscriptions, then, sides=2)
+
+
+def _value_serde(task: Task, node: StoreNode, serde: Serde[Any]) -> Serde[Any]:
+    return task.pulse.before_serde(with_round_trips(serde, "value", node.name))
+
+
+def _state_serde(task: Task, node: UserStateNode) -> Serde[Any]:
+    return task.pulse.before_serde(stored_state_serde(task.app, node))
 
 
 def stored_state_serde(app: str, node: UserStateNode) -> Serde[Any]:
@@ -388,7 +397,7 @@ def columns_not_in(node: UserStateNode, state: bytes) -> list[str]:
 
 def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage:
     fold = _fold(task, node)
-    state_serde = stored_state_serde(task.app, node)
+    state_serde = _state_serde(task, node)
     on_failure = _on_failure(task, node)
     store = task.stores[node.name]
     if node.window is None:

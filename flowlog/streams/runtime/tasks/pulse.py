@@ -9,8 +9,13 @@ line, which costs a few nanoseconds:
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from flowlog.streams.serdes.serde import Serde
+
+T = TypeVar("T")
 
 
 class Pulse:
@@ -36,5 +41,28 @@ class Pulse:
             if self.is_due:
                 self.beat()
             return function(first, second)
+
+        return call
+
+    def before_each(self, results: Iterable[T]) -> Iterator[T]:
+        """Pass on what a generator yields."""
+        for result in results:
+            if self.is_due:
+                self.beat()
+            yield result
+
+    def before_serde(self, serde: Serde[T]) -> Serde[T]:
+        """Wrap the serde of a store, if its type can have validators or serializers."""
+        if not serde.name.startswith("json:"):
+            return serde
+        return replace(
+            serde, encode=self._before_one(serde.encode), decode=self._before_one(serde.decode)
+        )
+
+    def _before_one(self, function: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        def call(argument: Any) -> Any:
+            if self.is_due:
+                self.beat()
+            return function(argument)
 
         return call

@@ -26,6 +26,7 @@ from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend
+from .pulse import Pulse
 
 SMALL_STATE_BYTES: Final = 1_000
 
@@ -67,10 +68,10 @@ class StoreStage:
                     self.keyless = next((row[3] for row in rows if row[0] is None), None)
                 rows.clear()
 
-    def flush(self, node: Node) -> Flushed:
+    def flush(self, node: Node, pulse: Pulse) -> Flushed:
         """Emit updates, and return the changes for the commit to write."""
         flushed: Flushed = (
-            _flush_states(self.table, node)
+            _flush_states(self.table, node, pulse)
             if isinstance(node, UserStateNode)
             else self.table.flush()
         )
@@ -95,7 +96,7 @@ class StoreStage:
             self._then(results)
 
 
-def _flush_states(table: Any, node: UserStateNode) -> Flushed:
+def _flush_states(table: Any, node: UserStateNode, pulse: Pulse) -> Flushed:
     """Flush, and decode the first state and, in a table without windows, all small ones.
 
     An unreadable one, once committed, would fail every restart.
@@ -105,7 +106,7 @@ def _flush_states(table: Any, node: UserStateNode) -> Flushed:
     """
     try:
         flushed: Flushed = table.flush()
-        decode, bytes_max = node.state_serde.decode, CHECKED_BYTES_MAX
+        decode, bytes_max = pulse.before_serde(node.state_serde).decode, CHECKED_BYTES_MAX
         has_windows = isinstance(node, FoldNode) and node.window is not None
         checks_all = node.state_serde.name.startswith(("json:", "agg:")) and not has_windows
         for _, state, _ in flushed.changelog if checks_all else flushed.changelog[:1]:
@@ -190,8 +191,8 @@ class WindowRowsStage(TableStage):
         self._expired = expired
         self._expired_keys: list[bytes] = []
 
-    def flush(self, node: Node) -> Flushed:
-        flushed = super().flush(node)
+    def flush(self, node: Node, pulse: Pulse) -> Flushed:
+        flushed = super().flush(node, pulse)
         for key in self._expired_keys:  # They may stay in the cache: nothing asks for them again.
             flushed.changes.append((key, None))
             flushed.changelog.append((key, None, self._stream_time_ms))

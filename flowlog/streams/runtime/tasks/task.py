@@ -177,7 +177,7 @@ class Task:
         self._flushed: dict[str, Flushed] = {}
         self._is_dirty = self._defers_marks = False
         self.side_stores: dict[SideStoreNode, Any] = {
-            node: build_side_store(self.app, node, stores[node.name])
+            node: build_side_store(self, node, stores[node.name])
             for node in sub_topology.stores
             if isinstance(node, SideStoreNode)
         }
@@ -413,7 +413,7 @@ class Task:
                 if stage.keyless is not None:
                     self._warn_of_keyless(node, stage.keyless.topic())
                     stage.keyless = None
-                flushed = stage.flush(node)
+                flushed = stage.flush(node, self.pulse)
                 self._flushed[node.name] = flushed
                 if flushed.changelog:
                     self._written_changelogs.add(node.name)

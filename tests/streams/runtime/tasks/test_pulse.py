@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from typing import Any
 
 import pytest
@@ -85,6 +85,25 @@ def fold(app: fl.App, slow: Slow) -> None:
         return slow()
 
 
+def generator_with_state(app: fl.App, slow: Slow) -> None:
+    @app.stream(app.topic("in", value=int))
+    def many(_: int, state: fl.State[int]) -> Iterator[int]:
+        yield from (slow() for _ in range(3))
+
+
+def validator_of_state(app: fl.App, slow: Slow) -> None:
+    def check(_: object) -> None:
+        slow()
+
+    state = make_dataclass("Checked", [("count", int, 0)], namespace={"__post_init__": check})
+
+    def fold(old: Any, _: int) -> Any:
+        return old
+
+    fold.__annotations__ |= {"old": state, "return": state}
+    app.table(three_keys(app), name="checked", init=lambda: object.__new__(state))(fold)
+
+
 def join(sides: Callable[[fl.App], tuple[Any, Any]], **options: Any) -> Any:
     def declare(app: fl.App, slow: Slow) -> None:
         @app.join(*sides(app), how="left", **options)
@@ -114,6 +133,8 @@ APPS = {
         results_of_state,
         async_step,
         fold,
+        generator_with_state,
+        validator_of_state,
         foreign_key,
     )
 } | {
