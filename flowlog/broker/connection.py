@@ -9,6 +9,9 @@ A small Produce request on an idle connection is appended together with those of
 (`SmallProduces`); requests that follow it are treated as behind any other that waits.
 A client that does not read its responses, or sends faster than it is served, is paused.
 
+Most of a large request is read straight into a buffer of its own, from which it is written to the log
+and sent to the followers.
+
 A response of many records (`StoredRecords`) leaves in pieces, each read from its file when the
 client has taken the one before.
 """
@@ -20,7 +23,7 @@ import logging
 import select
 import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -79,7 +82,7 @@ Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
 """A request in progress, its pending response, and the function that encodes the response."""
 
 
-class Connection(asyncio.Protocol):
+class Connection(asyncio.BufferedProtocol):
     """Serves one socket. The event loop calls the protocol methods; all of it is on one thread."""
 
     def __init__(
@@ -98,6 +101,7 @@ class Connection(asyncio.Protocol):
         self._on_close = on_close
         self._headers = HeaderReader()
         self._frames = FrameReader(services.config.integer("socket.request.max.bytes"))
+        self._read_buffer = services.read_buffer
         self._small_produces = small_produces
         small_bytes_max = min(SMALL_BYTES_MAX, self._frames.max_frame_bytes)
         self._small_reader = SmallProduceReader(0 if services.is_joining else small_bytes_max)
@@ -142,13 +146,24 @@ class Connection(asyncio.Protocol):
         if not self._on_open(self):
             self._transport.abort()
 
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return (self._frames.pending_bytes and self._frames.room()) or self._read_buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._frames.room_bytes:
+            self.was_active = True
+            self._receive(self._frames.fill(nbytes))
+        else:
+            self.data_received(self._read_buffer[:nbytes].tobytes())
+
     def data_received(self, data: bytes) -> None:
+        """Take bytes that are not read into a large request's own buffer."""
         self.was_active = True
         if self._group is not None:
             self._append_small()
         is_idle = not (self._busy or self._write_paused or self._frames.pending_bytes)
         if not is_idle or (request := self._small_reader.read(data)) is None:
-            self._receive(data)
+            self._receive(self._frames.split(data))
             return
         is_alone = self._services.last_client is self.client  # Then it has nobody to wait for.
         self._services.last_client, self._busy = self.client, True
@@ -156,9 +171,9 @@ class Connection(asyncio.Protocol):
         if is_alone:
             self._small_produces.append_all()
 
-    def _receive(self, data: bytes) -> None:
+    def _receive(self, frames: Iterable[memoryview]) -> None:
         try:
-            for frame in self._frames.split(data):
+            for frame in frames:
                 if self._arriving_since_ms:
                     self._arriving_since_ms = 0
                     self._needs_room = False
@@ -292,7 +307,7 @@ class Connection(asyncio.Protocol):
         """Serve the small Produce request like any other: its group did not write it."""
         self._group, self._busy = None, False
         if not self._transport.is_closing():
-            self._receive(framed)
+            self._receive(self._frames.split(framed))
             self._resume()
 
     # Serving.
@@ -373,7 +388,8 @@ class Connection(asyncio.Protocol):
     def _count(self, waiting_bytes: int) -> bool:
         """Update the charge to `RequestMemory`; return whether the client may keep sending."""
         memory = self._services.request_memory
-        held_bytes = waiting_bytes + self._in_progress_bytes + self._frames.pending_bytes
+        arriving_bytes = self._frames.pending_bytes + self._frames.room_bytes
+        held_bytes = waiting_bytes + self._in_progress_bytes + arriving_bytes
         size = held_bytes if held_bytes >= COUNTED_BYTES_MIN else 0
         if size != self._counted_bytes:
             before, self._counted_bytes = self._counted_bytes, size

@@ -35,7 +35,7 @@ class Listener:
 
     def __init__(
         self,
-        make_protocol: Callable[[], asyncio.Protocol],
+        make_protocol: Callable[[], asyncio.BaseProtocol],
         quota: ConnectionQuota,
     ) -> None:
         self._make_protocol = make_protocol
@@ -149,7 +149,7 @@ class Listener:
             self._refused_count, self._next_line_s = 0, now_s + LINE_EVERY_SECONDS
 
 
-def _same(protocol: asyncio.Protocol) -> asyncio.Protocol:
+def _same(protocol: asyncio.BaseProtocol) -> asyncio.BaseProtocol:
     return protocol
 
 

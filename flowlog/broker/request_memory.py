@@ -1,6 +1,6 @@
 """`RequestMemory`: a bound on the bytes of large requests that are in memory at once.
 
-Only received bytes count, because announcing a size costs a client nothing. When memory is
+Only allocated bytes count, because announcing a size costs a client nothing. When memory is
 exhausted, clients sending large requests wait and proceed one at a time. So partly received
 requests never deadlock, and the limit is exceeded by at most one request.
 """

@@ -158,7 +158,7 @@ async def _run_sync(function: Callable[..., Any], *arguments: Any, **_: Any) -> 
 
 
 class _Listener:
-    def __init__(self, make_protocol: Callable[[], asyncio.Protocol], _quota: object) -> None:
+    def __init__(self, make_protocol: Callable[[], asyncio.BaseProtocol], _quota: object) -> None:
         self._make_protocol = make_protocol
         self._process = cast(Process, asyncio.get_running_loop())
         self.address = self._process.host, PORT

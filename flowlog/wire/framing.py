@@ -18,13 +18,18 @@ MAX_FRAME_BYTES_BEFORE_AUTHENTICATION: Final = 64 * 1024
 SIZE_BYTES: Final = 4
 _size: Final = Struct(">i")
 
+ROOM_BYTES_MIN: Final = 64 * 1024
+ROOM_BYTES_MAX: Final = 1024 * 1024
+GROWTH_MAX: Final = 32
+"""The room is at most so many times what has arrived: announcing a size costs a client nothing."""
+
 
 class FrameReader:
     """Splits a byte stream into frames, returned as views and copied only when necessary.
 
     A frame that lies whole inside the bytes of one `feed` is a view of them. One that spans several
-    is gathered in a buffer that grows with what has arrived, never with what the size announces;
-    each byte is copied at most twice, however the stream is cut.
+    is gathered in a buffer that grows with what has arrived; each byte is copied at most twice,
+    however the stream is cut. The rest of a large frame can be read straight into its `room`.
     """
 
     def __init__(self, max_frame_bytes: int = MAX_FRAME_BYTES) -> None:
@@ -33,11 +38,13 @@ class FrameReader:
         self._input: Buffer = b""
         self._position = 0
         self._may_grow = False
+        self.room_bytes = 0
+        """How much of `room` is still empty."""
 
     @property
     def pending_bytes(self) -> int:
-        """The number of bytes fed but not yet returned in a frame."""
-        return len(self._input) - self._position
+        """The number of bytes that have arrived but were not yet returned in a frame."""
+        return len(self._input) - self._position - self.room_bytes
 
     @property
     def announced_bytes(self) -> int:
@@ -46,6 +53,27 @@ class FrameReader:
             return 0
         size: int = _size.unpack_from(self._input, self._position)[0]
         return size
+
+    def room(self) -> memoryview | None:
+        """The place for the missing bytes of a large frame. Once there is one, `fill` it, not `feed`."""
+        if not self.room_bytes:
+            pending_bytes = len(self._input) - self._position
+            missing_bytes = SIZE_BYTES + self.announced_bytes - pending_bytes
+            is_worthwhile = missing_bytes >= max(ROOM_BYTES_MIN, pending_bytes)
+            if not is_worthwhile or missing_bytes > min(ROOM_BYTES_MAX, GROWTH_MAX * pending_bytes):
+                return None
+            whole = bytearray(pending_bytes + missing_bytes)
+            memoryview(whole)[:pending_bytes] = memoryview(self._input)[self._position :]
+            self._input, self._position, self.room_bytes = whole, 0, missing_bytes
+        return memoryview(self._input)[-self.room_bytes :]
+
+    def fill(self, size_bytes: int) -> Iterable[memoryview]:
+        """So many bytes were written to the start of `room`; return the frame if it is whole now."""
+        self.room_bytes -= size_bytes
+        if self.room_bytes:
+            return ()
+        whole, self._input = memoryview(self._input), b""
+        return (whole[SIZE_BYTES:],)
 
     def split(self, data: Buffer) -> Iterable[memoryview]:
         """`feed`, then each `next_frame`. Most reads bring exactly one frame, which costs less."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import struct
 import tracemalloc
-from itertools import pairwise
+from itertools import cycle, pairwise
+from random import Random
 
 import pytest
 from hypothesis import given, settings
@@ -54,6 +55,42 @@ def test_split_gives_the_frames_that_were_sent(payloads: list[bytes], cuts: list
     reader, edges = FrameReader(6), [0, *sorted(cuts), 80]
     found = [view for start, stop in pairwise(edges) for view in reader.split(stream[start:stop])]
     assert ([bytes(view) for view in found], reader.pending_bytes) == (payloads, 0)
+
+
+@settings(max_examples=examples(100), deadline=None)
+@given(
+    sizes=st.lists(st.sampled_from([0, 9, 70_000, 140_000, 1_000_000, 2_500_000]), max_size=4),
+    reads=st.lists(st.sampled_from([3, 5_000, 65_536, 2_000_000]), max_size=5),
+)
+def test_frames_that_are_read_into_their_room_are_those_sent(
+    sizes: list[int], reads: list[int]
+) -> None:
+    payloads = [Random(at).randbytes(size) for at, size in enumerate(sizes)]
+    stream = memoryview(b"".join(frame(len(payload)) + payload for payload in payloads))
+    reader, found, limits = FrameReader(), list[memoryview](), cycle([*reads, 40_000])
+    while stream:
+        room = reader.room()
+        size = min(next(limits), len(stream), len(room or stream))
+        if room is None:
+            found += reader.split(bytes(stream[:size]))
+        else:
+            room[:size] = stream[:size]
+            found += reader.fill(size)
+        stream = stream[size:]
+    assert (found == payloads, reader.pending_bytes, reader.room_bytes) == (True, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("announced", "arrived", "room_bytes"),
+    [(1_000_000, 65_536, 934_464), (1_000_000, 1_000, 0), (4_000_000, 500_000, 0), (9_000, 900, 0)],
+)
+def test_only_a_large_frame_that_has_begun_to_arrive_gets_room(
+    announced: int, arrived: int, room_bytes: int
+) -> None:
+    reader = FrameReader()
+    assert not list(reader.split(frame(announced) + bytes(arrived)))
+    assert len(reader.room() or b"") == room_bytes
+    assert (reader.announced_bytes, reader.pending_bytes) == (announced, 4 + arrived)
 
 
 def test_split_takes_no_part_of_a_frame_for_a_whole_one_and_keeps_the_limit() -> None:

@@ -15,6 +15,7 @@ from flowlog.broker.storage.files.file_pool import PooledFile
 from flowlog.broker.storage.segment.aborted_transactions import AbortedTransaction, TransactionIndex
 from flowlog.broker.storage.segment.batch_scan import Located, read_batch
 from flowlog.broker.storage.segment.damage import DamagedOffsetsError
+from flowlog.broker.storage.segment.extents import SHARED_BYTES_MIN
 from flowlog.broker.storage.segment.index import CorruptIndexError
 from flowlog.broker.storage.segment.lookup import (
     FileSlice,
@@ -101,12 +102,19 @@ class LogReader:
         assert isinstance(found, bytes), "nothing is too large to be checked or read here"
         return found
 
-    def read_tail(self, start_offset: int, max_bytes: int) -> bytes:
-        """As `read` up to the log's end; quicker for batches that were just appended."""
+    def read_tail(self, start_offset: int, max_bytes: int) -> bytes | list[memoryview]:
+        """As `read` up to the log's end; quicker for batches that were just appended.
+
+        It may return fewer batches, as a list, if they are still in memory.
+        """
         log, segment = self._log, self._segments.active
         is_readable = not log.is_closed and self._environment.health.failure is None
         if is_readable and start_offset >= log.log_start_offset:
             position, size_bytes = segment.recent.extent_from(start_offset)
+            if size_bytes >= SHARED_BYTES_MIN and (
+                shared := segment.recent.shared(position, max_bytes)
+            ):
+                return shared
             if 0 < size_bytes <= max_bytes:
                 try:
                     records = segment.log.pread(size_bytes, position)

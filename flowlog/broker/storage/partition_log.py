@@ -30,6 +30,7 @@ from flowlog.broker.storage.files.environment import (
 from flowlog.broker.storage.files.file_system import replace_file
 from flowlog.broker.storage.files.names import EPOCH_CHECKPOINT
 from flowlog.broker.storage.files.text_formats import PartitionMetadata, encode_epochs
+from flowlog.broker.storage.segment.extents import SHARED_BYTES_MIN
 from flowlog.broker.storage.segment.lookup import find_batch
 from flowlog.broker.storage.segment.segment import LogSegment
 from flowlog.broker.storage.segment.segment_list import SegmentList
@@ -272,6 +273,8 @@ class PartitionLog:
         last_offset = base_offset + batch.last_offset_delta
         buffers = rewriting.assign_offset(batch, base_offset=base_offset, leader_epoch=leader_epoch)
         self._write((batch,), buffers, now_ms)
+        if batch.size_bytes >= SHARED_BYTES_MIN and isinstance(whole := buffers[0], memoryview):
+            self.segments.active.recent.share(whole)
         if batch.producer_id >= 0:
             self._note_producer(batch, marker, base_offset, now_ms)
         append_time_ms = now_ms if config.takes_append_time else -1

@@ -74,6 +74,32 @@ def test_the_tail_is_read_like_any_other_records(home, make_batch: MakeBatch) ->
         assert code(error) is ErrorCode.offset_out_of_range
 
 
+def test_large_batches_are_read_from_their_requests_while_those_exist(
+    home, make_batch: MakeBatch
+) -> None:
+    log = home.open()
+    requests = [memoryview(bytearray(make_batch(size=70_000 + n))) for n in range(3)]
+    for at in range(3):
+        log.append_as_leader(requests[at], leader_epoch=1, now_ms=NOW_MS)
+    for offset, max_bytes in (0, 1_000_000), (1, 1_000_000), (0, 150_000):
+        tail = log.reader.read_tail(offset, max_bytes)
+        assert isinstance(tail, list)
+        assert b"".join(tail) == log.reader.read(offset, max_bytes=max_bytes)
+    assert log.reader.read_tail(0, 1) == log.reader.read(0, max_bytes=1)
+    del tail, requests[1]
+    assert log.reader.read_tail(0, 1_000_000) == [requests[0]]
+    assert log.reader.read_tail(1, 1_000_000) == log.reader.read(1, max_bytes=1_000_000)
+
+
+def test_a_request_is_not_read_after_its_batch_was_truncated(home, make_batch: MakeBatch) -> None:
+    log = home.open()
+    request = memoryview(bytearray(make_batch(size=70_000)))
+    log.append_as_leader(request, leader_epoch=1, now_ms=NOW_MS)
+    log.truncate_to(0)
+    append(log, make_batch(size=70_000), epoch=2)
+    assert log.reader.read_tail(0, 1_000_000) == log.reader.read(0, max_bytes=1_000_000)
+
+
 def test_a_refused_batch_leaves_nothing(home, make_batch: MakeBatch) -> None:
     log = home.open()
     with pytest.raises(KafkaError) as error:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 READ_BYTES: Final = 1024 * 1024
 READ_BYTES_SHORT: Final = 64 * 1024
 SLOW_READERS_MAX: Final = 16
+RECEIVE_BYTES: Final = 64 * 1024
 
 
 Body = Sequence[Buffer | StoredRecords] | None
@@ -109,6 +110,8 @@ class Services:
     """By API key. Produce and Fetch have none."""
     slow_readers: int = 0
     """Connections that wait for their client to read."""
+    read_buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))
+    """Every connection reads into it, and copies out what it got."""
     last_client: Client | None = None
     """The client that got the latest response."""
 

@@ -79,7 +79,8 @@ def fetch_for_follower(
     session = _session_of(request, context)
     rows, size_bytes = _read_partitions(session, request, context, is_new=True)
     has_enough = size_bytes >= request.min_bytes
-    if request.max_wait_ms <= 0 or (has_enough and not _is_small(rows, request, context)):
+    is_small = size_bytes < SMALL_BYTES and _may_gather(rows, request, context)
+    if request.max_wait_ms <= 0 or (has_enough and not is_small):
         return respond(session.changes(rows), session.session_id)
 
     def answer() -> R:
@@ -96,15 +97,15 @@ def fetch_for_follower(
     return parked
 
 
-def _is_small(rows: list[Row], request: FetchRequest, context: RequestContext) -> bool:
-    """Whether these are a few records of one partition. A throttle would count them twice."""
+def _may_gather(rows: list[Row], request: FetchRequest, context: RequestContext) -> bool:
+    """Whether these are records of one partition. A throttle would count them twice."""
     if len(rows) != 1:
         return False
     [(one, row)] = rows
     partition, throttle = one.partition, context.cluster.leader_throttle
     return (
         partition is not None
-        and 0 < len(row.records or b"") < SMALL_BYTES
+        and bool(row.records)
         and not throttle.applies_to(partition.topic, partition.index, request.replica_id)
     )
 
@@ -150,7 +151,7 @@ def _read_partitions(
             elif wanted.fetch_offset < partition.log.log_end_offset:
                 room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
                 row.records = records = _read_records(one, partition, room_bytes, request, context)
-                size_bytes += len(records)
+                size_bytes += _size_of(records)
             else:
                 partition.watch_appends(one)
                 if wanted.high_watermark < wanted.fetch_offset:  # It waits for a commit.
@@ -208,7 +209,7 @@ def _read_records(
     room_bytes: int,
     request: FetchRequest,
     context: RequestContext,
-) -> bytes:
+) -> bytes | list[memoryview]:
     """Read from the fetch offset, as much as the throttle allows. Raises KafkaError."""
     throttle = context.cluster.leader_throttle
     is_throttled = throttle.applies_to(partition.topic, partition.index, request.replica_id)
@@ -223,5 +224,9 @@ def _read_records(
         logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
         raise KafkaError(ErrorCode.kafka_storage_error) from error
     if is_throttled:
-        throttle.record(len(records))
+        throttle.record(_size_of(records))
     return records
+
+
+def _size_of(records: bytes | list[memoryview]) -> int:
+    return len(records) if isinstance(records, bytes) else sum(map(len, records))

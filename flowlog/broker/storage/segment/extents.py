@@ -1,7 +1,7 @@
 """Exact extents of the batches appended last: a tail read finds its bytes without reading headers.
 
-The bytes themselves are not kept: one `pread` from the page cache costs less (0.5 us for 200
-bytes, 30 us for 1 MB) than holding on to the buffers that requests arrived in.
+The bytes themselves are not kept. But a large batch is still in memory while its request waits for the
+followers, and they get it from there.
 """
 
 from __future__ import annotations
@@ -9,8 +9,11 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from typing import Final
+from weakref import WeakValueDictionary
 
 RECENT_MAX: Final = 512
+SHARED_BYTES_MIN: Final = 64 * 1024
+"""A smaller batch is quicker to read from the file, together with its neighbours."""
 
 
 class RecentBatches:
@@ -20,12 +23,14 @@ class RecentBatches:
     byte and the one after its last.
     """
 
-    __slots__ = ("ends", "positions", "start_offset")
+    __slots__ = ("_shared", "ends", "positions", "start_offset")
 
     def __init__(self, next_offset: int, size_bytes: int) -> None:
         self.start_offset = next_offset
         self.ends = array("q")
         self.positions = array("q", (size_bytes,))
+        self._shared: WeakValueDictionary[int, memoryview] | None = None
+        """By position."""
 
     def append(self, next_offset: int, size_bytes: int) -> None:
         """A batch was written: the log's new end as an offset and as a position."""
@@ -34,6 +39,22 @@ class RecentBatches:
         if len(self.ends) >= 2 * RECENT_MAX:
             self.start_offset = self.ends[RECENT_MAX - 1]
             del self.ends[:RECENT_MAX], self.positions[:RECENT_MAX]
+
+    def share(self, batch: memoryview) -> None:
+        """Note the bytes of the last batch, for as long as somebody else holds this view."""
+        if self._shared is None:
+            self._shared = WeakValueDictionary()
+        self._shared[self.positions[-2]] = batch
+
+    def shared(self, position: int, max_bytes: int) -> list[memoryview]:
+        """The batches from this position on that are in memory, up to the first that is not."""
+        batches, end = [], position + max_bytes
+        while self._shared and (batch := self._shared.get(position)) is not None:
+            position += len(batch)
+            if position > end:
+                break
+            batches.append(batch)
+        return batches
 
     def extent(
         self, start_offset: int, *, end_offset: int, max_bytes: int, min_one_batch: bool
