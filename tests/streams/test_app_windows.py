@@ -444,6 +444,34 @@ def test_idle_close_waits_for_the_windows_before_it(
             t.advance(60_000 // steps)
         assert [record.value for record in t.read("totals")] == ([3] if first else [])
     assert ("results that minutes still holds" in caplog.text) == (first is None)
+    assert "still waits" not in caplog.text
+
+
+def test_idle_close_that_waits_for_a_timer_before_an_earlier_window_says_so(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = fl.App("site")
+
+    @app.stream(app.topic("clicks", value=int))
+    def watch(click: int, ctx: fl.Ctx, last: fl.State[int]) -> int:
+        ctx.timer("silent", after="30d")
+        return click
+
+    @watch.on_timer("silent")
+    def silent(last: fl.State[int]) -> int:
+        return 0
+
+    pages = watch.by(str, name="by-page")
+    minutes = pages.count(name="minutes", window=fl.tumbling("1m"), emit="close", idle_close="3s")
+
+    @app.table(minutes, by=lambda _: "all", window=fl.tumbling("1h"), emit="close", idle_close="3s")
+    def hours(total: int, count: int) -> int:
+        return total + count
+
+    with app.test() as t:
+        t.send("clicks", 1, key="home", timestamp=0)
+        t.advance("60s")
+    assert "idle_close of hours still waits" in caplog.text
 
 
 def test_idle_close_does_not_wait_for_a_timer_before_it() -> None:

@@ -19,6 +19,11 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 _WAITS: Final = (
     "idle_close of %s waits for results that %s still holds: give that an idle_close too"
 )
+_WAITS_LONG: Final = (
+    "idle_close of %s still waits after %d s without input: an earlier step has results that only a"
+    " new record can release. Is a timer pending before a window?"
+)
+PATIENCE_MS: Final = 30_000
 
 
 class Idleness:
@@ -33,6 +38,9 @@ class Idleness:
         """`_holding_writers` of the topics before each table with `idle_close`."""
         for sub_topology in topology.sub_topologies:
             self._add(topology, sub_topology)
+        waits_ms = (ms for waits in self._waits.values() for ms in waits.values())
+        self._patience_ms = sum(waits_ms) + PATIENCE_MS
+        """By then every `idle_close` should have been due, even one after the other."""
         self._since_ms: dict[TaskId, float] = {}
         self._stream_since_ms: dict[TaskId, float] = {}
         """Like `_since_ms`, without the lookups."""
@@ -76,15 +84,17 @@ class Idleness:
             lookups = self._lookups[number]
             is_idle = lookups.issuperset(task.inputs.unfinished())
             is_due = tables and is_idle and task.upstream.are_idle_except(lookups)
-            if is_due and not any(self._waits_for_results(task, table) for table in tables):
+            if is_due and not any(self._waits_for_results(task, one, idle_ms) for one in tables):
                 yield task, tables
 
-    def _waits_for_results(self, task: Task, table: str) -> bool:
+    def _waits_for_results(self, task: Task, table: str, idle_ms: float) -> bool:
         """Whether the table's windows lack results of records that the app has already read."""
         for topic, step in self._holders[table].items():
             if task.upstream.time is not None and task.upstream.time.is_holding(topic):
                 if step:
                     log.warning(_WAITS, table, step, extra=RARELY)
+                elif idle_ms > self._patience_ms:
+                    log.warning(_WAITS_LONG, table, idle_ms / 1000, extra=RARELY)
                 return True
         return False
 

@@ -3,6 +3,8 @@
 A partition is read in order, but its timestamps need not be in order. A row with a later time must not
 keep the rows behind it from a record that needs them. So each row counts as being as old as the oldest
 row after it in the buffer, and records wait until that buffer is complete or long enough.
+
+A stream that is folded into a table also moves time, so its records cannot go ahead. That is logged.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Final
+from typing import Any, Final
 
 from flowlog.logs import RARELY
 
@@ -24,6 +26,10 @@ LOOK_AHEAD: Final = MANY_MESSAGES * 2 // 5
 _TOO_FAR: Final = (
     "%s has rows that are older than %d rows before them, so joins on this backlog have missed them."
     " Reset the app, or write the topic in timestamp order"
+)
+_OUT_OF_ORDER: Final = (
+    "%s is folded into a joined table, and is not in timestamp order: joins on this backlog may have"
+    " missed its records. Write it in order, or join a table that is read directly from a topic"
 )
 
 
@@ -64,3 +70,28 @@ class TableInput(InputTopic):
             at = bisect_right(times, added[0])
             times[at:] = [added[0]] * (len(times) - at) + added
         return times[self._at : self._at + limit]
+
+
+class FoldedInput(InputTopic):
+    """One partition of a stream that is folded into a joined table."""
+
+    __slots__ = ("_passed_ms",)
+
+    def __init__(self, name: str, time_of: TimeOf) -> None:
+        super().__init__(name, time_of, is_table=True)
+        self._passed_ms = -1
+        """The latest record that was processed while messages of this topic were buffered."""
+
+    def note_passed(self, other: InputTopic) -> None:
+        if self:
+            self._passed_ms = max(self._passed_ms, other.last_ms)
+
+    def before_add(self) -> None:
+        super().before_add()
+        if self.is_at_end and not self:  # The backlog is over.
+            self._passed_ms = -1
+
+    def take(self, limit: int) -> Sequence[Any]:
+        if self._passed_ms >= 0 and min(self._next_times(limit)) <= self._passed_ms:
+            log.warning(_OUT_OF_ORDER, self.name, extra=RARELY)
+        return super().take(limit)

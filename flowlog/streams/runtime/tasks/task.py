@@ -66,7 +66,7 @@ from .stages import (
     TaskStage,
     TimedStage,
 )
-from .table_input import TableInput
+from .table_input import FoldedInput, TableInput
 from .wall_timers import WallTimers
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -712,6 +712,8 @@ class Task:
         is_loading = is_source_table and (is_new or name in position.loading or self._is_awaited())
         if is_source_table and not source.moves_time:
             return TableInput(name, _time_of(source), is_loading=is_loading)
+        if source.is_looked_up and not is_source_table and not source.is_repartition:
+            return FoldedInput(name, _time_of(source))
         return InputTopic(name, _time_of(source), is_table=is_table, is_loading=is_loading)
 
     def _is_awaited(self) -> bool:

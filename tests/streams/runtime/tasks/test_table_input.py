@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from flowlog.streams.runtime.tasks import table_input
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
-from flowlog.streams.runtime.tasks.table_input import TableInput
+from flowlog.streams.runtime.tasks.table_input import FoldedInput, TableInput
 
 from .test_inputs import arrive, taken
 
@@ -57,3 +57,19 @@ def test_a_row_that_was_too_far_behind_is_reported(
     arrive(both, "prices", [last_row], 0)
     assert taken(both) == [last_row]
     assert ("have missed them" in caplog.text) == (last_row == 0)
+
+
+@pytest.mark.parametrize(
+    ("fetches", "is_reported"), [([[0, 8, 2]], True), ([[0, 8, 6]], False), ([[0, 8], [2]], False)]
+)
+def test_a_folded_record_that_a_join_has_missed_on_a_backlog_is_reported(
+    fetches: list[list[int]], is_reported: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    both = Inputs([InputTopic("orders", int), FoldedInput("deposits", int)])
+    arrive(both, "orders", [5], 0)
+    both.note_end("orders")
+    for fetch in fetches:
+        arrive(both, "deposits", fetch, 0)
+        both.note_end("deposits")
+        taken(both)
+    assert ("deposits is folded into a joined table" in caplog.text) == is_reported
