@@ -147,7 +147,10 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return (self._frames.pending_bytes and self._frames.room()) or self._read_buffer
+        frames = self._frames
+        if frames.room_bytes or (frames.pending_bytes and self._services.request_memory.is_ample):
+            return frames.room() or self._read_buffer
+        return self._read_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._frames.room_bytes:
@@ -224,6 +227,7 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._waiting.clear()
         self._append_small()
+        self._frames = FrameReader(0)  # Only the cycle collector frees a connection, and rarely.
         if self._group is not None:
             self._group.leave()
         self._drop_unsent()

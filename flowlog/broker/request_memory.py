@@ -1,6 +1,6 @@
 """`RequestMemory`: a bound on the bytes of large requests that are in memory at once.
 
-Only allocated bytes count, because announcing a size costs a client nothing. When memory is
+Announcing a size costs a client nothing, so only a quarter of the memory is given in advance. When memory is
 exhausted, clients sending large requests wait and proceed one at a time. So partly received
 requests never deadlock, and the limit is exceeded by at most one request.
 """
@@ -34,6 +34,11 @@ class RequestMemory:
     @property
     def has_waiting(self) -> bool:
         return bool(self._waiting)
+
+    @property
+    def is_ample(self) -> bool:
+        """Whether a request may get its whole buffer before its bytes have arrived."""
+        return self._max_bytes < 0 or self.taken_bytes < self._max_bytes // 4
 
     def may_keep_sending(self, on_room: Callable[[], None]) -> bool:
         """Whether a client may send more of a large request.

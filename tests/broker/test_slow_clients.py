@@ -380,6 +380,25 @@ async def test_a_request_that_does_not_arrive_gives_its_memory_to_those_that_wai
     assert len([r for r in caplog.records if "others wait for memory" in r.getMessage()]) == 1
 
 
+BEGUN = struct.pack(">i", MIB) + bytes(70_000)
+"""Enough of a request for the broker to allocate all of it."""
+
+
+async def test_only_a_part_of_the_memory_is_given_in_advance_and_it_is_freed_on_close() -> None:
+    async with LocalBroker(properties={"queued.max.request.bytes": str(4 * MIB)}) as broker:
+        memory, begun = broker._server._request_memory, list[Connection]()
+        async with AsyncExitStack() as stack:
+            for _ in range(5):
+                other = await stack.enter_async_context(await RawClient.connect(broker.bootstrap))
+                await other.send_bytes(BEGUN)
+                await until(lambda: len(broker._server._connections) > len(begun))
+                begun.append(connection_of(broker, other))
+                await until(lambda: begun[-1]._frames.pending_bytes == len(BEGUN))
+            assert memory.taken_bytes == 4 + MIB + 4 * len(BEGUN)
+        await until(lambda: memory.taken_bytes == 0)
+        assert not any(one._frames.pending_bytes for one in begun)
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="needs POLLRDHUP")
 async def test_a_disconnect_is_noticed_while_reading_is_paused(
     monkeypatch: pytest.MonkeyPatch,
