@@ -19,6 +19,8 @@ DEFAULT_TIMEOUT_S: Final = 10.0
 SESSION_TIMEOUT_MS: Final = 45_000  # librdkafka's default
 
 librdkafka_log: Final = logging.getLogger("flowlog.client.librdkafka")
+# Producers and consumers share the user's properties, and would each warn of the other's.
+librdkafka_log.addFilter(lambda record: "will be ignored by this" not in record.getMessage())
 
 _ADDRESS: Final = re.compile(
     r"(?:\w+://)?(?:\[(?P<ip6>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:/,]+))(?::(?P<port>\d+))?"

@@ -68,6 +68,7 @@ def test_the_worker_stays_in_its_group_and_calls_the_step_once_for_each_window(
         billing.close_windows(WINDOWS)
         running.wait_until(lambda: billing.billed_count() == WINDOWS, "billed")
     assert (len(billing.calls), is_evicted(caplog)) == (WINDOWS, False)
+    assert "CONFWARN" not in caplog.text
 
 
 def test_control_without_its_keep_alive_the_worker_is_evicted(

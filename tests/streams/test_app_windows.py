@@ -495,3 +495,15 @@ def test_idle_close_does_not_wait_for_a_timer_before_it() -> None:
         t.send(clicks, 1, key="home", timestamp=0)
         t.advance("3s")
         assert [record.value for record in t.read("totals")] == [1]
+
+
+def test_a_failure_after_a_window_names_its_key_and_start(caplog: pytest.LogCaptureFixture) -> None:
+    app = fl.App("site", on_error="skip")
+
+    @app.stream(app.topic("clicks", value=int).count(name="minutes", window=fl.tumbling("1m")))
+    def report(count: int) -> None:
+        raise ValueError(count)
+
+    with app.test() as t:
+        t.send("clicks", 1, key="home", timestamp=61_000)
+    assert "for key 'home' in the window from 60000 ms: ValueError" in caplog.text

@@ -23,7 +23,7 @@ import msgspec
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, Dlq, OnError
 from flowlog.streams.operators.rows import Row
-from flowlog.streams.records import Tombstone
+from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, SourceNode
@@ -99,9 +99,17 @@ class Failures:
         place = "?" if step is None else step.name
         where = "" if message is None else f" at {_place_of(message)}"
         if message is None and key is not None:
-            where = f" for key {key.decode(errors='replace')!r}"
+            where = f" for key {_key_text(key, step)}"
         reason = " ".join(_excerpt(f"{type(error).__name__}: {error}").split())
         return f"{self._app}/{place}{where}: {reason}"
+
+
+def _key_text(key: bytes, step: Node | None) -> str:
+    serde = step.parents[0].key_serde if step is not None and step.parents else None
+    with suppress(Exception):  # A step in between may have set another key.
+        if serde is not None and isinstance(windowed := serde.decode(key), Windowed):
+            return f"{windowed.key!r} in the window from {windowed.start} ms"
+    return repr(key.decode(errors="replace"))
 
 
 def _leniency(policy: OnError) -> int:
