@@ -1,8 +1,8 @@
 """`RequestMemory`: a bound on the bytes of large requests that are in memory at once.
 
-Announcing a size costs a client nothing, so only a quarter of the memory is given in advance. When memory is
-exhausted, clients sending large requests wait and proceed one at a time. So partly received
-requests never deadlock, and the limit is exceeded by at most one request.
+Announcing a size costs a client nothing, so only a quarter of the memory is given in advance.
+When memory is exhausted, clients sending large requests wait and proceed one at a time. So partly
+received requests never deadlock, and the limit is exceeded by at most one request.
 """
 
 from __future__ import annotations
