@@ -86,6 +86,7 @@ class Ending(NamedTuple):
     transactional_id: str
     transaction: Transaction
     marker: Marker
+    shard: ShardRuntime[TransactionShard]
 
 
 class MarkerSender:
@@ -155,8 +156,9 @@ class MarkerSender:
         while partitions or not self._complete(ending):
             await anyio.sleep(pause_seconds)
             pause_seconds = min(2 * pause_seconds, RETRY_SECONDS_MAX)
-            if not self._is_current(ending):
+            if (renewed := self._renew(ending)) is None:
                 return
+            ending = renewed
             outcomes = self._write(ending, partitions)
             partitions = partitions_to_retry(
                 await outcomes if isinstance(outcomes, Awaitable) else outcomes
@@ -172,14 +174,19 @@ class MarkerSender:
         transaction = shard.machine.transactions.get(transactional_id)
         if transaction is None or not transaction.state.is_ending:
             return None
-        return Ending(transactional_id, transaction, marker_of(transaction, epoch))
+        return Ending(transactional_id, transaction, marker_of(transaction, epoch), shard)
 
-    def _is_current(self, ending: Ending) -> bool:
-        """Whether this completion is still needed; a reloaded coordinator starts it again."""
+    def _renew(self, ending: Ending) -> Ending | None:
+        """The same ending in the coordinator's current epoch, which a reassignment may have raised.
+
+        None if it is no longer needed; a reloaded coordinator starts it again.
+        """
         current = self._current_ending(ending.transactional_id)
         if current is None:
             self._notify_ended(ending.transactional_id)
-        return current == ending
+            return None
+        is_same = current.shard is ending.shard and current.transaction == ending.transaction
+        return current if is_same else None
 
     def _write(self, ending: Ending, partitions: Partitions) -> Outcomes | Awaitable[Outcomes]:
         return self._port.write(ending.marker, partitions) if partitions else {}

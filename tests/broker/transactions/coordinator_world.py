@@ -39,6 +39,7 @@ class MarkerLog:
     written: list[tuple[TopicPartition, Marker]] = field(default_factory=list)
     tried_at: list[float] = field(default_factory=list)
     away: set[TopicPartition] = field(default_factory=set)
+    coordinator_epoch: int = 0
     later: anyio.Event | None = None
     """Outcomes come when it is set."""
 
@@ -128,7 +129,7 @@ async def running(log: MemoryCommitLog | None = None, **config: Any) -> AsyncIte
         producer_ids=ids,
         markers=markers,
         server_version=lambda: 2,
-        coordinator_epoch=lambda _: 0,
+        coordinator_epoch=lambda _: markers.coordinator_epoch,
     )
     world = World(coordinator, logs, markers, ids)
     async with anyio.create_task_group() as tasks:

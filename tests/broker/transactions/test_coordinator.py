@@ -161,6 +161,28 @@ async def test_a_partition_that_is_away_is_told_again_and_again_the_others_once(
         assert began < world.markers.tried_at[-1]
 
 
+@pytest.mark.parametrize("is_reloaded", [False, True])
+async def test_markers_are_resent_once_after_the_coordinators_epoch_has_changed(
+    is_reloaded: bool,
+) -> None:
+    """A reassignment raises the leader epoch even if the leader stays, and then nothing is loaded."""
+    async with running() as world:
+        world.add(A)
+        world.markers.away = {A}
+        world.end()
+        await anyio.sleep(1)
+        world.markers.coordinator_epoch = 1
+        if is_reloaded:
+            world.coordinator.unload(0)
+            await world.coordinator.load(0)
+        world.markers.away, world.markers.later = set(), anyio.Event()
+        await anyio.sleep(20)
+        world.markers.later.set()
+        await anyio.sleep(1)
+        assert [marker.coordinator_epoch for _, marker in world.markers.written] == [1]
+        assert world.state == "CompleteCommit"
+
+
 async def test_a_request_waits_a_little_for_an_end_that_is_under_way() -> None:
     async with running() as world:
         world.add(A)
