@@ -97,7 +97,7 @@ class Shop:
         def is_ready() -> bool:
             if self.errors:
                 raise self.errors[0]
-            return hasattr(worker, "_reader") and worker.unready_reason() is None
+            return worker.own_address != "" and worker.unready_reason() is None
 
         thread = threading.Thread(target=work)
         thread.start()

@@ -372,6 +372,8 @@ class KafkaSender:
     def _forget_errors(self) -> None:
         """Clear the errors, and record the limits of topics that rejected records."""
         self._first_error = None
+        # After refusals in two partitions librdkafka skips sequence numbers, and its next flush hangs.
+        self._is_broken |= bool(self._refusing)
         for topic in list(self._refusing):
             known = self._limits.get(topic)
             if known is not None:
@@ -382,9 +384,7 @@ class KafkaSender:
                 except ClientError as error:
                     log.warning("the limits of %s are not known yet: %s", topic, error)
                     continue
-            if known.batch_bytes < self._batch_bytes:
-                self._batch_bytes = known.batch_bytes
-                self._is_broken = True
+            self._batch_bytes = min(self._batch_bytes, known.batch_bytes)
             self._refusing.discard(topic)
 
 

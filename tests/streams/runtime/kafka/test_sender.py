@@ -291,12 +291,13 @@ def test_an_invalid_batch_is_checked_for_timestamps_until_that_cannot_be_the_rea
     ]
     future = None, b"", NOW_MS + 100_000, None, None
     sender.send("out", [ROW])
-    for _ in range(7):
+    for producer_count in range(2, 9):
         report(client, error("INVALID_RECORD"))
         with pytest.raises(CommitRefusedError):
             commit(sender, client)
         sender.roll_back()
         assert sender.send("out", [ROW, future]) == [(ANY, future)]
+        assert client.create.call_count == producer_count
     report(client, error("INVALID_RECORD"))
     with pytest.raises(SendError):
         commit(sender, client)
