@@ -77,8 +77,10 @@ def end_offsets(server: Server, topics: Sequence[str]) -> int:
 
 
 def expect_records(server: Server, topics: Sequence[str], wanted: int) -> None:
-    """Raise RuntimeError unless the topics hold so many records."""
-    found = end_offsets(server, topics)
+    """Raise RuntimeError unless the topics hold so many records. With acks=1 followers may lag."""
+    deadline = time.monotonic() + _WAIT_S
+    while (found := end_offsets(server, topics)) < wanted and time.monotonic() < deadline:
+        time.sleep(0.05)  # There is nothing to wait on but the end offsets.
     if found != wanted:
         raise RuntimeError(f"{wanted} records were produced, {found} are there")
 
