@@ -98,7 +98,7 @@ class AsyncRunner:
                 if batch.done_count > done_count:
                     done_count = batch.done_count
                     self._pulse.beat()
-        except BaseException:
+        except BaseException:  # The pulse has ended the batch.
             batch.is_ended = True
             concurrent.futures.wait([running])  # Calls for one key must not overlap with the redo.
             raise
@@ -118,7 +118,7 @@ class AsyncRunner:
                 coroutine.send(None)
             except StopIteration as stop:
                 results.append(stop.value)
-            except BaseException as error:
+            except BaseException as error:  # The stage applies `on_error=` to it, or raises it.
                 results.append(_as_result(error))
             else:
                 raise AssertionError(f"{function} suspended without an await")
