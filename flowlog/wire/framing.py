@@ -28,8 +28,8 @@ class FrameReader:
     """Splits a byte stream into frames, returned as views and copied only when necessary.
 
     A frame that lies whole inside the bytes of one `feed` is a view of them. One that spans several
-    is gathered in a buffer that grows with what has arrived; each byte is copied at most twice,
-    however the stream is cut. The rest of a large frame can be read straight into its `room`.
+    is gathered in a buffer that grows with what has arrived; each byte is copied a few times at
+    most, however the stream is cut. The rest of a large frame can be read straight into its `room`.
     """
 
     def __init__(self, max_frame_bytes: int = MAX_FRAME_BYTES) -> None:

@@ -447,11 +447,7 @@ def test_idle_close_waits_for_the_windows_before_it(
     assert "still waits" not in caplog.text
 
 
-def test_idle_close_that_waits_for_a_timer_before_an_earlier_window_says_so(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    app = fl.App("site")
-
+def with_a_pending_timer(app: fl.App) -> fl.Stream[str, int]:
     @app.stream(app.topic("clicks", value=int))
     def watch(click: int, ctx: fl.Ctx, last: fl.State[int]) -> int:
         ctx.timer("silent", after="30d")
@@ -461,6 +457,15 @@ def test_idle_close_that_waits_for_a_timer_before_an_earlier_window_says_so(
     def silent(last: fl.State[int]) -> int:
         return 0
 
+    return watch
+
+
+def test_idle_close_that_waits_for_a_timer_before_an_earlier_window_says_so(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = fl.App("site")
+
+    watch = with_a_pending_timer(app)
     pages = watch.by(str, name="by-page")
     minutes = pages.count(name="minutes", window=fl.tumbling("1m"), emit="close", idle_close="3s")
 
@@ -476,23 +481,13 @@ def test_idle_close_that_waits_for_a_timer_before_an_earlier_window_says_so(
 
 def test_idle_close_does_not_wait_for_a_timer_before_it() -> None:
     app = fl.App("site")
-    clicks = app.topic("clicks", value=int)
-
-    @app.stream(clicks)
-    def watch(click: int, ctx: fl.Ctx, last: fl.State[int]) -> int:
-        ctx.timer("silent", after="30d")
-        return click
-
-    @watch.on_timer("silent")
-    def silent(last: fl.State[int]) -> int:
-        return 0
-
+    watch = with_a_pending_timer(app)
     by_page = watch.by(str, name="by-page")
     by_page.count(name="hours", window=fl.tumbling("1h"), emit="close", idle_close="3s").to(
         "totals"
     )
     with app.test() as t:
-        t.send(clicks, 1, key="home", timestamp=0)
+        t.send("clicks", 1, key="home", timestamp=0)
         t.advance("3s")
         assert [record.value for record in t.read("totals")] == [1]
 

@@ -147,8 +147,11 @@ class Watchdog:
             raise CallTooLongError(task_id, self.progress_s - before_s)
 
     def _holds_up_group(self) -> bool:
-        """A rebalance waits for one poll interval. A third each is for this batch, for the commit
-        that gives up the partitions, and for their last calls."""
+        """Whether a rebalance is waiting; the broker is asked three times per poll interval.
+
+        A rebalance waits for one poll interval. That must also cover the running call, and the
+        commit that gives up the partitions.
+        """
         if self.progress_s - self._group_checked_s < self._reader.poll_interval_s / 3:
             return False
         try:

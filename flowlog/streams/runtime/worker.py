@@ -199,8 +199,8 @@ class Worker:
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
         self._early_rows: float = 1 if app.processing == "at_least_once" else EARLY_ROWS
-        """A task's results are sent before the commit once there are so many. That opens the
-        transaction, which a long batch may outlast. So none are sent early after the first such batch."""
+        """A task sends its results before the commit once it has this many. That opens a transaction,
+        which a long batch may outlast, so after the first long batch nothing is sent early."""
         self._guard = VersionGuard(self._cluster, self._topology)
         self._matches = MatchWatch(self._cluster, self._topology)
         self._server: HttpServer | None = None

@@ -52,7 +52,7 @@ class Pulse:
             yield result
 
     def before_serde(self, serde: Serde[T]) -> Serde[T]:
-        """Wrap the serde of a store, if its type can have validators or serializers."""
+        """Wrap a store's JSON serde: its type may have slow validators or serializers."""
         if not serde.name.startswith("json:"):
             return serde
         return replace(
