@@ -182,22 +182,29 @@ class Peer:
         `follow_up` gets each response as it arrives. While it returns another request of the same
         kind, that is sent at once, without waking the caller's task.
         """
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + timeout_s  # Includes the wait for the lock.
-        async with self._turn:
-            try:
-                left_s = deadline_s - loop.time()
-                return await self._exchange(api_key, version, body, left_s, follow_up)
-            except ConnectionRefusedError as error:
-                self.close()
-                raise PeerGoneError(f"nothing is listening on {self.address}") from error
-            except (TimeoutError, OSError, EOFError) as error:
-                self.close()
-                why = str(error) or type(error).__name__
-                raise PeerError(f"{self.address} did not respond: {why}") from error
-            except asyncio.CancelledError:
-                self.close()  # The response would be mistaken for the next request's.
-                raise
+        await self._take_turn(timeout_s)
+        try:
+            return await self._exchange(api_key, version, body, timeout_s, follow_up)
+        except ConnectionRefusedError as error:
+            self.close()
+            raise PeerGoneError(f"nothing is listening on {self.address}") from error
+        except (TimeoutError, OSError, EOFError) as error:
+            self.close()
+            why = str(error) or type(error).__name__
+            raise PeerError(f"{self.address} did not respond: {why}") from error
+        except asyncio.CancelledError:
+            self.close()  # The response would be mistaken for the next request's.
+            raise
+        finally:
+            self._turn.release()
+
+    async def _take_turn(self, timeout_s: float) -> None:
+        """This wait has its own timeout, so that a request is never sent without time for it."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._turn.acquire()
+        except TimeoutError:
+            raise PeerError(f"{self.address} has not responded to earlier requests") from None
 
     async def _exchange(
         self, api_key: int, version: int, body: Buffer, timeout_s: float, follow_up: FollowUp | None

@@ -68,6 +68,18 @@ async def test_a_bad_response_is_an_error_and_the_next_request_is_served(
         assert bytes(await peer.exchange(API_VERSIONS, 0, b"good", timeout_s=60)) == b"good"
 
 
+async def test_a_request_that_waited_for_its_turn_has_its_whole_timeout() -> None:
+    peer = Peer(Address("", 0), "")
+    with patch.object(peer, "_exchange") as exchange:
+        async with peer._turn:
+            with pytest.raises(PeerError, match="earlier requests"):
+                await peer.exchange(API_VERSIONS, 0, b"impatient", timeout_s=0.01)
+            patient = asyncio.create_task(peer.exchange(API_VERSIONS, 0, b"", timeout_s=60))
+            await asyncio.sleep(0)
+        await patient
+    exchange.assert_called_once_with(API_VERSIONS, 0, b"", 60, None)
+
+
 async def test_a_large_response_on_a_slow_link_times_out_only_when_it_stalls() -> None:
     link, transport = _Link(), Mock(is_closing=lambda: False)
     link.connection_made(transport)

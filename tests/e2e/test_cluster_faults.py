@@ -11,8 +11,10 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
+from kio.schema.errors import ErrorCode
 
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.exactly_once.reading import read_topic
@@ -29,12 +31,13 @@ from tests.e2e.kill.slices import LIGHT_LOAD
 from tests.e2e.kill.transactions import TRANSACTORS, Transactor
 from tests.e2e.kill.unsafe_producer import UnsafeProducer
 from tests.e2e.waiting import wait_until
+from tests.e2e.zombies.raw_producer import RawProducer
 
 SEED = 2
 ON_ANY_MACHINE = sorted(FAULTS.keys() - NETWORK.keys() - POWER.keys() - {"disk-full", "flooded"})
 needs_root = pytest.mark.skipif(not has_namespaces(), reason="needs root on Linux")
 DEPOSE_A_LEADER = [
-    *sorted(set(ON_ANY_MACHINE) - {"starved"}),
+    *sorted(set(ON_ANY_MACHINE) - {"starved", "slow-disks"}),
     pytest.param("leader-cut", marks=needs_root),
     pytest.param("controller-cut", marks=needs_root),
 ]
@@ -91,7 +94,10 @@ def test_each_fault_takes_records_that_only_their_leader_has_acknowledged(
     tmp_path: Path, fault: str
 ) -> None:
     """The negative control: the fault does harm, and is noticed. At first each broker leads."""
-    broken = broken_by(tmp_path, fault, acks="1", module="tests.e2e.kill.late_copies")
+    rounds = 5 if fault == "all-killed" else 1  # Its leaders are often elected again.
+    broken = broken_by(
+        tmp_path, fault, rounds=rounds, acks="1", module="tests.e2e.kill.late_copies"
+    )
     assert any(line.startswith("lost") for line in broken), broken
 
 
@@ -152,6 +158,47 @@ def test_without_fsync_a_power_cut_of_all_brokers_takes_records_and_no_topic(
         assert read_topic(brokers.bootstrap, PROBES, 1) == {0: []}
     finally:
         brokers.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs extended attributes")
+@pytest.mark.parametrize(
+    ("fault", "replica_count", "findings"),
+    [("one-loses-power", 3, set()), ("one-loses-power", 1, {"lost"}), ("one-killed", 1, set())],
+)
+def test_a_power_cut_of_one_broker_takes_records_that_have_no_other_replica(
+    tmp_path: Path, fault: str, replica_count: int, findings: set[str]
+) -> None:
+    """The negative control for `one-loses-power`. Each broker leads a partition."""
+    brokers = KillableCluster(
+        tmp_path, 0, {"default.replication.factor": str(replica_count)}, faults=[fault]
+    )
+    try:
+        brokers.start()
+        producer = UnsafeProducer(brokers.bootstrap, acks=0)
+        wait_until(producer.writes_cleanly, what="a clean history before the fault")
+        brokers.kill()
+        brokers.start()
+        assert producer.findings() == findings
+    finally:
+        brokers.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("skipped", "complaint"), [("initialize", "not fenced"), ("commit_offset", "the group is at")]
+)
+def test_a_request_that_only_seems_to_succeed_is_noticed(
+    flowlog_cluster: ClusterProcess, skipped: str, complaint: str
+) -> None:
+    """The negative control for the checks of fencing and of offsets in transactions."""
+    history = History()
+    transactor = Transactor(flowlog_cluster.bootstrap, history, version=1, delays=False)
+    with patch.object(RawProducer, skipped, return_value=ErrorCode.none):
+        while not history.counts["fenced producers"]:
+            transactor._transact()
+    transactor.finish()
+    assert any(complaint in line for line in history.complaints), history.complaints
 
 
 @pytest.mark.slow

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from tests.e2e.clients.sharing import Ledger
 from tests.e2e.kill.checker import broken_promises
 from tests.e2e.kill.history import (
     CommitAcknowledged,
     CommitRead,
     History,
+    Jobs,
+    LogStart,
     Outcome,
     TopicFacts,
     Watermark,
@@ -26,6 +30,9 @@ def _history() -> History:
         commits=[CommitAcknowledged(0, 2), CommitRead(0, 3)],
         topics={"kept": TopicFacts("id-1", 2, {"retention.ms": "7"})},
         watermarks=[Watermark("t-0", 2, 3), Watermark("t-0", 1, 2)],  # Then a deposed leader.
+        # The deletion up to 7 timed out, so it may be undone.
+        log_starts=[LogStart(0, 5, True), LogStart(0, 7, False), LogStart(0, 5, False)],
+        jobs=Jobs(written={(0, 0)}, delivered={(0, 0), (0, 1)}),
         deleted_topics={"gone"},
     )
     history.see(0, 0, 0)
@@ -101,6 +108,23 @@ def _watermark_goes_back(history: History) -> None:
     history.watermarks.append(Watermark("t-0", 3, 2))
 
 
+def _deleted_records_return(history: History) -> None:
+    history.log_starts.append(LogStart(0, 4, is_deletion=False))
+
+
+def _job_is_skipped(history: History) -> None:
+    history.jobs.written.add((0, 2))
+
+
+def _accepted_job_returns(history: History) -> None:
+    ledger, member = Ledger(deadline_s=0), Mock()
+    member.poll.return_value = [Mock(partition=0, offset=0)]
+    ledger.take(member)
+    assert not ledger.again
+    ledger.take(member)
+    history.jobs.delivered_after_acceptance = ledger.again
+
+
 def _producer_dies(history: History) -> None:
     history.complaints.append("the producer failed for good")
 
@@ -112,6 +136,9 @@ def _producer_dies(history: History) -> None:
         (_commit_vanishes, "commit gone back"),
         (_offset_is_reused, "changed"),
         (_watermark_goes_back, "watermark gone back"),
+        (_deleted_records_return, "log start gone back"),
+        (_job_is_skipped, "never given"),
+        (_accepted_job_returns, "given again"),
         (_producer_dies, "failed for good"),
     ],
 )

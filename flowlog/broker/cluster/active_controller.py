@@ -17,14 +17,16 @@ from flowlog.broker.raft.quorum import Quorum
 from flowlog.errors import KafkaError
 
 RETRY_S: Final = 0.05
-CALL_S: Final = 5.0
+RESEND_S: Final = 5.0
 
 
 class ActiveController:
     """One connection per kind of request, so that a heartbeat never waits for a topic request."""
 
-    def __init__(self, quorum: Quorum, purpose: str) -> None:
+    def __init__(self, quorum: Quorum, purpose: str, *, resend_s: float = RESEND_S) -> None:
+        """`resend_s`: how long to wait for a response while the controller stays the same."""
         self._quorum = quorum
+        self._resend_s = resend_s
         self._peers = Peers(f"broker-{quorum.node_id}-{purpose}")
 
     def close(self) -> None:
@@ -51,7 +53,7 @@ class ActiveController:
                 try:
                     peer = self._peers.at(address)
                     response = await self._quorum.call_leader(
-                        peer, api_key, version, request, timeout_s=min(left_s, CALL_S)
+                        peer, api_key, version, request, timeout_s=min(left_s, self._resend_s)
                     )
                     if error_of(response) != ErrorCode.not_controller:
                         return response

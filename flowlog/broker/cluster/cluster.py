@@ -91,7 +91,8 @@ class Cluster:
         if not config.boolean("auto.leader.rebalance.enable"):
             self._balance_s = float("inf")
         self._min_isr = str(config.integer(MIN_ISR))
-        self._forwarding = ActiveController(quorum, "forwarding")
+        # A slow CreateTopics that is sent again would find that its topic already exists.
+        self._forwarding = ActiveController(quorum, "forwarding", resend_s=TIMEOUT_S)
         self._heartbeats = ActiveController(quorum, "heartbeat")
         self._proposals = ActiveController(quorum, "alter-partition")
         self._leader_checks = ActiveController(quorum, "leader-check")

@@ -53,7 +53,10 @@ async def _beat(request: Any, context: RequestContext) -> HeartbeatAnswer:
         records, answer = decide_heartbeat(image, heartbeat)
         return records
 
-    await cluster.controller.change_for_client(decide)
+    # An ordinary heartbeat does not wait behind a slow write, or the broker's session would expire.
+    is_ordinary = not (heartbeat.wants_shutdown or heartbeat.wants_fence)
+    if not (is_ordinary and cluster.quorum.is_active) or decide(cluster.controller.image):
+        await cluster.controller.change_for_client(decide)
     if answer.may_shut_down:
         cluster.sessions.end(heartbeat.node_id)
     else:

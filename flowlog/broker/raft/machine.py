@@ -1,7 +1,8 @@
 """`RaftMachine`: leader election and commit rules of the metadata quorum. Pure.
 
 Its shell calls it with requests, answers and the time. After each call, and before anything leaves
-the node, the shell makes `state` durable if it has changed; then it sends what is in `outbox`.
+the node, the shell makes `state` durable if it has changed (`on_stored`); then it sends what is in
+`outbox`.
 
     unattached ──timeout──► prospective ──majority would vote──► candidate ──majority──► leader
          ▲                       │ refused                           │ refused             │ cut off
@@ -33,6 +34,7 @@ LOST: Final = UUID(int=2)
 """Kafka's id for a log directory that is gone."""
 LISTEN_MS: Final = 5_000
 """How long an only voter with a copied folder listens for others: the cluster may have grown."""
+EXTRA_WAIT_MAX_MS: Final = 10_000
 
 
 class Key(NamedTuple):
@@ -223,6 +225,8 @@ class RaftMachine:
         self.epoch_start_offset = 0
         """Leader only: its epoch's first offset. Older records commit only with a newer one."""
         self.progress: dict[Key, Progress] = {}
+        self.extra_wait_ms = 0.0
+        """How much longer a candidate waits, because voters store their votes before they respond."""
         self._log = log
         self._draw = draw
         self._timeouts = timeouts or Timeouts()
@@ -237,6 +241,7 @@ class RaftMachine:
         """Whether a node that is ahead has treated this one as a voter since it started."""
         self._requested_ms = NEVER
         self._since_ms = now_ms
+        """When this node became a candidate; on a leader, when its followers should be fetching."""
         self._begin(now_ms)
 
     def _begin(self, now_ms: float) -> None:
@@ -327,12 +332,25 @@ class RaftMachine:
         elif self.is_alone and not (self.state.is_copy and self._knows_of_others):
             self._become_candidate(now_ms)
         else:
+            if self.role is Role.CANDIDATE and not self._refusals:  # The voters may be writing.
+                self.extra_wait_ms = _allowance_ms(now_ms - self._since_ms)
             self._start_pre_vote(now_ms)
+
+    def on_stored(self, took_ms: float) -> None:
+        """The state is on disk. Do not count that time, and expect other disks to be as slow.
+
+        Otherwise a slow disk makes every election time out.
+        """
+        self._deadline_ms += took_ms + _allowance_ms(took_ms)
+        if self.role is Role.CANDIDATE:
+            self.extra_wait_ms = max(self.extra_wait_ms, _allowance_ms(took_ms))
 
     def _enter(self, role: Role, now_ms: float) -> None:
         self.role = role
         self._votes, self._refusals = set(), set()
         self._has_fetched = False
+        if role in (Role.FOLLOWER, Role.LEADER):
+            self.extra_wait_ms = 0.0
         if role is Role.FOLLOWER:
             self._deadline_ms = now_ms + self._timeouts.fetch_ms
         else:
@@ -371,6 +389,8 @@ class RaftMachine:
         self._become_trusted()
         self._change(State(self.epoch + 1, voted=self.me))
         self._enter(Role.CANDIDATE, now_ms)
+        self._since_ms = now_ms
+        self._deadline_ms += self.extra_wait_ms
         self._votes = {self.me.node_id}
         if self._vote_count >= self._majority:
             self._lead(now_ms)
@@ -487,7 +507,8 @@ class RaftMachine:
         self._enter(Role.LEADER, now_ms)
         self.epoch_start_offset = self._log.end().offset
         self.progress = {}
-        self._since_ms = now_ms
+        # Leader and followers now store their state again, which takes as long as the vote did.
+        self._since_ms = now_ms + _allowance_ms(now_ms - self._since_ms)
         self._announce(now_ms)
 
     def _resign_deadline_ms(self) -> float:
@@ -756,6 +777,11 @@ class RaftMachine:
         if self.is_voter or self._is_list_committed:
             return self.is_voter
         return self._me in self.voter_list.former or Key(self._me.node_id) in self.voter_list.former
+
+
+def _allowance_ms(took_ms: float) -> float:
+    """How long to wait for a write, if the last one took this long."""
+    return min(2 * took_ms, EXTRA_WAIT_MAX_MS)
 
 
 def _majority_of(voters: Sized) -> int:

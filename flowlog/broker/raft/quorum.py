@@ -376,7 +376,9 @@ class Quorum:
         """After each call to the machine, persist its state and then send its messages."""
         machine = self.machine
         if machine.state != self._stored:
+            before_ms = self._now_ms()
             self._states.write(machine.state, kraft_version=1 if self.voters else 0)
+            machine.on_stored(self._now_ms() - before_ms)
             if machine.state.leader_id not in (NO_NODE, self._stored.leader_id):
                 logger.info("node %d leads epoch %d", machine.state.leader_id, machine.epoch)
                 for call, address in self._calls.items():
@@ -456,7 +458,8 @@ class Quorum:
     async def _call(self, peer: Peer, node_id: int, message: Message) -> Answer:
         here = self.leader_address if self.machine.is_leader else None
         api_key, version, request = _request(self.cluster_id, node_id, message, here)
-        response = await peer.call(api_key, version, request, timeout_s=REQUEST_S)
+        timeout_s = REQUEST_S + self.machine.extra_wait_ms / 1000
+        response = await peer.call(api_key, version, request, timeout_s=timeout_s)
         if response.error_code or not response.topics:
             return Answer(ErrorCode(response.error_code), 0, NO_NODE)
         row = response.topics[0].partitions[0]
@@ -517,10 +520,16 @@ class Quorum:
         return [*others, *self._bootstrap]
 
     async def _fetch(self, peer: Peer) -> bool:
-        """Fetch once; return whether to fetch again immediately."""
-        log, epoch = self.log, self.machine.epoch
+        """Fetch once, from the end of what is on disk; return whether to fetch again immediately.
+
+        During a slow flush the response is of no use, but it shows both nodes that the other lives.
+        """
+        log = self.log
+        if log.recovery_point < log.log_end_offset:
+            with anyio.move_on_after(FETCH_WAIT_MS / 1000):
+                await self._group_commit.wait_flushed(log, log.log_end_offset)
+        epoch, position = self.machine.epoch, self._end.end()
         m = messages.fetch.request
-        position = Position(self._end.epoch_before(log.log_end_offset), log.log_end_offset)
         request = m.FetchRequest(
             cluster_id=self.cluster_id or None,
             replica_state=m.ReplicaState(replica_id=self.node_id, replica_epoch=-1),
@@ -579,7 +588,6 @@ class Quorum:
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
             if self._note_voters(self._voters, iter_batches(row.records)):
                 self._apply_voters()
-            await self._group_commit.wait_flushed(log, log.log_end_offset)
         self.machine.learn_high_watermark(row.high_watermark)
         self._note_change()
         return True

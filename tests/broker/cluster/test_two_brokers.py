@@ -359,3 +359,12 @@ async def test_a_broker_that_reports_a_failed_directory_is_fenced(pair: Pair) ->
     )
     assert (await pair.client.call(BROKER_HEARTBEAT, 2, request)).is_fenced
     await until(lambda: not brokers[2].is_fenced)  # Its own heartbeats report no failure.
+
+
+async def test_a_heartbeat_does_not_wait_for_a_metadata_write(pair: Pair) -> None:
+    request = messages.broker_heartbeat.BrokerHeartbeatRequest(
+        broker_id=2, broker_epoch=pair.first.metadata.brokers[2].epoch, want_fence=False
+    )
+    async with pair.first.controller._one_writer:
+        with anyio.fail_after(30):
+            assert not (await pair.client.call(BROKER_HEARTBEAT, 2, request)).is_fenced

@@ -101,8 +101,11 @@ class Node:
             await self.quorum.append([ProducerIdsRecord(0, 0, number)])
 
     async def wait_flushed(self, log: PartitionLog, offset: int) -> None:
-        await asyncio.sleep(self.flush_s)
-        log.flush()
+        async def flush() -> None:
+            await asyncio.sleep(self.flush_s)
+            log.flush()
+
+        await asyncio.shield(flush())  # As in `GroupCommit`, it outlives its waiter.
 
     async def apply(self, batches: Sequence[RecordBatchView]) -> None:
         for batch in batches:

@@ -272,11 +272,12 @@ def test_a_leader_announces_itself_to_voters_that_do_not_fetch() -> None:
 
 
 @pytest.mark.parametrize(
-    ("last_contact_ms", "end_ms"), [([], 3_100), ([900], 3_100), ([500, 900, 700], 3_700)]
+    ("last_contact_ms", "end_ms"), [([], 3_300), ([900], 3_300), ([500, 900, 700], 3_700)]
 )
 def test_a_leader_resigns_when_a_majority_is_silent(
     last_contact_ms: list[int], end_ms: int
 ) -> None:
+    """The vote took 100 ms, so the first fetches may take 200 ms longer."""
     machine = leader(voters=5)
     for node_id, now_ms in enumerate(last_contact_ms, 2):
         machine.note_alive(named(node_id), now_ms)
@@ -286,6 +287,42 @@ def test_a_leader_resigns_when_a_majority_is_silent(
     assert machine.role is Role.RESIGNED
     machine.on_timer(end_ms + 2_000)
     assert (machine.role, machine.state) == (Role.UNATTACHED, State(5))
+
+
+def campaign(machine: RaftMachine) -> int:
+    """Let the timer expire, and win the pre-vote at once; return that time."""
+    now_ms = int(machine.next_timer_ms())
+    machine.on_timer(now_ms)
+    respond(machine, 2, grants=True, now_ms=now_ms)
+    assert machine.role is Role.CANDIDATE
+    return now_ms
+
+
+def test_a_candidate_waits_longer_each_time_that_no_voter_responds() -> None:
+    machine = node(State(3))
+    for wait_ms in 2_000, 6_000, 12_000, 12_000:
+        since_ms = campaign(machine)
+        assert machine.next_timer_ms() - since_ms == wait_ms
+    machine.on_begin_epoch(BeginEpoch(2, machine.epoch), since_ms)
+    since_ms = campaign(machine)
+    assert machine.next_timer_ms() - since_ms == 2_000
+
+
+def test_a_split_vote_does_not_slow_the_next_election_down() -> None:
+    machine = node(State(3))
+    respond(machine, 2, grants=False, now_ms=campaign(machine))
+    since_ms = campaign(machine)
+    assert machine.next_timer_ms() - since_ms == 2_000
+
+
+@pytest.mark.parametrize(("took_ms", "end_ms"), [(1_500, 6_500), (60_000, 72_000)])
+def test_a_voter_with_a_slow_disk_gives_the_candidate_time_for_a_slow_write(
+    took_ms: int, end_ms: int
+) -> None:
+    machine = node(State(3))
+    assert machine.on_vote(Vote(Key(2), 4, END, False), 0).is_granted
+    machine.on_stored(took_ms)
+    assert machine.next_timer_ms() == end_ms
 
 
 def test_a_resigning_leader_prefers_the_longest_log() -> None:

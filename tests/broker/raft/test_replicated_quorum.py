@@ -7,6 +7,7 @@ from asyncio import sleep
 from collections.abc import Awaitable
 from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from kio.schema.errors import ErrorCode
@@ -20,6 +21,7 @@ from flowlog.broker.controller.control_records import (
 from flowlog.broker.peers import Address
 from flowlog.broker.raft.machine import BeginEpoch
 from flowlog.broker.raft.quorum import ReplicaProgress
+from flowlog.broker.raft.quorum_state import StateFile
 from flowlog.errors import KafkaError, StorageError
 from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest
 from tests.broker.raft.network import Network, Node, address, simulated, voter
@@ -74,6 +76,19 @@ async def test_a_write_waits_for_the_disks_of_a_majority(network: Network) -> No
 
 
 @simulated
+async def test_slow_disks_delay_a_write_and_cause_no_election(network: Network) -> None:
+    leader, *followers = await network.start_three()
+    epoch = leader.quorum.leader_epoch
+    for follower in followers:
+        follower.flush_s = 10
+    write = asyncio.create_task(leader.append(7))
+    await sleep(9.9)
+    assert not write.done(), "a follower acknowledged what it had not flushed"
+    await asyncio.wait_for(write, 1)
+    assert (network.leader, leader.quorum.leader_epoch) == (leader, epoch)
+
+
+@simulated
 async def test_a_leader_that_resigns_is_replaced_at_once(network: Network) -> None:
     old, *others = await network.start_three()
     old.quorum.resign()
@@ -95,6 +110,22 @@ async def test_a_crashed_leader_is_replaced_and_catches_up_later(network: Networ
     assert not back.quorum.has_caught_up
     await sleep(0.1)
     assert (back.numbers, back.quorum.has_caught_up) == ([1, 2], True)
+
+
+@simulated
+async def test_one_election_is_enough_when_storing_a_vote_takes_seconds(network: Network) -> None:
+    old, *_ = await network.start_three()
+    write = StateFile.write
+
+    def write_slowly(*arguments: Any, **options: Any) -> None:
+        network.clock.now_s += 2.5
+        write(*arguments, **options)
+
+    epoch = old.quorum.leader_epoch
+    await network.crash(old)
+    with patch.object(StateFile, "write", write_slowly):
+        await sleep(20)
+    assert network.leader.quorum.leader_epoch == epoch + 1
 
 
 @simulated

@@ -16,6 +16,7 @@ from tests.e2e.kill.brokers import (
     flowlog_broker,
     mixed_cluster,
 )
+from tests.e2e.kill.deletions import Deleter
 from tests.e2e.kill.faults import FAULTS, KILLS
 from tests.e2e.kill.history import History
 from tests.e2e.kill.java_clients import StreamsSmokeTest, VerifiableClients
@@ -27,6 +28,7 @@ from tests.e2e.kill.watermarks import WatermarkReader
 CLIENTS: dict[str, Sequence[NewWorker]] = {
     "transactions": TRANSACTORS,
     "watermarks": [WatermarkReader],
+    "deletions": [Deleter],
     "verifiable": [VerifiableClients],
     "streams": [StreamsSmokeTest],
 }

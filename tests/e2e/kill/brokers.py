@@ -18,7 +18,7 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kafka_broker import MixedCluster, distribution
-from tests.e2e.kill.faults import FAULTS, KILLS, NETWORK, POWER, REASSIGNMENTS
+from tests.e2e.kill.faults import FAULTS, KILLS, NEED_A_SET_UP, NETWORK, POWER, REASSIGNMENTS
 from tests.e2e.kill.load import create_topic
 from tests.e2e.kill.network import Network
 from tests.e2e.kill.scene import PROBES, Scene
@@ -61,7 +61,11 @@ class KillableCluster:
         cluster: ClusterProcess | None = None,
         module: str = "flowlog",
     ) -> None:
-        """`cluster`: of other brokers. `module`: what the brokers run, unless they lose power."""
+        """`cluster`: of other brokers. `module`: what the brokers run, unless a fault needs another."""
+        if cluster is not None and (impossible := NEED_A_SET_UP.intersection(faults)):
+            raise ValueError(f"{', '.join(sorted(impossible))}: not possible in a mixed cluster")
+        if POWER.keys() & faults and "slow-disks" in faults:
+            raise ValueError("slow-disks cannot be combined with power cuts")
         self._random = random.Random(seed)
         self._faults = itertools.cycle(self._random.sample(faults, len(faults)))
         self._is_harmed = False
@@ -72,6 +76,7 @@ class KillableCluster:
         count = 4 if REASSIGNMENTS.keys() & faults else 3
         self._network = Network(range(1, count + 1)) if NETWORK.keys() & faults else None
         module = "tests.e2e.kill.power" if POWER.keys() & faults else module
+        module = "tests.e2e.kill.slow_syncs" if "slow-disks" in faults else module
         self._cluster = cluster or ClusterProcess(
             folder, properties, count=count, network=self._network, module=module
         )

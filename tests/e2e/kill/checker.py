@@ -9,7 +9,7 @@ import itertools
 from collections import Counter
 from collections.abc import Iterator
 
-from tests.e2e.kill.history import CommitAcknowledged, History, Outcome, TopicFacts, Watermark
+from tests.e2e.kill.history import CommitAcknowledged, History, Jobs, Outcome, TopicFacts, Watermark
 
 
 def broken_promises(history: History, outcome: Outcome) -> list[str]:
@@ -23,6 +23,8 @@ def broken_promises(history: History, outcome: Outcome) -> list[str]:
         *_never_sent(history, outcome),
         *_seen_and_gone(history, outcome),
         *_watermarks_gone_back(history),
+        *_deletions_undone(history),
+        *_jobs_lost_or_repeated(history.jobs),
         *_commits_gone_back(history),
         *_commits_never_made(history, outcome),
         *_topics_changed(history, outcome),
@@ -85,6 +87,22 @@ def _watermarks_gone_back(history: History) -> Iterator[str]:
             latest[mark.name] = mark
             if mark.offset < before.offset:
                 yield f"watermark gone back: {mark} after {before}"
+
+
+def _deletions_undone(history: History) -> Iterator[str]:
+    deleted: dict[int, int] = {}
+    for start in history.log_starts:
+        if start.offset < deleted.get(start.partition, 0):
+            yield f"log start gone back: {start} after deleting up to {deleted[start.partition]}"
+        elif start.is_deletion:
+            deleted[start.partition] = start.offset
+
+
+def _jobs_lost_or_repeated(jobs: Jobs) -> Iterator[str]:
+    for partition, offset in sorted(jobs.written - jobs.delivered):
+        yield f"never given to the share group: {partition}@{offset}"
+    for partition, offset in sorted(jobs.delivered_after_acceptance):
+        yield f"accepted by the share group and given again: {partition}@{offset}"
 
 
 def _commits_gone_back(history: History) -> Iterator[str]:

@@ -37,6 +37,7 @@ DEAD_S: Final = 3.0
 AWAY_S: Final = 12.0
 CUT_S: Final = 12.0
 STARVED_S: Final = 30
+LEADER_CHANGES_MAX: Final = 2
 FLOOD_S: Final = 5
 TRANSACTION_TIMEOUT_MS: Final = 2_000
 METADATA: Final = "00000000-0000-0000-0000-000000000001-0"
@@ -79,6 +80,20 @@ def controller_killed(scene: Scene) -> Iterator[None]:
             with scene.timed("first admin call"):
                 scene.time_failover(victim)
                 scene.admin(ClusterAdmin.moves)
+        yield
+
+
+@contextmanager
+def slow_disks(scene: Scene) -> Iterator[None]:
+    """The controller dies while every sync takes longer on the others. See `slow_syncs`."""
+    victim = scene.choose_controller()
+    others = [broker for node_id, broker in scene.nodes.items() if node_id != victim]
+    for broker in others:
+        os.kill(broker.pid, signal.SIGUSR1)
+    with _killed(scene, scene.nodes[victim]):
+        scene.time_failover(victim)
+        for broker in others:
+            os.kill(broker.pid, signal.SIGUSR2)
         yield
 
 
@@ -135,13 +150,15 @@ def controller_frozen(scene: Scene) -> AbstractContextManager[None]:
 
 @contextmanager
 def starved(scene: Scene) -> Iterator[None]:
-    """A broker runs for a tenth of each second."""
-    pid = scene.nodes[scene.choose_leader()].pid
+    """A broker runs for a tenth of each second. Leadership may move, but not back and forth."""
+    pid, epochs = scene.nodes[scene.choose_leader()].pid, scene.leader_epochs()
     for _ in range(STARVED_S):
         os.kill(pid, signal.SIGSTOP)
         time.sleep(0.9)
         os.kill(pid, signal.SIGCONT)
         time.sleep(0.1)
+    for before, now in zip(epochs, scene.leader_epochs(), strict=True):
+        assert now - before <= LEADER_CHANGES_MAX, f"{now - before} leader changes in {STARVED_S} s"
     yield
 
 
@@ -446,6 +463,7 @@ FAULTS: Final[Mapping[str, Fault]] = {
     "disk-full": disk_full,
     "killed-while-starting": killed_while_starting,
     "controller-frozen": controller_frozen,
+    "slow-disks": slow_disks,
     "starved": starved,
     "flooded": flooded,
     "leaders-moved": leaders_moved,
@@ -455,3 +473,5 @@ FAULTS: Final[Mapping[str, Fault]] = {
     **POWER,
     **REASSIGNMENTS,
 }
+NEED_A_SET_UP: Final = frozenset({*NETWORK, *POWER, "disk-full", "slow-disks"})
+"""Faults for which brokers are started in a special way. Those of a mixed cluster are not."""

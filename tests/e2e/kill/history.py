@@ -43,6 +43,24 @@ class Watermark:
     offset: int
 
 
+@dataclass(frozen=True, slots=True)
+class LogStart:
+    """A log start offset: the result of DeleteRecords, or as a later acknowledged write reported it."""
+
+    partition: int
+    offset: int
+    is_deletion: bool
+
+
+@dataclass(slots=True)
+class Jobs:
+    """The records of a share group, by partition and offset."""
+
+    written: set[tuple[int, int]] = field(default_factory=set)
+    delivered: set[tuple[int, int]] = field(default_factory=set)
+    delivered_after_acceptance: set[tuple[int, int]] = field(default_factory=set)
+
+
 @dataclass(slots=True)
 class History:
     """Numbered records, commits and topics, as acknowledged or merely tried."""
@@ -59,6 +77,8 @@ class History:
     changed: list[str] = field(default_factory=list)
     commits: list[CommitAcknowledged | CommitRead] = field(default_factory=list)
     watermarks: list[Watermark] = field(default_factory=list)
+    log_starts: list[LogStart] = field(default_factory=list)
+    jobs: Jobs = field(default_factory=Jobs)
     # The highest offset by partition whose commit was tried.
     tried_commits: dict[int, int] = field(default_factory=dict)
     topics: dict[str, TopicFacts] = field(default_factory=dict)

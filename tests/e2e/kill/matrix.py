@@ -42,13 +42,21 @@ ROUNDS: Final = {
     "link-cut": (10, 10),
     "one-way-lost": (10, 10),
     "slow-link": (2, 10),
+    "slow-disks": (2, 10),
     "starved": (1, 10),
     "flooded": (1, 10),
     "wiped": (3, 20),
     "disk-full": (2, 10),
 }
 """By fault: the small column and the large one."""
-WAITING: Final = {*NETWORK, "leader-frozen", "controller-frozen", "starved", "disk-full"}
+WAITING: Final = {
+    *NETWORK,
+    "leader-frozen",
+    "controller-frozen",
+    "slow-disks",
+    "starved",
+    "disk-full",
+}
 """These rows mostly wait. The others are CPU-heavy."""
 WAITING_SLICE_ROUNDS, HEAVY_SLICE_ROUNDS = 10, 25
 

@@ -28,6 +28,7 @@ R = TypeVar("R")
 
 DEADLINE_S: Final = 90.0
 PRODUCE, PRODUCE_VERSION = 0, 9
+METADATA, METADATA_VERSION = 3, 12
 PROBES: Final = "probes"
 """The topic for the writes that are timed. Before a timed fault each broker leads a partition."""
 PROBE_TIMEOUT_S: Final = 3.0
@@ -89,6 +90,14 @@ class Scene:
 
     def wait_in_sync(self) -> None:
         self.wait_for_all(lambda p: len(p.in_sync) == len(p.replicas), "in sync")
+
+    def leader_epochs(self) -> list[int]:
+        """Of the partitions of `PROBES`."""
+        m = messages.metadata
+        request = m.MetadataRequest(topics=(m.MetadataRequestTopic(name=PROBES),))
+        with RawConnection(self.some_broker.bootstrap, DEADLINE_S) as connection:
+            [topic] = connection.call(METADATA, METADATA_VERSION, request).topics
+        return [p.leader_epoch for p in sorted(topic.partitions, key=lambda p: p.partition_index)]
 
     def balance(self) -> None:
         """Wait until all replicas are in sync, and have the preferred ones lead."""

@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.e2e.clients.sharing import ConfluentShareMember, Ledger, Place
 from tests.e2e.group_config import set_group_config
-from tests.e2e.kill.history import History
+from tests.e2e.kill.history import History, Jobs
 from tests.e2e.kill.load import client_settings
 
 TOPIC: Final = "jobs"
@@ -59,15 +59,7 @@ class JobSharer:
         while self._written - self._ledger.seen and time.monotonic() < deadline:
             self._ledger.take(self._member)
         self._member.close()
-        complaints = self._history.complaints
-        complaints += [
-            f"never given to the share group: {partition}@{offset}"
-            for partition, offset in sorted(self._written - self._ledger.seen)
-        ]
-        complaints += [
-            f"accepted by the share group and given again: {partition}@{offset}"
-            for partition, offset in sorted(self._ledger.again)
-        ]
+        self._history.jobs = Jobs(self._written, self._ledger.seen, self._ledger.again)
 
     def _on_delivery(self, error: Any, message: Any) -> None:
         self._in_flight[message.partition()] -= 1

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests.e2e.kill.brokers import KillableCluster
+from tests.e2e.kill.deletions import Deleter
 from tests.e2e.kill.history import History
 from tests.e2e.kill.network import OWN_LOOPBACK, has_namespaces
 from tests.e2e.kill.report import run_on
@@ -25,7 +26,7 @@ from tests.e2e.kill.watermarks import WatermarkReader
 LIGHT_LOAD: Final = {
     "is_shared": True,
     "is_light": True,
-    "workers": (*TRANSACTORS, WatermarkReader),
+    "workers": (*TRANSACTORS, WatermarkReader, Deleter),
 }
 PROPERTIES: Final = {"all-lose-power": {"durability": "fsync"}}
 RESULT: Final = "result.json"

@@ -1,0 +1,56 @@
+"""A cluster whose syncs take seconds keeps its controller, and elects another if that one dies."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.wire import messages
+from tests.conformance.connection import RawConnection
+from tests.e2e.kill.brokers import KillableCluster
+from tests.e2e.kill.scene import DEADLINE_S
+
+CREATE_TOPICS, CREATE_TOPICS_VERSION = 19, 7
+
+
+def test_a_controller_is_elected_although_a_vote_outlasts_the_election_timeout(
+    tmp_path: Path,
+) -> None:
+    brokers = KillableCluster(tmp_path, 0, faults=["slow-disks"])
+    try:
+        brokers.start()
+        brokers.kill()  # Fails unless all partitions take writes again.
+    finally:
+        brokers.stop()
+
+
+def test_a_slow_metadata_write_succeeds_without_an_election(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "6")  # Longer than a session, and than `RESEND_S`.
+    m = messages.create_topics
+    topic = m.CreatableTopic(
+        name="slow", num_partitions=3, replication_factor=3, assignments=(), configs=()
+    )
+    request = m.CreateTopicsRequest(topics=(topic,), timeout_ms=30_000)
+    brokers = KillableCluster(tmp_path, 0, faults=["slow-disks"])
+    scene = brokers.scene
+    try:
+        brokers.start()
+        controller = scene.choose_controller()
+        before = scene.admin(ClusterAdmin.quorum).epoch, scene.leader_epochs()
+        for broker in scene.nodes.values():
+            os.kill(broker.pid, signal.SIGUSR1)
+
+        with RawConnection(scene.nodes[controller % 3 + 1].bootstrap, DEADLINE_S) as connection:
+            [row] = connection.call(CREATE_TOPICS, CREATE_TOPICS_VERSION, request).topics
+
+        assert not row.error_code
+        scene.wait_for_writes()
+        assert (scene.admin(ClusterAdmin.quorum).epoch, scene.leader_epochs()) == before
+    finally:
+        brokers.stop()
