@@ -141,6 +141,8 @@ class World:
         self.appended = itertools.count(1)
         self.changes = 0
         """Of the voters, committed or not."""
+        self._lost_logs: list[MemoryLog] = []
+        """Of replaced folders: their acknowledgements may still be under way."""
         self._machine = machine
         self._events: list[tuple[float, int, Node | None, Callable[[], None]]] = []
         self._numbers = itertools.count()
@@ -190,6 +192,7 @@ class World:
         """
         if self.truth and not self._has_lost_any():
             self.crash(node_id)
+            self._lost_logs.append(self.nodes[node_id].log)
             key = self.nodes[node_id].key if self.random.random() < 0.5 else self._new_key(node_id)
             self.nodes[node_id] = Node(
                 key,
@@ -218,6 +221,7 @@ class World:
 
     def _replace(self, node: Node) -> None:
         self.crash(node.key.node_id)
+        self._lost_logs.append(self.nodes[node.key.node_id].log)
         self.nodes[node.key.node_id] = replace(node, not_before_ms=self.now_ms + REPLACED_AFTER_MS)
 
     def _told_voters(self) -> tuple[Key, ...]:
@@ -286,7 +290,7 @@ class World:
             assert known == node.key.node_id, f"two leaders in epoch {machine.epoch}"
             if not node.log.entries or node.log.entries[-1][0] < machine.epoch:
                 self.write(node, machine, 0)
-        self._commit(node, machine.high_watermark)
+        self._commit(node, machine)
         outbox, machine.outbox = machine.outbox, []
         for receiver, message in outbox:
             self._send(node.key.node_id, receiver, message)
@@ -303,7 +307,8 @@ class World:
             machine.on_timer(max(self.time_of(node), machine.next_timer_ms()))  # Despite rounding.
         self._after(node)
 
-    def _commit(self, node: Node, high_watermark: int) -> None:
+    def _commit(self, node: Node, machine: RaftMachine) -> None:
+        high_watermark = machine.high_watermark
         assert high_watermark <= len(node.log.entries), "committed, and not there"
         if high_watermark > node.committed:
             node.committed = high_watermark
@@ -312,6 +317,9 @@ class World:
         assert committed[:shared] == self.truth[:shared], "two histories"
         if len(committed) > len(self.truth):
             self.truth = committed
+            logs = (*self._lost_logs, *(one.log for one in self.nodes.values()))
+            copies = sum(log.entries[: log.synced][: len(committed)] == committed for log in logs)
+            assert copies > len(machine.voters) // 2, "committed, and not on a majority's disks"
 
     def write(self, node: Node, machine: RaftMachine, value: Any) -> int:
         """A leader appends, and counts it once it is synced; the offset behind it."""
