@@ -5,51 +5,66 @@ from __future__ import annotations
 import select
 import struct
 import time
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import cycle, islice
+from socket import socket
+from typing import Final
 
 from benchmarks import wire
 from benchmarks.measured import Measured
 
+BATCHES_IN_FLIGHT: Final = 5
+"""On each connection, as the Java client has by default."""
+
 
 def produce_batches(
-    port: int, topic: str, *, partitions: int, value_bytes: int, total_bytes: int, acks: int
+    ports: Sequence[int], topic: str, *, value_bytes: int, total_bytes: int, acks: int
 ) -> Measured:
-    """Batches of 1 MB on one connection, five in flight, round the partitions."""
+    """Batches of 1 MB, round the partitions. `ports`: of each partition's leader."""
     count = wire.records_per_batch(value_bytes)
     batch = wire.record_batch(count, b"x" * value_bytes)
-    requests = [wire.produce_request(topic, p, batch, acks=acks) for p in range(partitions)]
+    requests = [wire.produce_request(topic, p, batch, acks=acks) for p in range(len(ports))]
     position = wire.produce_error_position(topic) - 4
     turns = max(1, total_bytes // len(batch))
-    with wire.connect(port) as sock:
+    in_flight: Counter[socket] = Counter()
+    with _connect_leaders(ports) as leaders:
         before = time.perf_counter()
-        answered = 0
-        for turn in range(turns):
-            sock.sendall(requests[turn % partitions])
-            if turn - answered >= 4:
+        for sock, request in islice(cycle(zip(leaders, requests, strict=True)), turns):
+            if in_flight[sock] == BATCHES_IN_FLIGHT:
                 _check(wire.read_response(sock), position)
-                answered += 1
-        while answered < turns:
+            else:
+                in_flight[sock] += 1
+            sock.sendall(request)
+        for sock in in_flight.elements():
             _check(wire.read_response(sock), position)
-            answered += 1
         return Measured.of(turns * count, time.perf_counter() - before)
 
 
-def fetch_all(port: int, topic: str, *, partitions: int, records: int) -> Measured:
-    """Read `records` records from the beginning, 1 MB of a partition at a time, one connection."""
-    offsets = dict.fromkeys(range(partitions), 0)
+def fetch_all(ports: Sequence[int], topic: str, *, records: int) -> Measured:
+    """Read `records` records from the beginning, 1 MB of one partition at a time."""
+    offsets = [0] * len(ports)
     got = 0
-    with wire.connect(port) as sock:
+    with _connect_leaders(ports) as leaders:
         before = time.perf_counter()
-        while got < records:
-            for partition, offset in offsets.items():
-                sock.sendall(wire.fetch_request(topic, partition, offset, max_bytes=2**20))
-                found = wire.fetched_records(wire.read_response(sock), topic)
-                for next_offset, count in wire.whole_batches(found):
-                    offsets[partition] = next_offset
-                    got += count
+        for partition, sock in cycle(enumerate(leaders)):
+            if got >= records:
+                break
+            sock.sendall(wire.fetch_request(topic, partition, offsets[partition], max_bytes=2**20))
+            found = wire.fetched_records(wire.read_response(sock), topic)
+            for next_offset, count in wire.whole_batches(found):
+                offsets[partition] = next_offset
+                got += count
         return Measured.of(got, time.perf_counter() - before)
+
+
+@contextmanager
+def _connect_leaders(ports: Sequence[int]) -> Iterator[list[socket]]:
+    """A socket for each partition. Partitions with the same leader share one, as in a client."""
+    with ExitStack() as stack:
+        sockets = {port: stack.enter_context(wire.connect(port)) for port in set(ports)}
+        yield [sockets[port] for port in ports]
 
 
 class _Lane:

@@ -139,9 +139,8 @@ def measure(server: Server, *, readers: int, fetch_bytes: int, seconds: float) -
     """The other client alone, then beside the slow readers."""
     with fresh_topic(server) as large, fresh_topic(server) as small:
         produce_batches(
-            server.port,
+            [server.port],
             large,
-            partitions=1,
             value_bytes=1024,
             total_bytes=fetch_bytes + 2 * wire.BATCH_BYTES_MAX,
             acks=1,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from benchmarks import raw_loads, rdkafka
 from benchmarks.loads.load import Load, Part, Size
-from benchmarks.loads.topics import end_offsets, expect_records, fresh_topic, leader_port
+from benchmarks.loads.topics import expect_records, fresh_topic, leader_ports
 from benchmarks.servers import Server
 
 
@@ -39,19 +39,14 @@ def over_a_socket(value_bytes: int, partitions: int) -> Load:
 
     def run(server: Server, size: Size) -> Iterator[Part]:
         with fresh_topic(server, partitions) as topic:
-            port = leader_port(server, topic)
+            ports = leader_ports(server, topic)
             _touch_memory(size)
             produced = raw_loads.produce_batches(
-                port,
-                topic,
-                partitions=partitions,
-                value_bytes=value_bytes,
-                total_bytes=size.batch_bytes,
-                acks=-1,
+                ports, topic, value_bytes=value_bytes, total_bytes=size.batch_bytes, acks=-1
             )
+            expect_records(server, [topic], produced.count)
             yield Part("produce", "rec/s", produced)
-            records = end_offsets(server, [topic])
-            fetched = raw_loads.fetch_all(port, topic, partitions=partitions, records=records)
+            fetched = raw_loads.fetch_all(ports, topic, records=produced.count)
             yield Part("fetch", "rec/s", fetched)
 
     name = f"{value_bytes} B, {_partitions(partitions)}, acks=all"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from benchmarks import raw_loads, rdkafka
 from benchmarks.loads import latency
 from benchmarks.loads.load import Load, Part, Size
-from benchmarks.loads.topics import expect_records, fresh_topic, leader_port
+from benchmarks.loads.topics import expect_records, fresh_topic, leader_ports
 from benchmarks.servers import Server
 
 AREA = "one record a request"
@@ -19,7 +19,7 @@ def over_sockets(connections: int, in_flight: int, acks: int, partitions: int = 
     def run(server: Server, size: Size) -> Iterator[Part]:
         with fresh_topic(server, partitions) as topic:
             produced = raw_loads.produce_singles(
-                [leader_port(server, topic, index) for index in range(partitions)],
+                leader_ports(server, topic),
                 topic,
                 connections=connections,
                 in_flight=in_flight,

@@ -58,10 +58,11 @@ def wait_led(server: Server, topics: Sequence[str]) -> None:
     raise TimeoutError(f"{len(topics)} topics were not led within {_WAIT_S} s")
 
 
-def leader_port(server: Server, topic: str, partition: int = 0) -> int:
-    """Where requests for a partition have to go."""
+def leader_ports(server: Server, topic: str) -> list[int]:
+    """Where requests for each partition have to go."""
     found = _admin(server).list_topics(topic, timeout=_WAIT_S)
-    return found.brokers[found.topics[topic].partitions[partition].leader].port
+    partitions = found.topics[topic].partitions
+    return [found.brokers[partitions[index].leader].port for index in sorted(partitions)]
 
 
 def end_offsets(server: Server, topics: Sequence[str]) -> int:
