@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from uuid import uuid4
 
-from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 from benchmarks.servers import Server
@@ -35,14 +36,22 @@ def create_topics(
     """Make them all with one request."""
     admin = _admin(server)  # Kept until the answer is there: a freed handle answers no more.
     new = [NewTopic(topic, partitions, -1, config=config or {}) for topic in topics]
-    for future in admin.create_topics(new).values():
-        future.result(_WAIT_S)
+    _wait_for(admin.create_topics(new).values(), KafkaError.TOPIC_ALREADY_EXISTS)
 
 
 def delete_topics(server: Server, topics: Sequence[str]) -> None:
     admin = _admin(server)
-    for future in admin.delete_topics(list(topics)).values():
-        future.result(_WAIT_S)
+    _wait_for(admin.delete_topics(list(topics)).values(), KafkaError.UNKNOWN_TOPIC_OR_PART)
+
+
+def _wait_for(futures: Iterable[Future[None]], already_done: int) -> None:
+    """On a busy disk Apache Kafka forwards a request twice, and the second one gets that error."""
+    for future in futures:
+        try:
+            future.result(_WAIT_S)
+        except KafkaException as error:
+            if error.args[0].code() != already_done:
+                raise
 
 
 def wait_led(server: Server, topics: Sequence[str]) -> None:
