@@ -17,6 +17,9 @@ from flowlog.wire.schema import is_flexible
 RESPONSE_BYTES_MAX: Final = 128 * 2**20
 SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
+UNREACHABLE_MS: Final = 5_000
+"""Linux closes a connection whose sent bytes TCP has not acknowledged for this long. So a long
+timeout waits for a slow node, but not for a cut link."""
 CORRELATION_ID_MAX: Final = 2**31 - 1
 NO_LINGER: Final = Struct("ii").pack(1, 0)
 
@@ -99,6 +102,10 @@ class _Link(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        sock = transport.get_extra_info("socket")
+        if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
+            with suppress(OSError):
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREACHABLE_MS)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._fail(exc or EOFError("it closed the connection"))

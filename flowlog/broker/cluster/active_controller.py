@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import anyio
@@ -50,15 +51,13 @@ class ActiveController:
         while (left_s := deadline_s - time.monotonic()) > 0:
             address = self._quorum.leader_address
             if address is not None:
-                try:
+                with suppress(PeerError), anyio.move_on_after(left_s):
                     peer = self._peers.at(address)
                     response = await self._quorum.call_leader(
                         peer, api_key, version, request, timeout_s=min(left_s, self._resend_s)
                     )
                     if error_of(response) != ErrorCode.not_controller:
                         return response
-                except PeerError:
-                    pass
             await self._quorum.wait_changed(min(left_s, RETRY_S))
             await anyio.sleep(0.01)
         raise KafkaError(ErrorCode.request_timed_out, "no controller is active")

@@ -200,6 +200,8 @@ class Quorum:
         """What `_run_timers` sleeps until."""
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
+        self._fetched_high_watermark: int | None = None
+        """Not adopted yet, because the records that came with it are being flushed."""
         self._calls: dict[anyio.CancelScope, Address] = {}
         self.former_leader_id = NO_NODE
         """The last leader that was another node."""
@@ -494,6 +496,8 @@ class Quorum:
         """While not the leader, fetch from the leader or from any node that may know it."""
         silent: Address | None = None
         while True:
+            if not self.machine.is_leader:
+                await self._flush_fetched()
             others = self._others()
             if self.machine.is_leader or not others:
                 await self.wait_changed(1)
@@ -513,6 +517,21 @@ class Quorum:
             if not has_all:
                 await asyncio.sleep(RETRY_S)
 
+    async def _flush_fetched(self) -> None:
+        """Flush the log, then adopt the high watermark that came with the last response.
+
+        A slow flush does not hold up the next fetch. That brings nothing new, but shows both nodes
+        that the other is alive.
+        """
+        log = self.log
+        if log.recovery_point < log.log_end_offset:
+            with anyio.move_on_after(FETCH_WAIT_MS / 1000):
+                await self._group_commit.wait_flushed(log, log.log_end_offset)
+        if log.recovery_point >= log.log_end_offset and self._fetched_high_watermark is not None:
+            self.machine.learn_high_watermark(self._fetched_high_watermark)
+            self._fetched_high_watermark = None
+            self._note_change()
+
     def _others(self) -> list[Address]:
         """Nodes that may know who leads; the list in the log may have old addresses."""
         known = chain(self.addresses.items(), self._fixed.items(), self._named.items())
@@ -520,15 +539,8 @@ class Quorum:
         return [*others, *self._bootstrap]
 
     async def _fetch(self, peer: Peer) -> bool:
-        """Fetch once, from the end of what is on disk; return whether to fetch again immediately.
-
-        During a slow flush the response is of no use, but it shows both nodes that the other lives.
-        """
-        log = self.log
-        if log.recovery_point < log.log_end_offset:
-            with anyio.move_on_after(FETCH_WAIT_MS / 1000):
-                await self._group_commit.wait_flushed(log, log.log_end_offset)
-        epoch, position = self.machine.epoch, self._end.end()
+        """Fetch once, from the end of what is on disk; return whether to fetch again immediately."""
+        log, epoch, position = self.log, self.machine.epoch, self._end.end()
         m = messages.fetch.request
         request = m.FetchRequest(
             cluster_id=self.cluster_id or None,
@@ -588,8 +600,7 @@ class Quorum:
             log.append_as_follower(row.records, now_ms=self._clock.now_ms())
             if self._note_voters(self._voters, iter_batches(row.records)):
                 self._apply_voters()
-        self.machine.learn_high_watermark(row.high_watermark)
-        self._note_change()
+        self._fetched_high_watermark = row.high_watermark
         return True
 
     async def _fetch_snapshot(self, peer: Peer, snapshot_id: SnapshotId, answer: Answer) -> bool:

@@ -89,6 +89,18 @@ async def test_slow_disks_delay_a_write_and_cause_no_election(network: Network) 
 
 
 @simulated
+async def test_a_new_node_with_a_slow_disk_becomes_trusted_under_load(network: Network) -> None:
+    leader, follower, _ = await network.start_three()
+    await network.crash(follower)
+    new = network.start(follower.id)
+    new.flush_s = 1.2
+    for number in range(50):
+        await leader.append(number)
+        await sleep(0.1)
+    assert new.quorum.machine.state.is_trusted
+
+
+@simulated
 async def test_a_leader_that_resigns_is_replaced_at_once(network: Network) -> None:
     old, *others = await network.start_three()
     old.quorum.resign()
