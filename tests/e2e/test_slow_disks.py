@@ -1,4 +1,4 @@
-"""A cluster whose syncs take seconds keeps its controller, and elects another if that one dies."""
+"""A cluster whose syncs take seconds keeps working, and so does one with a disk that hangs."""
 
 from __future__ import annotations
 
@@ -28,10 +28,29 @@ def test_a_controller_is_elected_although_a_vote_outlasts_the_election_timeout(
         brokers.stop()
 
 
+def test_partitions_leave_a_controller_whose_disk_hangs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "3600")
+    brokers = KillableCluster(tmp_path, 0, {"durability": "fsync"}, faults=["slow-disks"])
+    scene = brokers.scene
+    try:
+        brokers.start()
+        victim = scene.choose_controller()
+        os.kill(scene.nodes[victim].pid, signal.SIGUSR1)
+
+        assert not scene.acknowledges(victim, 1.0)
+        scene.wait_for_writes(without=victim)
+        lines = scene.nodes[victim].lines
+        assert any("stalled sync" in line for line in list(lines))
+    finally:
+        brokers.stop()
+
+
 def test_a_slow_metadata_write_succeeds_without_an_election(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "6")  # Longer than a session, and than `RESEND_S`.
+    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "7")  # Longer than a session, and than `RESEND_S`.
     m = messages.create_topics
     topic = m.CreatableTopic(
         name="slow", num_partitions=3, replication_factor=3, assignments=(), configs=()
@@ -50,6 +69,8 @@ def test_a_slow_metadata_write_succeeds_without_an_election(
             [row] = connection.call(CREATE_TOPICS, CREATE_TOPICS_VERSION, request).topics
 
         assert not row.error_code
+        logs = (line for broker in scene.nodes.values() for line in list(broker.lines))
+        assert any("storage.slow" in line for line in logs)
         scene.wait_for_writes()
         assert (scene.admin(ClusterAdmin.quorum).epoch, scene.leader_epochs()) == before
     finally:

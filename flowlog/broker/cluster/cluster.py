@@ -124,6 +124,7 @@ class Cluster:
             partitions,
             self._proposals,
             clock,
+            group_commit=group_commit,
             broker_epoch=lambda: self.membership.epoch,
             lag_max_ms=config.integer("replica.lag.time.max.ms"),
             silence_max_ms=config.integer("broker.session.timeout.ms"),

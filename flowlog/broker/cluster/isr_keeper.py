@@ -1,7 +1,8 @@
 """`IsrKeeper`: proposes ISR changes to the controller for the partitions this broker leads.
 
 One request at a time, with all partitions whose replicas have caught up or fallen behind. A leader
-with a damaged log or a full disk removes itself from the ISR, so that another replica leads.
+with a damaged log, a full disk or a stalled sync removes itself from the ISR, so that another
+replica leads.
 Source: AlterPartitionManager in apache/kafka, core.
 """
 
@@ -20,6 +21,7 @@ from flowlog.broker.controller.leadership import can_lead
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.replicas import Replicas
+from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -52,6 +54,7 @@ class IsrKeeper:
         controller: ActiveController,
         clock: Clock,
         *,
+        group_commit: GroupCommit,
         broker_epoch: Callable[[], int],
         lag_max_ms: int,
         silence_max_ms: int,
@@ -61,6 +64,7 @@ class IsrKeeper:
         self._partitions = partitions
         self._controller = controller
         self._clock = clock
+        self._group_commit = group_commit
         self._broker_epoch = broker_epoch
         self._lag_max_ms = lag_max_ms
         self._silence_max_ms = silence_max_ms
@@ -87,13 +91,21 @@ class IsrKeeper:
         self._health_check_ms = now_ms + HEALTH_CHECK_MS
         self._paused_until_ms = {k: ms for k, ms in self._paused_until_ms.items() if ms > now_ms}
         proposals: Proposals = {}
+        stalled = self._group_commit.stalled()
         for partition in self._partitions:
             log, key = partition.log, (partition.topic_id, partition.index)
             was_full, log.was_full = log.was_full, False
             if partition.replicas is None or key in self._paused_until_ms:
                 continue
-            if (was_full or log.has_damage) and (isr := partition.replicas.propose_handover()):
-                reason = "the disk is full" if was_full else "the log is damaged"
+            if was_full:
+                reason = "the disk is full"
+            elif log.has_damage:
+                reason = "the log is damaged"
+            elif log in stalled and log.flusher.must_flush_before_ack:
+                reason = "writes wait for a stalled sync"
+            else:
+                continue
+            if isr := partition.replicas.propose_handover():
                 logger.warning("%s: handing over leadership, because %s", log.name, reason)
                 self._paused_until_ms[key] = now_ms + HANDOVER_PAUSE_MS
                 proposals[key] = partition, isr

@@ -18,6 +18,7 @@ from flowlog.broker.request_memory import RequestMemory
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
+from flowlog.logs import RARELY
 
 logger = logging.getLogger(__name__)
 
@@ -72,6 +73,7 @@ class Housekeeping:
             tasks.start_soon(self._every, NOTE_INTERVAL_MS, self._check_files)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_by_time)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_sealed)
+            tasks.start_soon(self._every, FLUSH_CHECK_MS, self._report_stalled_flushes)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_request_memory)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_deleted_logs)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._notice_disconnects)
@@ -165,6 +167,16 @@ class Housekeeping:
                     logger.debug("%s", error)  # Deleted meanwhile: there is nothing to flush.
         if was_flushed:
             await self._checkpoint()
+
+    async def _report_stalled_flushes(self) -> None:
+        for log, waited_s in self._node.group_commit.stalled().items():
+            logger.warning(
+                "storage.slow: a sync of %s has been running for %d s. Check the disk of %s",
+                log.name,
+                waited_s,
+                log.directory,
+                extra=RARELY,
+            )
 
     async def _free_request_memory(self) -> None:
         if self._request_memory.has_waiting:

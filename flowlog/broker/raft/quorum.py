@@ -750,7 +750,9 @@ class Quorum:
         values = [Record(None, encode_record(record), timestamp_ms=now_ms) for record in records]
         try:
             end_offset = self._write(build_batch(values))
-            await self._flush()
+            # If this disk hangs, the others commit without it. Each fetch counts a late flush.
+            with anyio.move_on_after(None if self.machine.is_alone else FETCH_WAIT_MS / 1000):
+                await self._flush()
         except StorageError:
             if not self.machine.is_alone:
                 self.resign()  # A controller that cannot write would elect no partition leaders.
@@ -802,6 +804,7 @@ class Quorum:
         self._new_bytes = 0
         snapshot = replace(snapshot, voters=self._voters.at(snapshot_id.end_offset))
         encoded = await anyio.to_thread.run_sync(encode_snapshot, snapshot)
+        await self._group_commit.wait_flushed(self.log, snapshot_id.end_offset)  # A leader may lag.
         await anyio.to_thread.run_sync(self.snapshots.write, snapshot_id, encoded)
         if len(self.snapshots.ids) > 1:
             self.snapshots.keep_newest(2)

@@ -23,6 +23,7 @@ from .log_flusher import FlushJob
 from .partition_log import PartitionLog
 
 FLUSHING_THREADS: Final = 8
+STALLED_S: Final = 5.0
 
 _Waiting = deque[tuple[int, asyncio.Future[None]]]
 
@@ -33,6 +34,7 @@ class GroupCommit:
     def __init__(self) -> None:
         self._rounds: dict[PartitionLog, _Waiting] = {}
         """For each log being flushed, its waiters and the offsets they wait for."""
+        self._began_s: dict[PartitionLog, float] = {}
         self._idle = asyncio.Event()
         self._idle.set()
         self._threads = ThreadPoolExecutor(FLUSHING_THREADS, thread_name_prefix="flowlog-flush")
@@ -64,6 +66,11 @@ class GroupCommit:
         """Flush the sealed segments. Raises as `wait_flushed`."""
         await self.wait_flushed(log, log.segments.active.base_offset)
 
+    def stalled(self) -> dict[PartitionLog, float]:
+        """The logs whose flush has been running for more than `STALLED_S`, and for how long."""
+        now_s = asyncio.get_running_loop().time()
+        return {log: now_s - s for log, s in self._began_s.items() if now_s - s > STALLED_S}
+
     async def close(self) -> None:
         """Return when no flush is under way; none may begin any more."""
         await self._idle.wait()
@@ -72,7 +79,9 @@ class GroupCommit:
     def _begin(self, log: PartitionLog, *, up_to: int | None = None) -> None:
         job = log.flusher.begin(up_to=up_to)
         self._idle.clear()
-        running = asyncio.get_running_loop().run_in_executor(self._threads, job.run)
+        loop = asyncio.get_running_loop()
+        self._began_s[log] = loop.time()
+        running = loop.run_in_executor(self._threads, job.run)
         running.add_done_callback(partial(self._end, log, job))
 
     def _end(self, log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> None:
@@ -86,7 +95,7 @@ class GroupCommit:
                 return
         except Exception as error:
             _refuse(waiting, error)
-        del self._rounds[log]
+        del self._rounds[log], self._began_s[log]
         if not self._rounds:
             self._idle.set()
 

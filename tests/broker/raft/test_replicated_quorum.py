@@ -89,6 +89,19 @@ async def test_slow_disks_delay_a_write_and_cause_no_election(network: Network) 
 
 
 @simulated
+async def test_a_leader_with_a_slow_disk_waits_for_it_only_if_it_has_to(network: Network) -> None:
+    leader, follower, _ = await network.start_three()
+    leader.flush_s = 10
+    await asyncio.wait_for(leader.append(1), 1)
+    await sleep(10)
+    await network.crash(follower)
+    write = asyncio.create_task(leader.append(2))
+    await sleep(9.9)
+    assert not write.done(), "it was committed with one copy on disk"
+    await asyncio.wait_for(write, 1)
+
+
+@simulated
 async def test_a_new_node_with_a_slow_disk_becomes_trusted_under_load(network: Network) -> None:
     leader, follower, _ = await network.start_three()
     await network.crash(follower)
