@@ -7,12 +7,13 @@ import signal
 from pathlib import Path
 
 import pytest
+from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
 from tests.e2e.kill.brokers import KillableCluster
-from tests.e2e.kill.scene import DEADLINE_S
+from tests.e2e.kill.scene import DEADLINE_S, PRODUCE, PRODUCE_VERSION, produce_request
 
 CREATE_TOPICS, CREATE_TOPICS_VERSION = 19, 7
 
@@ -39,7 +40,11 @@ def test_partitions_leave_a_controller_whose_disk_hangs(
         victim = scene.choose_controller()
         os.kill(scene.nodes[victim].pid, signal.SIGUSR1)
 
-        assert not scene.acknowledges(victim, 1.0)
+        with RawConnection(scene.nodes[victim].bootstrap, DEADLINE_S) as connection:
+            response = connection.call(PRODUCE, PRODUCE_VERSION, produce_request(0, 1, 2))
+
+        errors = {row.error_code for row in response.responses[0].partition_responses}
+        assert errors == {ErrorCode.not_leader_or_follower}
         scene.wait_for_writes(without=victim)
         lines = scene.nodes[victim].lines
         assert any("stalled sync" in line for line in list(lines))

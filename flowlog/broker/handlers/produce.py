@@ -180,7 +180,7 @@ async def _finish(
             logger.debug("%r: flush failed: %s", partition, error)
             row.error_code = ErrorCode.kafka_storage_error
             row.base_offset = -1
-        except KafkaError as error:  # The topic was deleted meanwhile.
+        except KafkaError as error:  # The topic was deleted or the leader changed meanwhile.
             row.error_code = error.error_code
             row.base_offset = -1
     answer = _wait_for_replicas(request, context, results, kept)

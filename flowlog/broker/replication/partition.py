@@ -354,7 +354,7 @@ class Partition:
         until_s = anyio.current_time() + timeout_ms / 1000
         while self.high_watermark < end_offset:
             if self.waits_for_disk:
-                await self._group_commit.wait_flushed(self.log, end_offset)
+                await self._wait_flushed(end_offset)
                 self._advance_high_watermark()
             if self.replicas is not None and self.high_watermark < end_offset:
                 await self._wait_for_replicas(min(timeout_ms, REPLICAS_WAIT_MS))
@@ -382,11 +382,24 @@ class Partition:
 
         Raises:
             StorageError: the disk could not keep them.
+            KafkaError: the topic was deleted, or another broker leads.
         """
         if self.log.flusher.must_flush_before_ack:
-            await self._group_commit.wait_flushed(self.log, end_offset)
+            await self._wait_flushed(end_offset)
         if self.is_led_here:
             self._advance_high_watermark()  # Somebody else may have flushed them.
+
+    async def _wait_flushed(self, end_offset: int) -> None:
+        """Raises NOT_LEADER_OR_FOLLOWER if the sync stalls and another broker has taken over."""
+        if self.replicas is None:
+            await self._group_commit.wait_flushed(self.log, end_offset)
+            return
+        while True:
+            with anyio.move_on_after(REPLICAS_WAIT_MS / 1000):
+                await self._group_commit.wait_flushed(self.log, end_offset)
+                return
+            if not self.is_led_here:
+                raise KafkaError(ErrorCode.not_leader_or_follower)
 
     def on_replica_fetch(
         self,

@@ -105,7 +105,8 @@ class Node:
             await asyncio.sleep(self.flush_s)
             log.flush()
 
-        await asyncio.shield(flush())  # As in `GroupCommit`, it outlives its waiter.
+        if log.recovery_point < offset:
+            await asyncio.shield(flush())  # As in `GroupCommit`, it outlives its waiter.
 
     async def apply(self, batches: Sequence[RecordBatchView]) -> None:
         for batch in batches:
