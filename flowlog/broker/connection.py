@@ -468,10 +468,11 @@ class Connection(asyncio.BufferedProtocol):
             turns.charge(perf_counter() - started_s)
 
     def _is_for_others(self, api: Api, frame: Buffer) -> bool:
-        """Reject the request while joining, or forward it to the controller; True if either."""
+        """Reject the request while the metadata is old, or forward it; True if either."""
         services = self._services
         assert services.cluster is not None
-        if services.is_joining and not (api.is_for_nodes or api.key in WHILE_JOINING):
+        is_outdated = services.is_joining or services.cluster.quorum.is_left_behind
+        if is_outdated and not (api.is_for_nodes or api.key in WHILE_JOINING):
             self._transport.abort()  # Clients retry, here or on another broker.
             return True
         if api.key not in FORWARDED or services.cluster.quorum.is_active:

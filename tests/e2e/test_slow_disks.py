@@ -11,9 +11,17 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.wire import messages
-from tests.conformance.connection import RawConnection
+from tests.conformance.connection import ClosedError, RawConnection
 from tests.e2e.kill.brokers import KillableCluster
-from tests.e2e.kill.scene import DEADLINE_S, PRODUCE, PRODUCE_VERSION, produce_request
+from tests.e2e.kill.load import create_topic
+from tests.e2e.kill.scene import (
+    DEADLINE_S,
+    METADATA,
+    METADATA_VERSION,
+    PRODUCE,
+    PRODUCE_VERSION,
+    produce_request,
+)
 
 CREATE_TOPICS, CREATE_TOPICS_VERSION = 19, 7
 
@@ -48,6 +56,32 @@ def test_partitions_leave_a_controller_whose_disk_hangs(
         scene.wait_for_writes(without=victim)
         lines = scene.nodes[victim].lines
         assert any("stalled sync" in line for line in list(lines))
+    finally:
+        brokers.stop()
+
+
+def test_a_broker_that_cannot_store_metadata_is_away_until_its_disk_responds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "3600")
+    brokers = KillableCluster(tmp_path, 0, faults=["slow-disks"])
+    scene = brokers.scene
+    try:
+        brokers.start()
+        controller = scene.choose_controller()
+        victim = scene.nodes[controller % 3 + 1]
+        os.kill(victim.pid, signal.SIGUSR1)
+        create_topic(scene.nodes[controller].bootstrap, "unknown-to-the-victim")
+
+        scene.wait_for_writes(without=controller % 3 + 1)
+        with RawConnection(victim.bootstrap, DEADLINE_S) as connection, pytest.raises(ClosedError):
+            connection.call(
+                METADATA, METADATA_VERSION, messages.metadata.MetadataRequest(topics=())
+            )
+
+        os.kill(victim.pid, signal.SIGUSR2)
+        scene.wait_for_brokers()
+        scene.wait_in_sync()
     finally:
         brokers.stop()
 

@@ -104,6 +104,7 @@ class Cluster:
             rack=config.string("broker.rack") or None,
             directories=directories,
             applied_offset=lambda: quorum.applied,
+            wants_fence=lambda: quorum.is_left_behind,
             previous_epoch=COPIED_EPOCH if stamp.is_copy and previous_epoch < 0 else previous_epoch,
         )
         partitions.incarnation_id = self.membership.incarnation_id

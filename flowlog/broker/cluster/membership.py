@@ -48,6 +48,7 @@ class Membership:
         rack: str | None,
         directories: tuple[UUID, ...],
         applied_offset: Callable[[], int],
+        wants_fence: Callable[[], bool],
         previous_epoch: int = -1,
     ) -> None:
         """`applied_offset` returns how far this broker has applied the metadata (exclusive)."""
@@ -62,6 +63,7 @@ class Membership:
         self._rack = rack
         self._directories = directories
         self._applied_offset = applied_offset
+        self._wants_fence = wants_fence
         self._previous_epoch = previous_epoch
         self.incarnation_id = uuid4()
         self._is_stopping = False
@@ -83,7 +85,8 @@ class Membership:
                 logger.warning("broker %d: %s", self._node_id, error, extra=RARELY)
                 await anyio.sleep(RETRY_S)
                 continue
-            await anyio.sleep(CATCH_UP_S if self.is_fenced else HEARTBEAT_S)
+            is_eager = self.is_fenced and not self._wants_fence()
+            await anyio.sleep(CATCH_UP_S if is_eager else HEARTBEAT_S)
 
     async def leave(self) -> None:
         """Controlled shutdown: wait up to 30 s for other brokers to take over leadership."""
@@ -142,7 +145,7 @@ class Membership:
             broker_id=self._node_id,
             broker_epoch=self.epoch,
             current_metadata_offset=self._applied_offset() - 1,
-            want_fence=False,
+            want_fence=self._wants_fence(),
             want_shut_down=self._is_stopping,
         )
         response = await self._controller.call(

@@ -73,7 +73,7 @@ class Housekeeping:
             tasks.start_soon(self._every, NOTE_INTERVAL_MS, self._check_files)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_by_time)
             tasks.start_soon(self._every, FLUSH_CHECK_MS, self._flush_sealed)
-            tasks.start_soon(self._every, FLUSH_CHECK_MS, self._report_stalled_flushes)
+            tasks.start_soon(self._every, FLUSH_CHECK_MS, self._check_stalled_flushes)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_request_memory)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._free_deleted_logs)
             tasks.start_soon(self._every, MEMORY_CHECK_MS, self._notice_disconnects)
@@ -168,7 +168,7 @@ class Housekeeping:
         if was_flushed:
             await self._checkpoint()
 
-    async def _report_stalled_flushes(self) -> None:
+    async def _check_stalled_flushes(self) -> None:
         for log, waited_s in self._node.group_commit.stalled().items():
             logger.warning(
                 "storage.slow: a sync of %s has been running for %d s. Check the disk of %s",
@@ -177,6 +177,14 @@ class Housekeeping:
                 log.directory,
                 extra=RARELY,
             )
+        if self._node.quorum is not None and self._node.quorum.is_left_behind:
+            logger.warning(
+                "storage.slow: this broker cannot store the cluster's metadata. It gives up its"
+                " partitions and clients until the disk responds",
+                extra=RARELY,
+            )
+            for connection in tuple(self._connections):
+                connection.abort()
 
     async def _free_request_memory(self) -> None:
         if self._request_memory.has_waiting:

@@ -200,6 +200,7 @@ class Quorum:
         """What `_run_timers` sleeps until."""
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
+        self._reported_high_watermark = -1
         self._fetched_high_watermark: int | None = None
         """Not adopted yet, because the records that came with it are being flushed."""
         self._calls: dict[anyio.CancelScope, Address] = {}
@@ -235,6 +236,12 @@ class Quorum:
         """Whether the image is at least as new as the partitions' logs on this node's disk."""
         applied = Position(self._end.epoch_before(self.applied), self.applied)
         return self.applied > 0 and self.machine.has_caught_up(applied)
+
+    @property
+    def is_left_behind(self) -> bool:
+        """Whether this follower's sync has stalled, while the others commit without it."""
+        is_behind = self._reported_high_watermark > self.log.recovery_point
+        return is_behind and self.log in self._group_commit.stalled()
 
     @property
     def is_running(self) -> bool:
@@ -578,6 +585,8 @@ class Quorum:
             self._named[node.node_id] = Address(node.host, node.port)
         is_good = self.machine.on_fetched(answer, self._now_ms())
         self._settle()
+        if is_good:
+            self._reported_high_watermark = row.high_watermark
         if not is_good or log.log_end_offset != position.offset:
             return answer.error is ErrorCode.none
         if row.snapshot_id.end_offset >= 0:

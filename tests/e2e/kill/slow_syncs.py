@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable
 from threading import Event
 from typing import Any, Final
@@ -18,21 +17,21 @@ from flowlog.cli.main import main
 
 SYNC_S: Final = float(os.environ.get("FLOWLOG_TEST_SYNC_S", "0.5"))
 
-_is_slow = Event()
+_is_fast = Event()
 
 
 def _slowed(sync: Callable[[Any], None]) -> Callable[[Any], None]:
     def slow_sync(descriptor: int) -> None:
-        if _is_slow.is_set():
-            time.sleep(SYNC_S)  # This is the fault.
+        _is_fast.wait(SYNC_S)
         sync(descriptor)
 
     return slow_sync
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGUSR1, lambda *_: _is_slow.set())
-    signal.signal(signal.SIGUSR2, lambda *_: _is_slow.clear())
+    _is_fast.set()
+    signal.signal(signal.SIGUSR1, lambda *_: _is_fast.clear())
+    signal.signal(signal.SIGUSR2, lambda *_: _is_fast.set())
     os_file_system._sync_data = _slowed(os_file_system._sync_data)
     os.fsync = _slowed(os.fsync)
     sys.exit(main())
