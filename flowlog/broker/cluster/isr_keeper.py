@@ -22,6 +22,7 @@ from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.replicas import Replicas
 from flowlog.broker.storage.group_commit import GroupCommit
+from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -101,7 +102,7 @@ class IsrKeeper:
                 reason = "the disk is full"
             elif log.has_damage:
                 reason = "the log is damaged"
-            elif log in stalled and log.flusher.must_flush_before_ack:
+            elif log in stalled and _waits_for_leader_only(log, partition.replicas):
                 reason = "writes wait for a stalled sync"
             else:
                 continue
@@ -187,3 +188,9 @@ class IsrKeeper:
                 for topic_id, rows in topics.items()
             ),
         )
+
+
+def _waits_for_leader_only(log: PartitionLog, replicas: Replicas) -> bool:
+    """Whether writes wait for this disk although the followers' have them: not all disks are slow."""
+    is_last = log.recovery_point < replicas.committed_end(log.log_end_offset)
+    return is_last and log.flusher.must_flush_before_ack

@@ -73,6 +73,8 @@ FETCH, VOTE, BEGIN, END, FETCH_SNAPSHOT = 1, 52, 53, 54, 59
 FETCH_VERSION: Final = 18
 FETCH_BYTES: Final = 1024 * 1024
 FETCH_WAIT_MS: Final = 500
+FLUSH_WAIT_S: Final = 0.5
+LEFT_BEHIND_MS: Final = 5_000
 REQUEST_S: Final = 2.0
 RETRY_S: Final = 0.05
 LISTENER: Final = "CONTROLLER"
@@ -200,7 +202,8 @@ class Quorum:
         """What `_run_timers` sleeps until."""
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
-        self._reported_high_watermark = -1
+        self._commit_offset, self._commit_ms = -1, 0.0
+        """A leader's high watermark, and when it was reported. Kept until it is on this disk."""
         self._fetched_high_watermark: int | None = None
         """Not adopted yet, because the records that came with it are being flushed."""
         self._calls: dict[anyio.CancelScope, Address] = {}
@@ -239,9 +242,9 @@ class Quorum:
 
     @property
     def is_left_behind(self) -> bool:
-        """Whether this follower's sync has stalled, while the others commit without it."""
-        is_behind = self._reported_high_watermark > self.log.recovery_point
-        return is_behind and self.log in self._group_commit.stalled()
+        """Whether this follower is still flushing what the others committed long ago."""
+        is_behind = self.log.recovery_point < min(self._commit_offset, self.log.log_end_offset)
+        return is_behind and self._now_ms() > self._commit_ms + LEFT_BEHIND_MS
 
     @property
     def is_running(self) -> bool:
@@ -532,7 +535,7 @@ class Quorum:
         """
         log = self.log
         if log.recovery_point < log.log_end_offset:
-            with anyio.move_on_after(FETCH_WAIT_MS / 1000):
+            with anyio.move_on_after(FLUSH_WAIT_S):
                 await self._group_commit.wait_flushed(log, log.log_end_offset)
         if log.recovery_point >= log.log_end_offset and self._fetched_high_watermark is not None:
             self.machine.learn_high_watermark(self._fetched_high_watermark)
@@ -585,8 +588,8 @@ class Quorum:
             self._named[node.node_id] = Address(node.host, node.port)
         is_good = self.machine.on_fetched(answer, self._now_ms())
         self._settle()
-        if is_good:
-            self._reported_high_watermark = row.high_watermark
+        if is_good and self._commit_offset <= log.recovery_point:
+            self._commit_offset, self._commit_ms = row.high_watermark, self._now_ms()
         if not is_good or log.log_end_offset != position.offset:
             return answer.error is ErrorCode.none
         if row.snapshot_id.end_offset >= 0:
@@ -759,14 +762,19 @@ class Quorum:
         values = [Record(None, encode_record(record), timestamp_ms=now_ms) for record in records]
         try:
             end_offset = self._write(build_batch(values))
-            # If this disk hangs, the others commit without it. Each fetch counts a late flush.
-            with anyio.move_on_after(None if self.machine.is_alone else FETCH_WAIT_MS / 1000):
-                await self._flush()
+            await self._flush_unless_committed(end_offset)
         except StorageError:
             if not self.machine.is_alone:
                 self.resign()  # A controller that cannot write would elect no partition leaders.
             raise
         await self._wait_in_epoch(epoch, lambda: self.applied >= end_offset)
+
+    async def _flush_unless_committed(self, end_offset: int) -> None:
+        """If this disk hangs, the others may commit without it. Raises StorageError."""
+        while self.machine.high_watermark < end_offset:
+            with anyio.move_on_after(FLUSH_WAIT_S):
+                await self._flush()
+                return
 
     async def _wait_in_epoch(self, epoch: int, is_done: Callable[[], bool]) -> None:
         """Wait for a write. Raises KafkaError in a later epoch, where its offsets may be reused."""
@@ -790,7 +798,8 @@ class Quorum:
             self.applied = batches[-1].next_offset
             self._note_change()
             self._new_bytes += len(data)
-            if self._new_bytes >= self._snapshot_bytes:
+            is_flushed = self.applied <= self.log.recovery_point  # A leader's disk may lag.
+            if is_flushed and self._new_bytes >= self._snapshot_bytes:
                 await self._take_snapshot(follower)
 
     async def _load_snapshot(self, follower: Follower) -> None:
@@ -813,7 +822,6 @@ class Quorum:
         self._new_bytes = 0
         snapshot = replace(snapshot, voters=self._voters.at(snapshot_id.end_offset))
         encoded = await anyio.to_thread.run_sync(encode_snapshot, snapshot)
-        await self._group_commit.wait_flushed(self.log, snapshot_id.end_offset)  # A leader may lag.
         await anyio.to_thread.run_sync(self.snapshots.write, snapshot_id, encoded)
         if len(self.snapshots.ids) > 1:
             self.snapshots.keep_newest(2)

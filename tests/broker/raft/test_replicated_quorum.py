@@ -102,6 +102,34 @@ async def test_a_leader_with_a_slow_disk_waits_for_it_only_if_it_has_to(network:
 
 
 @simulated
+async def test_a_leader_resigns_when_its_slow_flush_fails(network: Network) -> None:
+    leader, follower, _ = await network.start_three()
+    await network.crash(follower)
+    leader.flush_s = 10
+    write = asyncio.create_task(leader.append(1))
+    await sleep(2)
+    with (
+        patch.object(leader, "wait_flushed", side_effect=StorageError("failed")),
+        pytest.raises(StorageError),
+    ):
+        await write
+    assert not leader.quorum.is_active
+
+
+@simulated
+async def test_only_a_follower_much_slower_than_the_others_is_left_behind(network: Network) -> None:
+    leader, first, second = await network.start_three()
+    leader.flush_s, first.flush_s, second.flush_s = 7, 7, 15
+    await leader.append(1)
+    for wait_s, is_left_behind in (4, False), (2.5, True), (3, False):
+        await sleep(wait_s)
+        assert (first.quorum.is_left_behind, second.quorum.is_left_behind) == (
+            False,
+            is_left_behind,
+        )
+
+
+@simulated
 async def test_a_new_node_with_a_slow_disk_becomes_trusted_under_load(network: Network) -> None:
     leader, follower, _ = await network.start_three()
     await network.crash(follower)
