@@ -192,6 +192,10 @@ class Node:
         self.stamp = FolderStamp(directory.files, self._metadata_folder)
         log = directory.get(TOPIC_ID, 0)
         is_recreated = log is None or log.has_damage
+        has_partitions = any(one.topic_id != TOPIC_ID for one in directory.all())
+        may_begin_cluster = not has_partitions or self.config.boolean(START_ANEW)
+        if not may_begin_cluster and (log is None or is_recreated or not log.log_end_offset):
+            self._report_lost_metadata()
         if log is None or is_recreated:
             log = self._recreate_metadata_log()
         log.config = kept
@@ -218,6 +222,7 @@ class Node:
             remember_voters=directory.remember_voters,
             bootstrap=[Address(one.host, one.port) for one in map(Endpoint.parse, servers)],
             is_copy=self.stamp.is_copy,
+            may_begin_cluster=may_begin_cluster,
         )
         self._check_voters(self.quorum, is_joining=bool(servers))
         if self.stamp.is_copy:
@@ -257,6 +262,27 @@ class Node:
                 f"the data in {path} belongs to the voters {stored}: another list could split the cluster",
                 hint="start with those voters, or with --join; flowlog cluster quorum changes them",
             )
+
+    def _report_lost_metadata(self) -> None:
+        """A new cluster would not know the partitions here. Raises if no other voter is known."""
+        problem = (
+            f"{self.directory.paths[0]} has partitions, but its metadata log is damaged or empty"
+        )
+        remedy = (
+            f"restore {self._metadata_folder} from a backup, or start once with -X {START_ANEW}=true"
+            " to begin a cluster without topics"
+        )
+        servers = self.config.strings("controller.quorum.bootstrap.servers")
+        if self.config.voters.keys() == {self.node_id} and not servers:
+            raise DirectoriesError(
+                problem, hint=f"if other voters were added, start with --join. Otherwise {remedy}"
+            )
+        logger.warning(
+            "storage.damage: %s. This broker waits for a voter that has the metadata. If all have"
+            " lost it, %s",
+            problem,
+            remedy,
+        )
 
     def _recreate_metadata_log(self) -> PartitionLog:
         """Create an empty metadata log, to be filled by replication. The node is then `is_new`."""

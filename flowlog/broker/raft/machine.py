@@ -210,8 +210,13 @@ class RaftMachine:
         now_ms: float,
         draw: Callable[[int, int], int],
         timeouts: Timeouts | None = None,
+        may_begin_cluster: bool = True,
     ) -> None:
-        """`draw` returns a random integer between two inclusive bounds."""
+        """`draw` returns a random integer between two inclusive bounds.
+
+        Without `may_begin_cluster`, this node helps no empty log to win, not even its own.
+        """
+        self._may_begin_cluster = may_begin_cluster
         self._me = me
         self.voter_list = voters
         self.voters = {voter.node_id: voter for voter in voters.keys}
@@ -405,6 +410,8 @@ class RaftMachine:
         A copy needs all too, unless it knows that no voter has a longer log.
         """
         end = self._log.end()
+        if end == EMPTY and not self._may_begin_cluster:
+            return len(self.voters) + 1
         if end == EMPTY or (self.state.is_copy and not self._is_longest(end)):
             return len(self.voters)
         return len(self.voters) + 1 if self.state.is_new else self._majority
@@ -439,6 +446,8 @@ class RaftMachine:
             self._would_vote() if vote.is_pre_vote else self._may_vote_for(vote.candidate)
         )
         if self.state.is_new and vote.log_end != EMPTY:
+            is_granted = False
+        if vote.log_end == EMPTY and not self._may_begin_cluster:
             is_granted = False
         if self.state.is_copy:
             if vote.is_pre_vote:

@@ -157,6 +157,7 @@ class Quorum:
         remember_voters: Callable[[str], None] = lambda _: None,
         bootstrap: Sequence[Address] = (),
         is_copy: bool = False,
+        may_begin_cluster: bool = True,
     ) -> None:
         """`voters` is the static list, used until the log has a voters record.
 
@@ -216,6 +217,7 @@ class Quorum:
             self._stored,
             now_ms=clock.monotonic_ms(),
             draw=random.randint,
+            may_begin_cluster=may_begin_cluster,
         )
 
     # Public state
