@@ -131,7 +131,8 @@ async def test_a_broker_stops_when_its_task_is_cancelled_during_a_request(tmp_pa
 
 async def test_a_stop_before_the_partitions_are_opened_does_not_hide_a_hole(tmp_path: Path) -> None:
     """A power cut left the hole. Only opening the partition truncates the replica there."""
-    config = voter(tmp_path).config
+    async with voter(tmp_path) as server:
+        config = server.config
     node = await Node.open(config, SystemClock())
     log = node.directory.create("t", UUID(int=700), 0)
     for _ in range(3):

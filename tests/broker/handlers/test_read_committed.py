@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -191,7 +191,9 @@ async def test_offsets_by_time_are_those_that_the_reader_can_get_to(
     history.write(1, count=3, codec=Codec.NONE, transactional=True)
 
     def offsets(isolation_level: str, timestamp_ms: int) -> int:
-        with consumer_of(broker.bootstrap, isolation_level) as consumer:
+        # No assignment: librdkafka can deadlock if it is closed while it resets a deleted offset.
+        settings = {"bootstrap.servers": broker.bootstrap, "isolation.level": isolation_level}
+        with closing(ck.Consumer({**settings, "group.id": "readers"})) as consumer:
             wanted = [ck.TopicPartition(TOPIC, 0, timestamp_ms)]
             offset: int = consumer.offsets_for_times(wanted, timeout=5)[0].offset
             return offset
