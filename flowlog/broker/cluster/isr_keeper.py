@@ -191,6 +191,6 @@ class IsrKeeper:
 
 
 def _waits_for_leader_only(log: PartitionLog, replicas: Replicas) -> bool:
-    """Whether writes wait for this disk although the followers' have them: not all disks are slow."""
+    """Whether writes wait for the leader's sync, although the followers have finished theirs."""
     is_last = log.recovery_point < replicas.committed_end(log.log_end_offset)
     return is_last and log.flusher.must_flush_before_ack
