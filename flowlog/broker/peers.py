@@ -18,8 +18,8 @@ RESPONSE_BYTES_MAX: Final = 128 * 2**20
 SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
 UNREACHABLE_MS: Final = 5_000
-"""Linux closes a connection whose sent bytes TCP has not acknowledged for this long. So a long
-timeout waits for a slow node, but not for a cut link."""
+"""On Linux, close a connection after this long without a TCP acknowledgement. A request with a
+longer timeout then waits for a slow node, but not for a cut link."""
 CORRELATION_ID_MAX: Final = 2**31 - 1
 NO_LINGER: Final = Struct("ii").pack(1, 0)
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from kio.schema.errors import ErrorCode
@@ -24,27 +27,31 @@ from tests.e2e.kill.scene import (
 )
 
 CREATE_TOPICS, CREATE_TOPICS_VERSION = 19, 7
+HUNG_S = 3600
+
+
+@contextmanager
+def cluster(folder: Path, *, sync_s: float, **properties: str) -> Iterator[KillableCluster]:
+    """After SIGUSR1, each sync of a broker takes `sync_s` longer."""
+    brokers = KillableCluster(folder, 0, properties, faults=["slow-disks"])
+    with patch.dict(os.environ, FLOWLOG_TEST_SYNC_S=str(sync_s)):
+        try:
+            brokers.start()
+            yield brokers
+        finally:
+            brokers.stop()
 
 
 def test_a_controller_is_elected_although_a_vote_outlasts_the_election_timeout(
     tmp_path: Path,
 ) -> None:
-    brokers = KillableCluster(tmp_path, 0, faults=["slow-disks"])
-    try:
-        brokers.start()
+    with cluster(tmp_path, sync_s=0.5) as brokers:
         brokers.kill()  # Fails unless all partitions take writes again.
-    finally:
-        brokers.stop()
 
 
-def test_partitions_leave_a_controller_whose_disk_hangs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "3600")
-    brokers = KillableCluster(tmp_path, 0, {"durability": "fsync"}, faults=["slow-disks"])
-    scene = brokers.scene
-    try:
-        brokers.start()
+def test_partitions_leave_a_controller_whose_disk_hangs(tmp_path: Path) -> None:
+    with cluster(tmp_path, sync_s=HUNG_S, durability="fsync") as brokers:
+        scene = brokers.scene
         victim = scene.choose_controller()
         os.kill(scene.nodes[victim].pid, signal.SIGUSR1)
 
@@ -56,18 +63,13 @@ def test_partitions_leave_a_controller_whose_disk_hangs(
         scene.wait_for_writes(without=victim)
         lines = scene.nodes[victim].lines
         assert any("stalled sync" in line for line in list(lines))
-    finally:
-        brokers.stop()
 
 
 def test_a_broker_that_cannot_store_metadata_is_away_until_its_disk_responds(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
-    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "3600")
-    brokers = KillableCluster(tmp_path, 0, faults=["slow-disks"])
-    scene = brokers.scene
-    try:
-        brokers.start()
+    with cluster(tmp_path, sync_s=HUNG_S) as brokers:
+        scene = brokers.scene
         controller = scene.choose_controller()
         victim = scene.nodes[controller % 3 + 1]
         os.kill(victim.pid, signal.SIGUSR1)
@@ -82,23 +84,16 @@ def test_a_broker_that_cannot_store_metadata_is_away_until_its_disk_responds(
         os.kill(victim.pid, signal.SIGUSR2)
         scene.wait_for_brokers()
         scene.wait_in_sync()
-    finally:
-        brokers.stop()
 
 
-def test_a_slow_metadata_write_succeeds_without_an_election(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("FLOWLOG_TEST_SYNC_S", "7")  # Longer than a session, and than `RESEND_S`.
+def test_a_slow_metadata_write_succeeds_without_an_election(tmp_path: Path) -> None:
     m = messages.create_topics
     topic = m.CreatableTopic(
         name="slow", num_partitions=3, replication_factor=3, assignments=(), configs=()
     )
     request = m.CreateTopicsRequest(topics=(topic,), timeout_ms=30_000)
-    brokers = KillableCluster(tmp_path, 0, faults=["slow-disks"])
-    scene = brokers.scene
-    try:
-        brokers.start()
+    with cluster(tmp_path, sync_s=7) as brokers:  # Longer than a session, and than `RESEND_S`.
+        scene = brokers.scene
         controller = scene.choose_controller()
         before = scene.admin(ClusterAdmin.quorum).epoch, scene.leader_epochs()
         for broker in scene.nodes.values():
@@ -112,5 +107,3 @@ def test_a_slow_metadata_write_succeeds_without_an_election(
         assert any("storage.slow" in line for line in logs)
         scene.wait_for_writes()
         assert (scene.admin(ClusterAdmin.quorum).epoch, scene.leader_epochs()) == before
-    finally:
-        brokers.stop()

@@ -169,6 +169,7 @@ class Housekeeping:
             await self._checkpoint()
 
     async def _check_stalled_flushes(self) -> None:
+        """Log them. If the metadata is out of date because of one, send clients to other brokers."""
         for log, waited_s in self._node.group_commit.stalled().items():
             logger.warning(
                 "storage.slow: a sync of %s has been running for %d s. Check the disk of %s",

@@ -204,7 +204,7 @@ class Quorum:
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
         self._commit_offset, self._commit_ms = -1, 0.0
-        """A leader's high watermark, and when it was reported. Kept until it is on this disk."""
+        """For `is_left_behind`: the oldest reported high watermark not on this disk, and when it came."""
         self._fetched_high_watermark: int | None = None
         """Not adopted yet, because the records that came with it are being flushed."""
         self._calls: dict[anyio.CancelScope, Address] = {}
