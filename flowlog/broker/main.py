@@ -16,8 +16,10 @@ from typing import Final
 
 import anyio
 
+from flowlog.broker.cluster.joining import as_only_voter, can_be_joined
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.descriptors import raise_limit
+from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause
 
@@ -84,26 +86,40 @@ def run_broker(properties: Mapping[str, str]) -> int:
 
 
 async def _serve(config: BrokerConfig) -> None:
-    """Serve until a signal arrives, even one that arrives while waiting for other nodes."""
-    starting, stop_requested = asyncio.current_task(), asyncio.Event()
+    """Serve until a signal arrives, even one that arrives while waiting for other nodes.
+
+    When another broker joins a standalone one, that closes and opens again as a cluster.
+    """
+    starting, must_close, is_stopping = asyncio.current_task(), asyncio.Event(), False
 
     async def wait_for_signal() -> None:
+        nonlocal is_stopping
         with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async for number in signals:
                 logger.info("stopping on %s", signal.Signals(number).name)
-                stop_requested.set()
+                is_stopping = True
+                must_close.set()
                 if starting is not None:
                     starting.cancel()
 
     watching = asyncio.create_task(wait_for_signal())
     try:
-        async with BrokerServer(config) as server:
-            starting = None
-            collect_garbage_rarely()
-            _announce(server.config, server)
-            await stop_requested.wait()
+        while True:
+            on_join = must_close.set if can_be_joined(config) else None
+            async with BrokerServer(config, on_join=on_join) as server:
+                starting = None
+                collect_garbage_rarely()
+                _announce(server.config, server)
+                await must_close.wait()
+                config = as_only_voter(config, Address(*server.address))
+            if is_stopping:
+                break
+            logger.warning("another broker joins: this one reopens as a cluster, and stays one")
+            gc.unfreeze()  # What the standalone broker has loaded is garbage now.
+            starting = asyncio.current_task()
+            must_close.clear()
     except asyncio.CancelledError:
-        if not stop_requested.is_set():
+        if not is_stopping:
             raise
     finally:
         watching.cancel()

@@ -74,10 +74,19 @@ class BrokerServer:
     """
 
     def __init__(
-        self, config: BrokerConfig, *, clock: Clock | None = None, files: FileSystem | None = None
+        self,
+        config: BrokerConfig,
+        *,
+        clock: Clock | None = None,
+        files: FileSystem | None = None,
+        on_join: Callable[[], None] | None = None,
     ) -> None:
-        """`files` replaces the operating system's file system, for tests of failing disks."""
+        """`files` replaces the operating system's file system, for tests of failing disks.
+
+        `on_join` is called when another broker asks to join this one while it is standalone.
+        """
         self.config = config
+        self._on_join = on_join
         self._files = files
         self._clock = clock or SystemClock()
         self._connections: set[Connection] = set()
@@ -230,6 +239,7 @@ class BrokerServer:
             shares=coordinators.shares,
             apis=load_apis(for_nodes=self._cluster is not None),
             cluster=self._cluster,
+            on_join=self._on_join,
             fetch_sessions=FetchSessions(
                 slots_max=config.integer("max.incremental.fetch.session.cache.slots"),
                 clock=self._clock,

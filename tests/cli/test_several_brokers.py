@@ -48,6 +48,11 @@ def test_each_process_has_a_number_a_port_and_a_folder_of_its_own() -> None:
     assert second == ["--node-id", "6", "--listen", "0.0.0.0:9001", "--data-dir", "a-2,b-2", *told]
 
 
+def test_processes_that_listen_on_every_address_need_one_to_advertise() -> None:
+    with pytest.raises(ConfigError, match="each other's addresses"):
+        plan_brokers(2, {"listeners": "PLAINTEXT://0.0.0.0:9000"})
+
+
 def test_processes_are_no_part_of_a_larger_cluster() -> None:
     with pytest.raises(ConfigError, match="its own cluster"):
         run_several(2, {"controller.quorum.voters": "1@a:1,2@b:1,3@c:1"}, [])

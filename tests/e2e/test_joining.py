@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.broker.storage.directory_files import SHUTDOWN_EPOCH
+from flowlog.broker.storage.directory_files import SHUTDOWN_EPOCH, START_ANEW, VOTERS
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
@@ -47,20 +47,44 @@ def test_a_broker_joins_and_stays_a_member_without_being_told_again(tmp_path: Pa
 
 
 def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
-    [port] = free_ports(1)
-    first = BrokerProcess(tmp_path / "1", {"node.id": "1"})
-    first.port = port
-    second = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: f"127.0.0.1:{port}"})
-    with first:
+    with BrokerProcess(tmp_path / "1", {"node.id": "1"}) as first:
         with admin_of(first) as admin:
             cluster_id = admin.describe().cluster_id
-        with pytest.raises(FlowlogError, match="is standalone"):
-            second.start()
-    first.properties["controller.quorum.voters"] = f"1@127.0.0.1:{port}"
-    with first, second, admin_of(second) as admin:
-        state = admin.describe()
-        assert [broker.node_id for broker in state.brokers] == [1, 2]
-        assert state.cluster_id == cluster_id
+        second = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: first.bootstrap})
+        with second, admin_of(second) as admin:
+            state = admin.describe()
+            assert [broker.node_id for broker in state.brokers] == [1, 2]
+            assert state.cluster_id == cluster_id
+    assert first.exit_code == 0
+
+
+def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path / "used", {"node.id": "2"}):
+        pass
+    with BrokerProcess(tmp_path / "1", {"node.id": "1", "durability": "fsync"}) as first:
+        fitting = {"node.id": "2", "durability": "fsync", JOIN: first.bootstrap}
+        for folder, settings, error in (
+            ("new", {"node.id": "2", JOIN: first.bootstrap}, "runs with -X durability=fsync"),
+            ("new", {**fitting, "node.id": "1"}, "has node id 1, too"),
+            ("new", {**fitting, "cluster.id": "A" * 22}, "has cluster.id="),
+            ("used", fitting, "was used before"),
+        ):
+            with (
+                pytest.raises(FlowlogError, match=error),
+                BrokerProcess(tmp_path / folder, settings),
+            ):
+                pass
+    assert VOTERS not in (first.data_dir / "meta.properties").read_text()
+
+
+def test_a_start_that_must_not_be_repeated_cannot_be_joined(tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path / "1", {"node.id": "1", START_ANEW: "true"}) as first:
+        second = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: first.bootstrap})
+        with (
+            pytest.raises(FlowlogError, match=f"restart it with --voters 1@{first.bootstrap}"),
+            second,
+        ):
+            pass
 
 
 def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> None:

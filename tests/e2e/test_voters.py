@@ -113,12 +113,12 @@ def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> No
     first, second, third, fourth = brokers.values()
     first.port = port
     del first.properties[JOIN]
-    first.properties[VOTERS] = f"1@127.0.0.1:{port}"
     with ExitStack() as stack:
         stack.enter_context(first)
         flowlog(first, "topics", "create", "t", "-p", "1")
         producer = SteadyProducer(first.bootstrap)
         with producer.running():
+            producer.wait_for_more()
             for broker in (second, third):
                 stack.enter_context(broker)
             flowlog(first, "cluster", "quorum", "add", "2")
@@ -149,7 +149,7 @@ def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> No
             producer.wait_for_more()
         found = numbers_in(third.bootstrap)
         assert producer.acknowledged <= set(found), "an acknowledged record is gone"
-        assert found == sorted(found)
+        assert found == list(range(1, len(found) + 1)), "a write has failed"
 
 
 def test_voters_that_listen_elsewhere_are_found_again(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 Configured voters come first, then those reported by a cluster node (`--join`), then those stored in
 the data folder. So a former member never mistakes itself for a cluster of its own.
+A standalone broker becomes the only voter of a cluster when a new broker joins it.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from typing import Any, Final
 from uuid import NAMESPACE_URL, uuid5
 
 import anyio.to_thread
+from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
 from flowlog.broker.controller.image import ResourceType
-from flowlog.broker.controller.metadata_log import TOPIC
-from flowlog.broker.peers import Address, PeerError, Peers
-from flowlog.broker.storage.directory_files import VOTERS, read_identity
+from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
+from flowlog.broker.peers import Address, Peer, PeerError, Peers
+from flowlog.broker.storage.directory_files import START_ANEW, VOTERS, read_identity
+from flowlog.broker.storage.directory_survey import RESTORE
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import encode_topic_id
@@ -29,7 +32,8 @@ from flowlog.wire import messages
 
 JOIN: Final = "controller.quorum.bootstrap.servers"
 CLUSTER_ID: Final = "cluster.id"
-API_VERSIONS, DESCRIBE_CLUSTER, DESCRIBE_QUORUM, ADD_RAFT_VOTER = 18, 60, 55, 80
+ADVERTISED: Final = "advertised.listeners"
+FETCH, API_VERSIONS, DESCRIBE_CLUSTER, DESCRIBE_QUORUM, ADD_RAFT_VOTER = 1, 18, 60, 55, 80
 REPLICATED: Final[Mapping[str, str]] = {
     "default.replication.factor": "3",
     "min.insync.replicas": "2",
@@ -55,15 +59,19 @@ async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> Broker
     Waits until a node of the cluster answers, unless the data folder remembers the voters.
 
     Raises:
-        FlowlogError: the queried node is not a member of a cluster.
+        ConfigError: other nodes could not reach this broker.
+        FlowlogError: the queried node is a standalone broker that cannot be joined.
     """
     identity = await anyio.to_thread.run_sync(_identity, config, files or OsFiles())
     found: dict[str, str] = {}
     if config.voters:
         found[VOTERS] = config.text(VOTERS) or ""
+        config = _with_reachable_address(config, found[VOTERS])
     elif config.strings(JOIN):
+        config = _with_reachable_address(config, "")
         found = await _query_any_node(config, identity)
     elif remembered := identity.get(VOTERS):
+        config = _with_reachable_address(config, remembered)
         found[VOTERS] = _with_own_address(config, remembered)
         logger.info("rejoining the cluster of %s, as recorded in the data folder", remembered)
     else:
@@ -81,6 +89,20 @@ def for_voters(config: BrokerConfig, voter_count: int) -> BrokerConfig:
     return replace(config, properties={**defaults, **config.properties})
 
 
+def can_be_joined(config: BrokerConfig) -> bool:
+    """Whether a standalone broker could be started again as a cluster, with the same settings."""
+    is_for_one_start = config.boolean(START_ANEW) or config.boolean(RESTORE)
+    return not (is_for_one_start or (config.advertised or config.listener).is_wildcard)
+
+
+def as_only_voter(config: BrokerConfig, bound: Address) -> BrokerConfig:
+    """The settings of a standalone broker, for a cluster on the address that it listens on."""
+    node_id, told = config.integer("node.id"), config.advertised or config.listener
+    voter = f"{node_id}@{Address(told.host, told.port or bound.port)}"
+    listener = f"PLAINTEXT://{Address(config.listener.host, bound.port)}"
+    return replace(config, properties={**config.properties, VOTERS: voter, "listeners": listener})
+
+
 def id_of_voters(voters: str) -> str:
     """Derive the cluster id from the voters, so all nodes of a new cluster get the same one."""
     text = ",".join(sorted(one.strip() for one in voters.split(",")))
@@ -96,11 +118,26 @@ def _identity(config: BrokerConfig, files: FileSystem) -> Mapping[str, str]:
     return found
 
 
+def _with_reachable_address(config: BrokerConfig, voters: str) -> BrokerConfig:
+    """A voter that listens on every address advertises its own from `voters`. Raises ConfigError."""
+    told = config.advertised or config.listener
+    if not told.is_wildcard:
+        return config
+    own = BrokerConfig({VOTERS: voters}).voters.get(config.integer("node.id"))
+    if own is None or Endpoint("", *own).is_wildcard:
+        raise ConfigError(
+            f"other brokers and clients cannot reach this broker at {Address(told.host, told.port)}",
+            hint="add --advertise HOST:PORT with an address of this machine that they can reach",
+        )
+    advertised = f"PLAINTEXT://{Address(*own)}"
+    return replace(config, properties={**config.properties, ADVERTISED: advertised})
+
+
 def _with_own_address(config: BrokerConfig, voters: str) -> str:
-    """If this broker is the only voter, use its current listener address, which may be new."""
-    node_id, listener = config.integer("node.id"), config.listener
+    """If this broker is the only voter, use its current address, which may be new."""
+    node_id, told = config.integer("node.id"), config.advertised or config.listener
     if voters.partition("@")[0] == str(node_id) and "," not in voters:
-        return f"{node_id}@{Address(listener.host, listener.port)}"
+        return f"{node_id}@{Address(told.host, told.port or config.listener.port)}"
     return voters
 
 
@@ -117,11 +154,7 @@ async def _query_any_node(config: BrokerConfig, identity: Mapping[str, str]) -> 
                 endpoint = Endpoint.parse(text)
                 try:
                     address = Address(endpoint.host, endpoint.port)
-                    found = await _describe_cluster(peers, address)
-                    if not remembered:
-                        with suppress(PeerError):  # A broker that is down must not block this one.
-                            await _check_shared_settings(peers, address, config)
-                    return found
+                    return await _query_node(peers, address, config, identity)
                 except PeerError as error:
                     logger.info("%s", error)
             if remembered:
@@ -130,6 +163,58 @@ async def _query_any_node(config: BrokerConfig, identity: Mapping[str, str]) -> 
             await anyio.sleep(RETRY_S)
     finally:
         peers.close()
+
+
+async def _query_node(
+    peers: Peers, address: Address, config: BrokerConfig, identity: Mapping[str, str]
+) -> dict[str, str]:
+    """The cluster's id and voters. Raises PeerError if the node has to be asked again."""
+    peer = peers.at(address)
+    served: Any = await peer.call(
+        API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest(), timeout_s=ANSWER_S
+    )
+    found = await _describe_cluster(peer)
+    if not identity.get(VOTERS):
+        with suppress(PeerError):  # A broker that is down must not block this one.
+            await _check_shared_settings(peers, address, config)
+    if any(api.api_key == ADD_RAFT_VOTER for api in served.api_keys):
+        return found
+    if identity:  # That may be an old backup of this cluster's first broker, which must not lead.
+        raise FlowlogError(
+            f"the broker at {address} is standalone, and {config.data_dir} was used before",
+            code="NOT_A_CLUSTER",
+            hint="check the address. Only a broker with an empty folder can join a standalone one",
+        )
+    await _ask_to_form_cluster(peer, config, found)
+    raise PeerError(f"{address} is becoming a cluster")
+
+
+async def _ask_to_form_cluster(peer: Peer, config: BrokerConfig, found: Mapping[str, str]) -> None:
+    """A fetch of its metadata log tells a standalone broker that another one joins."""
+    node_id, m = config.integer("node.id"), messages.fetch.request
+    if node_id in BrokerConfig(found).voters:
+        raise ConfigError(
+            f"the broker at {peer.address} has node id {node_id}, too",
+            hint="choose another --node-id",
+        )
+    partition = m.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=0)
+    request = m.FetchRequest(
+        cluster_id=config.text(CLUSTER_ID) or found[CLUSTER_ID],
+        replica_state=m.ReplicaState(replica_id=node_id, replica_epoch=-1),
+        max_wait_ms=0,
+        min_bytes=0,
+        topics=(m.FetchTopic(topic_id=TOPIC_ID, partitions=(partition,)),),
+        forgotten_topics_data=(),
+    )
+    response: Any = await peer.call(FETCH, 18, request, timeout_s=ANSWER_S)
+    if response.error_code == ErrorCode.inconsistent_cluster_id:
+        raise ConfigError(f"the broker at {peer.address} has cluster.id={found[CLUSTER_ID]}")
+    if response.error_code != ErrorCode.not_leader_or_follower:
+        raise FlowlogError(
+            f"the broker at {peer.address} is standalone, and cannot become a cluster as it runs",
+            code="NOT_A_CLUSTER",
+            hint=f"restart it with --voters {found[VOTERS]} so that others can join it",
+        )
 
 
 async def _check_shared_settings(peers: Peers, address: Address, config: BrokerConfig) -> None:
@@ -162,12 +247,8 @@ async def _check_shared_settings(peers: Peers, address: Address, config: BrokerC
         )
 
 
-async def _describe_cluster(peers: Peers, address: Address) -> dict[str, str]:
+async def _describe_cluster(peer: Peer) -> dict[str, str]:
     """Query a node for the cluster's id and voters."""
-    peer = peers.at(address)
-    served: Any = await peer.call(
-        API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest(), timeout_s=ANSWER_S
-    )
     who = messages.describe_cluster.DescribeClusterRequest()
     cluster: Any = await peer.call(DESCRIBE_CLUSTER, 0, who, timeout_s=ANSWER_S)
     m = messages.describe_quorum.request
@@ -176,13 +257,7 @@ async def _describe_cluster(peers: Peers, address: Address) -> dict[str, str]:
     quorum: Any = await peer.call(DESCRIBE_QUORUM, 2, quorum_request, timeout_s=ANSWER_S)
     row = quorum.topics[0].partitions[0] if quorum.topics else None
     if row is None or row.error_code:
-        raise PeerError(f"{address} does not know the voters yet")
-    if all(api.api_key != ADD_RAFT_VOTER for api in served.api_keys):
-        raise FlowlogError(
-            f"the broker at {address} is standalone",
-            code="NOT_A_CLUSTER",
-            hint=f"restart it with --voters {row.leader_id}@{address} so that others can join it",
-        )
+        raise PeerError(f"{peer.address} does not know the voters yet")
     at = {node.node_id: node.listeners[0] for node in quorum.nodes}
     voters = ",".join(
         f"{node_id}@{Address(listener.host, listener.port)}"

@@ -37,6 +37,11 @@ class Endpoint:
             raise ConfigError(f"listeners: {name} is not supported yet; use PLAINTEXT")
         return cls(name, host.strip("[]") or "127.0.0.1", int(port_text))
 
+    @property
+    def is_wildcard(self) -> bool:
+        """Whether it means every address of the machine. Nobody can be told to connect to that."""
+        return self.host in ("0.0.0.0", "::")
+
 
 @dataclass(frozen=True)
 class BrokerConfig:

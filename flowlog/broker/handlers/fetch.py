@@ -90,9 +90,9 @@ class Fetched(msgspec.Struct):
 
 
 def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitable[Fetched]:
+    if request.replica_id >= 0 and is_for_metadata(request):
+        return _metadata_for_node(request, context)
     if request.replica_id >= 0 and context.services.cluster is not None:
-        if is_for_metadata(request):
-            return _metadata_for_node(request, context)
         try:
             return fetch_for_follower(request, context, Fetched)
         except KafkaError as error:

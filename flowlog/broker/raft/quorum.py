@@ -273,9 +273,7 @@ class Quorum:
     @property
     def own_address(self) -> Address | None:
         """Where others reach this node; None if it does not know that."""
-        if self.address is None or self.address.host in ("0.0.0.0", "::"):
-            return self._fixed.get(self.node_id)
-        return self.address
+        return self.address or self._fixed.get(self.node_id)
 
     @property
     def leader_address(self) -> Address | None:

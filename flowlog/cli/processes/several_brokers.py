@@ -72,6 +72,11 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
     port = port or free_range(count)
     ports = range(port, port + count)
     own_host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
+    if own_host != host and not settings.get("advertised.listeners"):
+        raise ConfigError(
+            f"the brokers tell clients each other's addresses, and {host} is none",
+            hint="add --advertise HOST:PORT with an address of this machine that clients can reach",
+        )
     plans = []
     for number in range(count):
         plan = ["--node-id", str(first + number), "--listen", f"{host}:{ports[number]}"]

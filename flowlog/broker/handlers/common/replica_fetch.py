@@ -50,12 +50,17 @@ def is_for_metadata(request: FetchRequest) -> bool:
 
 
 async def fetch_metadata(request: FetchRequest, context: RequestContext) -> list[FetchTopicResult]:
-    """Records of the metadata log. Raises KafkaError on a standalone broker."""
-    cluster, [topic] = context.services.cluster, request.topics
-    if cluster is None or len(topic.partitions) != 1:
+    """Records of the metadata log. Raises KafkaError; a standalone broker becomes a cluster first."""
+    services, cluster, [topic] = context.services, context.services.cluster, request.topics
+    if len(topic.partitions) != 1:
         raise KafkaError(ErrorCode.invalid_request)
-    if request.cluster_id not in (None, cluster.quorum.cluster_id):
+    if request.cluster_id not in (None, services.cluster_id):
         raise KafkaError(ErrorCode.inconsistent_cluster_id)
+    if cluster is None:
+        if not (services.on_join and request.cluster_id) or request.replica_id == services.node_id:
+            raise KafkaError(ErrorCode.invalid_request)
+        services.on_join()
+        raise KafkaError(ErrorCode.not_leader_or_follower)
     row = await cluster.quorum.on_fetch(request, topic.partitions[0])
     return [FetchTopicResult(None, topic.topic_id, [row])]
 
