@@ -25,7 +25,9 @@ from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
+from tests.conformance.connection import RawConnection
 from tests.e2e.kill.load import client_settings
+from tests.e2e.kill.network import DELAY_S
 from tests.e2e.kill.power import drop_unsynced, forget_written_logs
 from tests.e2e.kill.scene import DEADLINE_S, FIRST_WRITE, PROBES, Scene
 from tests.e2e.kill.transactions import succeed
@@ -165,14 +167,23 @@ def starved(scene: Scene) -> Iterator[None]:
 @contextmanager
 def flooded(scene: Scene) -> Iterator[None]:
     """2,000 idle connections, and 200 a second that send half a request and close."""
-    host, _, port = scene.nodes[scene.choose_leader()].bootstrap.rpartition(":")
-    with ExitStack() as idle:
-        for _ in range(2_000):
-            idle.enter_context(socket.create_connection((host, int(port))))
+    victim = scene.choose_leader()
+    host, _, port = scene.nodes[victim].bootstrap.rpartition(":")
+
+    def open_and_close() -> None:
         for _ in range(200 * FLOOD_S):
             with suppress(OSError), socket.create_connection((host, int(port))) as connection:
                 connection.sendall(b"\0\0\1\0\0\3")
             time.sleep(1 / 200)
+
+    with ExitStack() as idle, ThreadPoolExecutor(1) as thread:
+        writer = idle.enter_context(RawConnection(scene.nodes[victim].bootstrap, DEADLINE_S))
+        scene.time_writes("p99 before", writer, FLOOD_S)
+        for _ in range(2_000):
+            idle.enter_context(socket.create_connection((host, int(port))))
+        flood = thread.submit(open_and_close)
+        scene.time_writes("p99 in the flood", writer, FLOOD_S)
+        flood.result()
         yield
     with scene.timed(FIRST_WRITE):
         scene.wait_for_writes()
@@ -424,7 +435,11 @@ def one_way_lost(scene: Scene) -> Iterator[None]:
 @contextmanager
 def slow_link(scene: Scene) -> Iterator[None]:
     assert scene.network is not None
-    scene.network.slow_down(scene.random.choice(list(scene.cluster.brokers)))
+    victim = scene.choose_leader()
+    scene.network.slow_down(victim)
+    with scene.timed(FIRST_WRITE):
+        scene.wait_for_writes()
+    assert scene.times_s[scene.fault, FIRST_WRITE][-1] >= 2 * DELAY_S, "the link adds no delay"
     scene.hold(CUT_S)
     yield
     scene.network.heal()

@@ -148,7 +148,7 @@ def _times(results: Sequence[Result]) -> Iterator[str]:
     for what in dict.fromkeys(what for result in results for what in result.times_s):
         times_s = [one for result in results for one in result.times_s.get(what, ())]
         label = "" if what == FIRST_WRITE else f"{what}: "
-        yield f"{label}{statistics.median(times_s):.2f} s, {max(times_s):.2f} s"
+        yield f"{label}{statistics.median(times_s):.3g} s, {max(times_s):.3g} s"
 
 
 if __name__ == "__main__":

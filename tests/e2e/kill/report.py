@@ -54,5 +54,5 @@ def run_on(broker: KillableBroker, history: History, *, seed: int, **options: An
 
 def _summary(times_s: Sequence[float]) -> str:
     return (
-        f"median {statistics.median(times_s):.2f} s, longest {max(times_s):.2f} s of {len(times_s)}"
+        f"median {statistics.median(times_s):.3g} s, longest {max(times_s):.3g} s of {len(times_s)}"
     )

@@ -131,6 +131,15 @@ class Scene:
         yield
         self.times_s[self.fault, what].append(time.monotonic() - start_s)
 
+    def time_writes(self, what: str, connection: RawConnection, duration_s: float) -> None:
+        """Note the p99 of writes with acks=all, one after the other, to what a broker leads."""
+        request, waits_s = produce_request(*range(PARTITION_COUNT)), []
+        until_s = time.monotonic() + duration_s
+        while (start_s := time.monotonic()) < until_s:
+            assert _is_acknowledged(connection.call(PRODUCE, PRODUCE_VERSION, request)), what
+            waits_s.append(time.monotonic() - start_s)
+        self.times_s[self.fault, what].append(sorted(waits_s)[len(waits_s) * 99 // 100])
+
     def time_failover(self, victim: int) -> None:
         """A broker has failed just now: wait until the others acknowledge writes without it."""
         if self.has_quorum_without(victim):
