@@ -264,6 +264,10 @@ class RaftMachine:
             self._enter(Role.UNATTACHED, now_ms)
         if self.is_alone:
             self._become_candidate(now_ms)
+        elif self.role in (Role.FOLLOWER, Role.UNATTACHED):
+            # All voters may be starting. If there is a leader after all, a pre-vote does no harm.
+            election_ms = self._timeouts.election_ms
+            self._deadline_ms = now_ms + self._draw(election_ms // 10, election_ms // 4)
 
     # Public state
 

@@ -47,7 +47,7 @@ def node(
     epochs: tuple[int, ...] = (1, 3),
     draw: Callable[[int, int], int] = max,
 ) -> RaftMachine:
-    """A node that starts at time 0 with a static voter list. Its election timeout is 2 s."""
+    """A node that starts at time 0 with a static voter list. Its timeouts are 250 ms, then 2 s."""
     log = MemoryLog()
     log.entries = [(epoch, 0) for epoch in epochs]
     log.sync()
@@ -101,11 +101,11 @@ def error_of(change: Callable[..., object], *arguments: object) -> ErrorCode:
 @pytest.mark.parametrize(
     ("state", "role", "timer_ms"),
     [
-        (State(4), Role.UNATTACHED, 1_000),
-        (State(4, voted=Key(2)), Role.UNATTACHED, 1_000),
+        (State(4), Role.UNATTACHED, 100),
+        (State(4, voted=Key(2)), Role.UNATTACHED, 100),
         (State(4, voted=Key(1)), Role.CANDIDATE, 1_000),
         (State(4, 1, Key(1)), Role.RESIGNED, 1_000),
-        (State(4, 2), Role.FOLLOWER, 2_000),
+        (State(4, 2), Role.FOLLOWER, 100),
     ],
 )
 def test_a_node_resumes_from_its_stored_state(state: State, role: Role, timer_ms: int) -> None:
@@ -189,9 +189,9 @@ def test_pre_votes_are_granted_only_without_a_live_leader() -> None:
     ("leader_id", "has_fetched", "log_end", "timer_ms"),
     [
         (2, False, EMPTY, 50),
-        (2, False, END, 2_000),
+        (2, False, END, 250),
         (2, True, EMPTY, 2_000),
-        (-1, False, EMPTY, 2_000),
+        (-1, False, EMPTY, 250),
     ],
 )
 def test_a_pre_vote_with_a_shorter_log_hastens_a_follower_that_lost_its_leader(
@@ -253,7 +253,7 @@ def test_a_follower_ignores_errors_and_earlier_leaders() -> None:
     assert not machine.on_fetched(Answer(OK, 3, 3), 50)
     assert not machine.on_fetched(Answer(ErrorCode.not_leader_or_follower, 4, 2), 50)
     machine.resign(50)
-    assert (machine.role, machine.next_timer_ms()) == (Role.FOLLOWER, 2_000)
+    assert (machine.role, machine.next_timer_ms()) == (Role.FOLLOWER, 250)
 
 
 # Leading
@@ -464,9 +464,7 @@ def test_a_copy_of_an_only_voter_leads_though_a_removed_voter_calls(message: Mes
 # Voter changes
 
 
-@pytest.mark.parametrize(
-    ("former", "timer_ms"), [(Key(1), 2_000), (named(1), 2_000), (Key(3), inf)]
-)
+@pytest.mark.parametrize(("former", "timer_ms"), [(Key(1), 250), (named(1), 250), (Key(3), inf)])
 def test_a_removed_voter_may_be_elected_until_its_removal_commits(
     former: Key, timer_ms: float
 ) -> None:
