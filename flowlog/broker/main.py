@@ -16,7 +16,7 @@ from typing import Final
 
 import anyio
 
-from flowlog.broker.cluster.joining import as_only_voter, can_be_joined
+from flowlog.broker.cluster.joining import as_only_voter
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
@@ -105,8 +105,7 @@ async def _serve(config: BrokerConfig) -> None:
     watching = asyncio.create_task(wait_for_signal())
     try:
         while True:
-            on_join = must_close.set if can_be_joined(config) else None
-            async with BrokerServer(config, on_join=on_join) as server:
+            async with BrokerServer(config, on_join=must_close.set) as server:
                 starting = None
                 collect_garbage_rarely()
                 _announce(server.config, server)
@@ -115,7 +114,9 @@ async def _serve(config: BrokerConfig) -> None:
             if is_stopping:
                 break
             logger.warning("another broker joins: this one reopens as a cluster, and stays one")
-            gc.unfreeze()  # What the standalone broker has loaded is garbage now.
+            del server  # What it has loaded is garbage now, and was frozen.
+            gc.unfreeze()
+            gc.collect()
             starting = asyncio.current_task()
             must_close.clear()
     except asyncio.CancelledError:

@@ -79,7 +79,7 @@ from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
-from flowlog.broker.storage.reserve import Reserve
+from flowlog.broker.storage.reserve import FREE_BYTES_MIN, Reserve
 from flowlog.clock import Clock, ExpiryTime
 from flowlog.errors import ConfigError, FlowlogError, StorageError
 
@@ -272,10 +272,10 @@ class Node:
             f"restore {self._metadata_folder} from a backup, or start once with -X {START_ANEW}=true"
             " to begin a cluster without topics"
         )
-        servers = self.config.strings("controller.quorum.bootstrap.servers")
-        if self.config.voters.keys() == {self.node_id} and not servers:
+        if self.config.voters.keys() == {self.node_id}:
             raise DirectoriesError(
-                problem, hint=f"if other voters were added, start with --join. Otherwise {remedy}"
+                problem,
+                hint=f"if other voters were added, --join one that runs. Otherwise {remedy}",
             )
         logger.warning(
             "storage.damage: %s. This broker waits for a voter that has the metadata. If all have"
@@ -294,6 +294,21 @@ class Node:
                 aside,
             )
         return self.directory.create(TOPIC, TOPIC_ID, 0, KEPT)
+
+    def why_not_joinable(self) -> str:
+        """What keeps this standalone broker from reopening as a cluster; empty if nothing does."""
+        config, directory = self.config, self.directory
+        if config.boolean(START_ANEW) or config.boolean(RESTORE):
+            return f"it runs with {START_ANEW} or {RESTORE}, which are for one start only"
+        if (config.advertised or config.listener).is_wildcard:
+            return "it listens on every address, and has no --advertise"
+        if self.stamp.is_copy:
+            return "its folder was copied or restored, and may be an old backup of a cluster's first broker"
+        if any(status.is_offline for status in directory.statuses()):
+            return "one of its data folders is offline"
+        if directory.files.free_bytes(directory.paths[0]) < FREE_BYTES_MIN:
+            return "its disk is full"
+        return ""
 
     def open_partitions(self) -> None:
         """Once metadata is loaded, open the local partitions and set aside stray logs."""

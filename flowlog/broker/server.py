@@ -52,6 +52,7 @@ from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.clock import Clock, SystemClock
 from flowlog.errors import FlowlogError
+from flowlog.logs import RARELY
 
 from .apis import load_apis
 
@@ -120,9 +121,12 @@ class BrokerServer:
     @property
     def bootstrap(self) -> str:
         """The address for a client on this machine, as `host:port`."""
+        return str(self._local_address)
+
+    @property
+    def _local_address(self) -> Address:
         host, port = self.address
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)
 
     @property
     def connection_count(self) -> int:
@@ -200,6 +204,7 @@ class BrokerServer:
             host, port = advertised.host, advertised.port or port
         cluster.membership.address = Address(host, port)
         quorum.address = cluster.membership.address  # The port may be ephemeral.
+        quorum.local_address = self._local_address
         self._tasks.start_soon(_run_forever, quorum.run, ImageFollower(node.controller))
         await quorum.wait_caught_up()
         node.open_partitions()
@@ -239,7 +244,7 @@ class BrokerServer:
             shares=coordinators.shares,
             apis=load_apis(for_nodes=self._cluster is not None),
             cluster=self._cluster,
-            on_join=self._on_join,
+            accept_join=self._accept_join,
             fetch_sessions=FetchSessions(
                 slots_max=config.integer("max.incremental.fetch.session.cache.slots"),
                 clock=self._clock,
@@ -253,6 +258,14 @@ class BrokerServer:
             if self._cluster is None or coordinators.transactions is None
             else ClusterGate(self._cluster, coordinators.transactions),
         )
+
+    def _accept_join(self) -> bool:
+        obstacle = self._node.why_not_joinable() if self._on_join else "it is embedded in a program"
+        if obstacle:
+            logger.warning("another broker cannot join this one: %s", obstacle, extra=RARELY)
+        elif self._on_join:
+            self._on_join()
+        return not obstacle
 
     def _connect(self, small_produces: SmallProduces) -> Connection:
         return Connection(

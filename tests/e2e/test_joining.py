@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from kio.schema.errors import ErrorCode
 
+from flowlog.broker.controller.metadata_log import TOPIC_ID
 from flowlog.broker.storage.directory_files import SHUTDOWN_EPOCH, START_ANEW, VOTERS
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
@@ -16,6 +19,11 @@ from flowlog.errors import FlowlogError
 from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
+from flowlog.wire import messages
+from tests.conformance.connection import RawConnection
+from tests.e2e.kill.faults import METADATA
+from tests.e2e.kill.load import create_topic
+from tests.e2e.kill.scene import PROBES, PRODUCE, PRODUCE_VERSION, produce_request
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -77,14 +85,56 @@ def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Pa
     assert VOTERS not in (first.data_dir / "meta.properties").read_text()
 
 
-def test_a_start_that_must_not_be_repeated_cannot_be_joined(tmp_path: Path) -> None:
-    with BrokerProcess(tmp_path / "1", {"node.id": "1", START_ANEW: "true"}) as first:
-        second = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: first.bootstrap})
-        with (
-            pytest.raises(FlowlogError, match=f"restart it with --voters 1@{first.bootstrap}"),
-            second,
-        ):
-            pass
+def test_a_standalone_broker_that_cannot_reopen_says_why_and_serves_on(tmp_path: Path) -> None:
+    def check(first: BrokerProcess, reason: str) -> None:
+        with first:
+            second = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: first.bootstrap})
+            with pytest.raises(FlowlogError, match=f"--voters 1@.*:{first.port}"), second:
+                pass
+        assert first.exit_code == 0
+        assert any(reason in line for line in first.lines)
+
+    check(BrokerProcess(tmp_path / "1", {START_ANEW: "true"}), "for one start only")
+    wildcard = {"advertised.listeners": "0.0.0.0:0"}
+    check(BrokerProcess(tmp_path / "1", wildcard), "has no --advertise")
+    shutil.copytree(tmp_path / "1", tmp_path / "copy")
+    check(BrokerProcess(tmp_path / "copy"), "may be an old backup")
+
+
+def test_a_member_s_fetch_does_not_make_a_standalone_broker_lead(tmp_path: Path) -> None:
+    """That broker may run from a disk snapshot, taken before its cluster grew."""
+    m = messages.fetch.request
+    row = m.FetchPartition(
+        partition=0, current_leader_epoch=0, fetch_offset=0, partition_max_bytes=1
+    )
+    with BrokerProcess(tmp_path) as first, admin_of(first) as admin:
+        request = m.FetchRequest(
+            cluster_id=admin.describe().cluster_id,
+            replica_state=m.ReplicaState(replica_id=2, replica_epoch=-1),
+            max_wait_ms=0,
+            min_bytes=0,
+            topics=(m.FetchTopic(topic_id=TOPIC_ID, partitions=(row,)),),
+            forgotten_topics_data=(),
+        )
+        with RawConnection(first.bootstrap, 30) as connection:
+            assert connection.call(1, 18, request).error_code == ErrorCode.invalid_request
+    assert VOTERS not in (tmp_path / "meta.properties").read_text()
+
+
+def test_an_only_voter_that_lost_its_metadata_does_not_start_with_join(tmp_path: Path) -> None:
+    """Nobody answers, so it falls back on the voters that it remembers."""
+    alone = {"default.replication.factor": "1"}
+    with ClusterProcess(tmp_path, alone, count=1) as cluster:
+        [first] = cluster.brokers.values()
+        with RawConnection(first.bootstrap, 30) as connection:
+            create_topic(first.bootstrap, PROBES)
+            connection.call(PRODUCE, PRODUCE_VERSION, produce_request(0, acks=1))
+    for segment in (first.data_dir / METADATA).glob("*.log"):
+        segment.write_bytes(b"")
+    del first.properties[VOTERS]
+    first.properties[JOIN] = first.bootstrap
+    with pytest.raises(FlowlogError, match="metadata log is damaged or empty"), first:
+        pass
 
 
 def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> None:

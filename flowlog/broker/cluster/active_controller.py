@@ -49,7 +49,7 @@ class ActiveController:
         """
         deadline_s = time.monotonic() + timeout_s
         while (left_s := deadline_s - time.monotonic()) > 0:
-            address = self._quorum.leader_address
+            address = self._quorum.address_to_call
             if address is not None:
                 with suppress(PeerError), anyio.move_on_after(left_s):
                     peer = self._peers.at(address)

@@ -150,7 +150,9 @@ class Cluster:
             raise KafkaError(ErrorCode.inconsistent_cluster_id)
 
     def address_of(self, node_id: int) -> Address | None:
-        """Where a broker is reached, as it has registered."""
+        """Where this broker reaches one: itself locally, others as they have registered."""
+        if node_id == self.quorum.node_id:
+            return self.quorum.local_address
         broker = self.controller.image.brokers.get(node_id)
         return None if broker is None else Address(broker.host, broker.port)
 

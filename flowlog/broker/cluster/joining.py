@@ -21,8 +21,7 @@ from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
 from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.peers import Address, Peer, PeerError, Peers
-from flowlog.broker.storage.directory_files import START_ANEW, VOTERS, read_identity
-from flowlog.broker.storage.directory_survey import RESTORE
+from flowlog.broker.storage.directory_files import VOTERS, read_identity
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import encode_topic_id
@@ -71,7 +70,8 @@ async def find_cluster(config: BrokerConfig, files: FileSystem | None) -> Broker
         config = _with_reachable_address(config, "")
         found = await _query_any_node(config, identity)
     elif remembered := identity.get(VOTERS):
-        config = _with_reachable_address(config, remembered)
+        # An only voter's address follows its settings, so the remembered one may be out of date.
+        config = _with_reachable_address(config, remembered if "," in remembered else "")
         found[VOTERS] = _with_own_address(config, remembered)
         logger.info("rejoining the cluster of %s, as recorded in the data folder", remembered)
     else:
@@ -87,12 +87,6 @@ def for_voters(config: BrokerConfig, voter_count: int) -> BrokerConfig:
     """The settings with the defaults for a quorum of this size."""
     defaults = REPLICATED if voter_count >= 3 else {}
     return replace(config, properties={**defaults, **config.properties})
-
-
-def can_be_joined(config: BrokerConfig) -> bool:
-    """Whether a standalone broker could be started again as a cluster, with the same settings."""
-    is_for_one_start = config.boolean(START_ANEW) or config.boolean(RESTORE)
-    return not (is_for_one_start or (config.advertised or config.listener).is_wildcard)
 
 
 def as_only_voter(config: BrokerConfig, bound: Address) -> BrokerConfig:
@@ -197,7 +191,9 @@ async def _ask_to_form_cluster(peer: Peer, config: BrokerConfig, found: Mapping[
             f"the broker at {peer.address} has node id {node_id}, too",
             hint="choose another --node-id",
         )
-    partition = m.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=0)
+    partition = m.FetchPartition(
+        partition=0, current_leader_epoch=-1, fetch_offset=0, partition_max_bytes=0
+    )
     request = m.FetchRequest(
         cluster_id=config.text(CLUSTER_ID) or found[CLUSTER_ID],
         replica_state=m.ReplicaState(replica_id=node_id, replica_epoch=-1),
@@ -209,11 +205,11 @@ async def _ask_to_form_cluster(peer: Peer, config: BrokerConfig, found: Mapping[
     response: Any = await peer.call(FETCH, 18, request, timeout_s=ANSWER_S)
     if response.error_code == ErrorCode.inconsistent_cluster_id:
         raise ConfigError(f"the broker at {peer.address} has cluster.id={found[CLUSTER_ID]}")
-    if response.error_code != ErrorCode.not_leader_or_follower:
+    if response.error_code == ErrorCode.invalid_request:
         raise FlowlogError(
             f"the broker at {peer.address} is standalone, and cannot become a cluster as it runs",
             code="NOT_A_CLUSTER",
-            hint=f"restart it with --voters {found[VOTERS]} so that others can join it",
+            hint=f"its log says why. Deal with that, or restart it with --voters {found[VOTERS]}",
         )
 
 

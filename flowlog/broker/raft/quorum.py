@@ -168,6 +168,8 @@ class Quorum:
         self.node_id = node_id = me.node_id
         self.address: Address | None = None
         """Where this node is reached, once it listens."""
+        self.local_address: Address | None = None
+        """Where it reaches itself: behind NAT that is not `address`."""
         self._fixed = dict(voters)
         self._bootstrap = bootstrap
         self._named: dict[int, Address] = {}
@@ -283,6 +285,12 @@ class Quorum:
             return self.own_address or listed
         return self._named.get(self.leader_id) or listed
 
+    @property
+    def address_to_call(self) -> Address | None:
+        """Where this node sends requests for the leader, if there is one."""
+        own = self.local_address if self.leader_id == self.node_id else None
+        return own or self.leader_address
+
     def progress(self) -> list[ReplicaProgress]:
         """The progress of all voters and observers; a follower knows nothing about other nodes."""
         machine, now_ms = self.machine, self._clock.now_ms()
@@ -394,7 +402,7 @@ class Quorum:
             if machine.state.leader_id not in (NO_NODE, self._stored.leader_id):
                 logger.info("node %d leads epoch %d", machine.state.leader_id, machine.epoch)
                 for call, address in self._calls.items():
-                    if address != self.leader_address:
+                    if address != self.address_to_call:
                         call.cancel()
             if self._stored.leader_id not in (NO_NODE, self.node_id):
                 self.former_leader_id = self._stored.leader_id

@@ -1,15 +1,18 @@
-"""Which address a cluster member has, if it listens on every address of its machine."""
+"""The address that a cluster member advertises, if that is not the one it listens on."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+import anyio
 import pytest
 
-from flowlog.broker.cluster.joining import ADVERTISED, JOIN, can_be_joined, find_cluster
+from flowlog.broker.cluster.joining import ADVERTISED, JOIN, find_cluster
 from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
+from flowlog.broker.server import BrokerServer
 from flowlog.broker.storage.directory_files import VOTERS
 from flowlog.errors import ConfigError
+from flowlog.ports import free_ports
 
 pytestmark = pytest.mark.anyio
 
@@ -38,6 +41,15 @@ async def test_other_members_have_to_name_one(tmp_path: Path, settings: dict[str
         await find_cluster(listening_everywhere(tmp_path, settings), None)
 
 
-def test_a_standalone_broker_needs_one_to_be_joined(tmp_path: Path) -> None:
-    assert not can_be_joined(listening_everywhere(tmp_path, {}))
-    assert can_be_joined(listening_everywhere(tmp_path, {ADVERTISED: "PLAINTEXT://b:9092"}))
+async def test_a_broker_need_not_reach_its_own_advertised_address(tmp_path: Path) -> None:
+    """As in a container whose port is mapped to another."""
+    [closed] = free_ports(1)
+    settings = {
+        "log.dirs": str(tmp_path),
+        "listeners": "127.0.0.1:0",
+        ADVERTISED: f"127.0.0.1:{closed}",
+        VOTERS: f"1@127.0.0.1:{closed}",
+    }
+    with anyio.fail_after(60):
+        async with BrokerServer(BrokerConfig(settings)) as server:
+            assert not server._services.metadata.brokers[1].is_fenced

@@ -98,8 +98,8 @@ class Services:
     request_memory: RequestMemory
     cluster: Cluster | None = None
     """None on a standalone broker."""
-    on_join: Callable[[], None] | None = None
-    """Lets a standalone broker become a cluster, because another node joins. None: it cannot."""
+    accept_join: Callable[[], bool] = lambda: False
+    """Makes a standalone broker reopen as a cluster soon; False if it cannot."""
     is_joining: bool = False
     """The broker serves other nodes but not clients, because its coordinators are not ready."""
     transaction_gate: TransactionGate | None = None

@@ -57,10 +57,11 @@ async def fetch_metadata(request: FetchRequest, context: RequestContext) -> list
     if request.cluster_id not in (None, services.cluster_id):
         raise KafkaError(ErrorCode.inconsistent_cluster_id)
     if cluster is None:
-        if not (services.on_join and request.cluster_id) or request.replica_id == services.node_id:
-            raise KafkaError(ErrorCode.invalid_request)
-        services.on_join()
-        raise KafkaError(ErrorCode.not_leader_or_follower)
+        # A member always names an epoch. It must not make an old backup of this broker lead.
+        is_new = request.cluster_id and topic.partitions[0].current_leader_epoch == -1
+        if is_new and services.accept_join():
+            raise KafkaError(ErrorCode.not_leader_or_follower)
+        raise KafkaError(ErrorCode.invalid_request)
     row = await cluster.quorum.on_fetch(request, topic.partitions[0])
     return [FetchTopicResult(None, topic.topic_id, [row])]
 
