@@ -19,7 +19,8 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.controller.control_records import KRAFT_VERSION_MAX, Voter, VoterEndpoint
 from flowlog.broker.peers import Address, PeerError, Peers
 from flowlog.broker.raft.machine import Key
-from flowlog.broker.raft.quorum import LISTENER, Quorum
+from flowlog.broker.raft.quorum import Quorum
+from flowlog.broker.raft.requests import LISTENER
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
 from flowlog.logs import RARELY

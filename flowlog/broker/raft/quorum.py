@@ -47,7 +47,6 @@ from flowlog.logs import RARELY
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
-from flowlog.wire import messages
 from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest
 
 from .machine import (
@@ -65,21 +64,22 @@ from .machine import (
     Vote,
 )
 from .quorum_state import StateFile
+from .requests import (
+    FETCH,
+    FETCH_BYTES,
+    FETCH_SNAPSHOT,
+    FETCH_VERSION,
+    FETCH_WAIT_MS,
+    fetch_request,
+    request_for,
+    snapshot_request,
+)
 from .voters import VoterHistory
 
-TOPIC: Final = "__cluster_metadata"
-TOPIC_ID: Final = UUID(int=1)
-FETCH, VOTE, BEGIN, END, FETCH_SNAPSHOT = 1, 52, 53, 54, 59
-FETCH_VERSION: Final = 18
-FETCH_BYTES: Final = 1024 * 1024
-FETCH_WAIT_MS: Final = 500
 FLUSH_WAIT_S: Final = 0.5
 LEFT_BEHIND_MS: Final = 5_000
 REQUEST_S: Final = 2.0
 RETRY_S: Final = 0.05
-LISTENER: Final = "CONTROLLER"
-"""Apache Kafka's brokers look for the voters' listener by this name."""
-EVERYTHING: Final = 2**63 - 1
 SLOW_START_MS: Final = 10_000
 FORGOTTEN_MS: Final = 300_000
 """An observer that has not fetched for this long is considered gone."""
@@ -477,7 +477,7 @@ class Quorum:
 
     async def _call(self, peer: Peer, node_id: int, message: Message) -> Answer:
         here = self.leader_address if self.machine.is_leader else None
-        api_key, version, request = _request(self.cluster_id, node_id, message, here)
+        api_key, version, request = request_for(self.cluster_id, node_id, message, here)
         timeout_s = REQUEST_S + self.machine.extra_wait_ms / 1000
         response = await peer.call(api_key, version, request, timeout_s=timeout_s)
         if response.error_code or not response.topics:
@@ -559,33 +559,8 @@ class Quorum:
     async def _fetch(self, peer: Peer) -> bool:
         """Fetch once, from the end of what is on disk; return whether to fetch again immediately."""
         log, epoch, position = self.log, self.machine.epoch, self._end.end()
-        m = messages.fetch.request
-        request = m.FetchRequest(
-            cluster_id=self.cluster_id or None,
-            replica_state=m.ReplicaState(replica_id=self.node_id, replica_epoch=-1),
-            max_wait_ms=FETCH_WAIT_MS,
-            min_bytes=0,
-            max_bytes=FETCH_BYTES,
-            session_epoch=-1,
-            topics=(
-                m.FetchTopic(
-                    topic_id=TOPIC_ID,
-                    partitions=(
-                        m.FetchPartition(
-                            partition=0,
-                            current_leader_epoch=epoch,
-                            fetch_offset=position.offset,
-                            last_fetched_epoch=position.epoch,
-                            partition_max_bytes=FETCH_BYTES,
-                            high_watermark=self.machine.high_watermark,
-                            replica_directory_id=self._directory_id,
-                        ),
-                    ),
-                ),
-            ),
-            forgotten_topics_data=(),
-            rack_id="",
-        )
+        me = Key(self.node_id, self._directory_id)
+        request = fetch_request(self.cluster_id, me, epoch, position, self.machine.high_watermark)
         response = await self.call_leader(peer, FETCH, FETCH_VERSION, request, timeout_s=REQUEST_S)
         if response.error_code or not response.responses:
             return False
@@ -632,7 +607,9 @@ class Quorum:
             )
         encoded, size = bytearray(), 1
         while len(encoded) < size:
-            request = _snapshot_request(self, snapshot_id, answer.epoch, len(encoded))
+            request = snapshot_request(
+                self.cluster_id, self.me, snapshot_id, answer.epoch, len(encoded)
+            )
             response = await peer.call(FETCH_SNAPSHOT, 1, request, timeout_s=REQUEST_S)
             if response.error_code or not response.topics:
                 return False
@@ -838,85 +815,9 @@ class Quorum:
             self._voters.forget_before(self.log.log_start_offset)
 
 
-def _snapshot_request(quorum: Quorum, snapshot_id: SnapshotId, epoch: int, position: int) -> Any:
-    """Build the request for the next chunk of a snapshot."""
-    m = messages.fetch_snapshot.request
-    partition = m.PartitionSnapshot(
-        partition=0,
-        current_leader_epoch=epoch,
-        snapshot_id=m.SnapshotId(end_offset=snapshot_id.end_offset, epoch=snapshot_id.epoch),
-        position=position,
-        replica_directory_id=quorum.me.directory_id,
-    )
-    return m.FetchSnapshotRequest(
-        cluster_id=quorum.cluster_id or None,
-        replica_id=quorum.node_id,
-        max_bytes=FETCH_BYTES,
-        topics=(m.TopicSnapshot(name=TOPIC, partitions=(partition,)),),
-    )
-
-
 def _voters_text(addresses: Mapping[int, Address]) -> str:
     return ",".join(f"{node}@{at}" for node, at in sorted(addresses.items()))
 
 
 def _wall(monotonic_ms: float, ahead_ms: float) -> int:
     return -1 if monotonic_ms == NEVER else int(monotonic_ms + ahead_ms)
-
-
-def _request(
-    cluster_id: str, node_id: int, message: Message, here: Address | None
-) -> tuple[int, int, Any]:
-    """API key, version and request."""
-    match message:
-        case Vote():
-            return VOTE, 2, _vote_request(cluster_id, node_id, message)
-        case BeginEpoch():
-            return BEGIN, 1, _begin_request(cluster_id, node_id, message, here)
-        case EndEpoch():
-            return END, 1, _end_request(cluster_id, message)
-
-
-def _vote_request(cluster_id: str, node_id: int, vote: Vote) -> Any:
-    m = messages.vote.request
-    row = m.PartitionData(
-        partition_index=0,
-        replica_epoch=vote.epoch,
-        replica_id=vote.candidate.node_id,
-        replica_directory_id=vote.candidate.directory_id,
-        voter_directory_id=vote.voter and vote.voter.directory_id,
-        last_offset_epoch=vote.log_end.epoch,
-        last_offset=vote.log_end.offset,
-        pre_vote=vote.is_pre_vote,
-    )
-    topic = m.TopicData(topic_name=TOPIC, partitions=(row,))
-    return m.VoteRequest(cluster_id=cluster_id, voter_id=node_id, topics=(topic,))
-
-
-def _begin_request(cluster_id: str, node_id: int, begin: BeginEpoch, here: Address | None) -> Any:
-    m = messages.begin_quorum_epoch.request
-    row = m.PartitionData(partition_index=0, leader_id=begin.leader_id, leader_epoch=begin.epoch)
-    topic = m.TopicData(topic_name=TOPIC, partitions=(row,))
-    return m.BeginQuorumEpochRequest(
-        cluster_id=cluster_id,
-        voter_id=node_id,
-        topics=(topic,),
-        leader_endpoints=()
-        if here is None
-        else (m.LeaderEndpoint(name=LISTENER, host=here.host, port=here.port),),
-    )
-
-
-def _end_request(cluster_id: str, end: EndEpoch) -> Any:
-    m = messages.end_quorum_epoch.request
-    row = m.PartitionData(
-        partition_index=0,
-        leader_id=end.leader_id,
-        leader_epoch=end.epoch,
-        preferred_candidates=tuple(
-            m.ReplicaInfo(candidate_id=key.node_id, candidate_directory_id=key.directory_id)
-            for key in end.successors
-        ),
-    )
-    topic = m.TopicData(topic_name=TOPIC, partitions=(row,))
-    return m.EndQuorumEpochRequest(cluster_id=cluster_id, topics=(topic,), leader_endpoints=())
