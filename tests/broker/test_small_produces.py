@@ -205,6 +205,57 @@ async def test_acks_all_is_refused_while_the_isr_is_too_small(scene: Scene) -> N
     assert socket.answers == [(0, ErrorCode.not_enough_replicas, -1)]
 
 
+def numbered(sequence: int) -> bytes:
+    records = [Record(None, b"value", (), 1)]
+    batch = build_batch(records, producer_id=7, producer_epoch=0, base_sequence=sequence)
+    return request(batch, number=sequence)
+
+
+@pytest.mark.parametrize("first", [0, 1], ids=["new producer", "known producer"])
+@pytest.mark.parametrize(
+    ("switch", "error"),
+    [
+        ("is_led_here", ErrorCode.not_leader_or_follower),
+        ("lacks_replicas", ErrorCode.not_enough_replicas),
+    ],
+)
+async def test_batches_behind_a_refused_one_get_its_error_and_no_gap_is_reported(
+    scene: Scene, first: int, switch: str, error: ErrorCode
+) -> None:
+    socket = scene.send(*map(numbered, range(first)))
+    await settle()
+    with patch.object(scene.partition, switch, not getattr(scene.partition, switch)):
+        socket.connection.data_received(numbered(first))
+        await settle()
+    for sequence in 1, 2, 0, 1, 2:
+        socket.connection.data_received(numbered(first + sequence))
+    await settle()
+    sequences = range(first, first + 3)
+    refused, written = [(n, error, -1) for n in sequences], [ok(n + 1, n) for n in sequences]
+    assert socket.answers[first:] == refused + written
+
+
+@pytest.mark.parametrize(
+    ("later", "errors"),
+    [
+        ((5, 5), [ErrorCode.not_enough_replicas, ErrorCode.out_of_order_sequence_number]),
+        ((1,), [ErrorCode.none]),
+    ],
+    ids=["a real gap", "the refused one is in the log"],
+)
+async def test_a_refusal_hides_no_gap_and_delays_no_batch_that_is_next(
+    scene: Scene, later: tuple[int, ...], errors: list[ErrorCode]
+) -> None:
+    socket = scene.send(numbered(0))
+    await settle()
+    with patch.object(scene.partition, "lacks_replicas", True):
+        socket.connection.data_received(numbered(0))
+    for sequence in later:
+        socket.connection.data_received(numbered(sequence))
+    await settle()
+    assert [error for _, error, _ in socket.answers[2:]] == errors
+
+
 async def test_later_requests_are_appended_ahead_and_answered_in_order(scene: Scene) -> None:
     scene.add_follower()
     socket = scene.send(*(request(number=number) for number in range(8)))

@@ -9,7 +9,8 @@ A transactional batch that starts a transaction in its partition is verified wit
 A batch whose records have to be read (the topic is compacted, or has a codec of its own) is read in
 a thread unless it is small. The connection's next request waits, so a producer's batches stay in order.
 OUT_OF_ORDER_SEQUENCE_NUMBER makes a producer fail or change its epoch, which can duplicate records. So
-unlike in Kafka, the leader of a replicated partition returns it only after checking that it still leads.
+unlike in Kafka, the leader of a replicated partition returns it only after checking that it still leads,
+and no broker returns it for a gap that it has caused itself (`refusals`).
 Most small requests for one partition are served by `small_produces.py`: a new rule belongs there too.
 Source: ProduceRequest.json in apache/kafka.
 """
@@ -30,6 +31,7 @@ from flowlog.broker.admin.topics import INTERNAL_TOPICS
 from flowlog.broker.handlers.common.context import RequestContext, Services
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
 from flowlog.broker.handlers.common.parked import Parked, ParkedProduce
+from flowlog.broker.handlers.common.refusals import Target
 from flowlog.broker.handlers.common.transaction_gate import (
     NO_ADMISSIONS,
     Admissions,
@@ -85,6 +87,7 @@ class Redirected(Results):
 class Deferred(NamedTuple):
     """A batch for `_finish`: it must be read first, seems out of order, or creates one of many logs."""
 
+    target: Target
     partition: Partition
     records: memoryview
     row: ProducePartitionResult
@@ -152,7 +155,7 @@ async def _finish(
 ) -> Results | None:
     """Append the deferred batches, in the request's order, and wait for the disk."""
     out_of_order = []
-    for number, (partition, records, row, verification) in enumerate(deferred, 1):
+    for number, (target, partition, records, row, verification) in enumerate(deferred, 1):
         if number % NEW_LOGS_AT_ONCE == 0:
             await asyncio.sleep(0)
         try:
@@ -166,6 +169,7 @@ async def _finish(
                 _append(partition, conformed, row, context, uncommitted, verification, is_read=True)
         except (KafkaError, OSError) as error:
             _reject(row, error, partition)
+            context.client.refusals.note(target, records, row.error_code)
             if _needs_leader_check(error, partition):
                 out_of_order.append((partition, row))
     if out_of_order:
@@ -267,9 +271,9 @@ def _append_topic(
     deferred: list[Deferred],
     admissions: Admissions = NO_ADMISSIONS,
 ) -> ProduceTopicResult:
-    rows = []
+    rows, refusals = [], context.client.refusals
     for index, records in topic.partitions:
-        row = ProducePartitionResult(index)
+        row, target = ProducePartitionResult(index), (topic.name or topic.topic_id, index)
         partition = verification = None
         try:
             partition = _find(topic, index, request, context)
@@ -279,24 +283,27 @@ def _append_topic(
             if is_transactional(records):
                 if request.transactional_id is None:
                     raise KafkaError(ErrorCode.transactional_id_authorization_failed)
-                verification = admitted(admissions, (topic.name or topic.topic_id, index))
+                verification = admitted(admissions, target)
+            if refusals:
+                refusals.check(target, records, partition.log)
             # Nothing overtakes a deferred batch: the partition may be the same.
             if deferred or (
                 not partition.log.log_end_offset
                 and len(request.topics) * len(topic.partitions) > NEW_LOGS_AT_ONCE
             ):
-                deferred.append(Deferred(partition, records, row, verification))
+                deferred.append(Deferred(target, partition, records, row, verification))
             else:
                 _append(partition, records, row, context, uncommitted, verification)
         except NeedsThreadError:
             assert partition is not None
             assert records is not None
-            deferred.append(Deferred(partition, records, row, verification))
+            deferred.append(Deferred(target, partition, records, row, verification))
         except (KafkaError, OSError) as error:
             if partition and records and _needs_leader_check(error, partition):
-                deferred.append(Deferred(partition, records, row, verification))
+                deferred.append(Deferred(target, partition, records, row, verification))
             else:
                 _reject(row, error, partition)
+                refusals.note(target, records, row.error_code)
         rows.append(row)
     return ProduceTopicResult(topic.name, topic.topic_id, rows)
 

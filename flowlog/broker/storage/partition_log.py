@@ -333,6 +333,8 @@ class PartitionLog:
         if batch.producer_id in seen_ids:
             return False
         seen_ids.add(batch.producer_id)
+        if batch.base_sequence and self.producers.get(batch.producer_id) is None:
+            return False
         return not batch.is_transactional and self.producers.check(batch) is None
 
     def _take_space(self, size_bytes: int, now_ms: int) -> None:
