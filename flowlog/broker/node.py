@@ -67,6 +67,7 @@ from flowlog.broker.storage.directory_files import (
 from flowlog.broker.storage.directory_survey import (
     RESTORE,
     DirectoriesError,
+    advise_for_cluster,
     refusal,
 )
 from flowlog.broker.storage.files.environment import NO_SPACE
@@ -183,8 +184,6 @@ class Node:
         from flowlog.broker.raft.quorum import Quorum
         from flowlog.broker.raft.quorum_state import StateFile
 
-        if self.config.boolean(RESTORE):
-            raise ConfigError(f"{RESTORE} works only on a single broker", hint="remove it")
         directory = self.directory
         directory.settle_identity(directory.cluster_id)
         snapshot_bytes = self.config.integer(SNAPSHOT_BYTES)
@@ -250,10 +249,9 @@ class Node:
         has_shrunk = not self.stamp.is_copy and set(map(str, given)) <= known_voter_ids(identity)
         if len(given) > 1 and quorum.machine.is_alone and not has_shrunk:
             raise ConfigError(
-                f"the data in {path} is from before the cluster grew: this broker"
-                " would lead alone, and lose records",
-                hint="if the other brokers have the data, start it with an empty folder. To grow a"
-                " cluster from this data, list only this broker in --voters and let the others --join",
+                f"the data in {path} is from a single broker, which would lead alone and ignore the other voters",
+                hint="to grow a cluster from this data, list only this broker in --voters and let the others"
+                " --join. If it is a backup from before the cluster grew, start with an empty folder",
             )
         stored = identity.get(VOTERS, "")
         is_static = stored and quorum.log.log_end_offset and not (is_joining or quorum.voters)
@@ -497,7 +495,14 @@ class Node:
             FlowlogError: the folder is another node's, in use, or newer than this flowlog.
             StorageError: the folder cannot be read or written.
         """
-        return await anyio.to_thread.run_sync(cls._open, config, clock, files)
+        if config.voters and config.boolean(RESTORE):
+            raise ConfigError(f"{RESTORE} works only on a single broker", hint="remove it")
+        try:
+            return await anyio.to_thread.run_sync(cls._open, config, clock, files)
+        except DirectoriesError as error:
+            if config.voters:
+                advise_for_cluster(error)
+            raise
 
     @classmethod
     def _open(cls, config: BrokerConfig, clock: Clock, files: FileSystem | None) -> Node:

@@ -164,7 +164,7 @@ def health_command(watch: bool, exit_when_healthy: bool, limit_s: float | None) 
         raise click.UsageError("--exit-when-healthy and --within need --watch")
     if not watch:
         with _admin(chosen) as admin:
-            problems = admin.describe().problems(SystemClock().now_ms())
+            problems = admin.problems(SystemClock().now_ms())
         _print_health(chosen, problems)
         return ExitCode.UNHEALTHY if problems else ExitCode.OK
     deadline_s = None if limit_s is None else time.monotonic() + limit_s
@@ -192,7 +192,7 @@ def _watched_problems(chosen: Options) -> list[Problem]:
 
     try:
         with _admin(chosen) as admin:
-            return admin.describe().problems(SystemClock().now_ms())
+            return admin.problems(SystemClock().now_ms())
     except ClientError as error:
         return [Problem("no-answer", chosen.settings().bootstrap, str(error))]
 

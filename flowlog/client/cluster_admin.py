@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -14,7 +15,7 @@ from flowlog.wire import messages
 from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
-from .wire_client import API_VERSIONS, Range, WireClient, check
+from .wire_client import API_VERSIONS, PICK_S, Range, WireClient, check
 
 METADATA, ELECT_LEADERS, REASSIGN, LIST_MOVES = 3, 43, 45, 46
 DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER, DESCRIBE_PARTITIONS = 55, 60, 64, 75
@@ -179,6 +180,21 @@ class ClusterAdmin:
                 self._wire.close()
                 if error.code != CANNOT_CONNECT or not addresses:
                     raise
+
+    def problems(self, now_ms: int) -> list[Problem]:
+        """Those that the cluster knows of, and brokers that this machine cannot connect to."""
+        state = self.describe()
+        found = state.problems(now_ms)
+        for broker in state.brokers:
+            if not broker.is_away:
+                try:
+                    socket.create_connection(
+                        (broker.address.host, broker.address.port), PICK_S
+                    ).close()
+                except OSError as error:
+                    detail = f"cannot connect to {broker.address}, which it advertises: {error}"
+                    found.append(Problem("unreachable", f"broker {broker.node_id}", detail))
+        return found
 
     def describe(self) -> ClusterState:
         """Brokers, partitions, reassignments and the quorum; works without a controller too."""

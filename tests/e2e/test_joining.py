@@ -66,6 +66,14 @@ def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
     assert first.exit_code == 0
 
 
+def test_a_broker_that_advertises_a_wrong_address_is_a_health_problem(tmp_path: Path) -> None:
+    with ClusterProcess(tmp_path, count=1) as cluster, admin_of(cluster.brokers[1]) as admin:
+        assert admin.problems(now_ms=0) == []
+        wrong = {"node.id": "2", JOIN: cluster.bootstrap, "advertised.listeners": "127.0.0.1:1"}
+        with BrokerProcess(tmp_path / "2", wrong):
+            assert [one[:2] for one in admin.problems(now_ms=0)] == [("unreachable", "broker 2")]
+
+
 def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "used", {"node.id": "2"}):
         pass

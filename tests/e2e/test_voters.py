@@ -14,6 +14,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
 from flowlog.broker.storage.directory_files import START_ANEW
+from flowlog.broker.storage.directory_survey import RESTORE
 from flowlog.cli.main import main
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
@@ -21,6 +22,7 @@ from flowlog.errors import FlowlogError
 from flowlog.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
+from tests.e2e.kill.faults import METADATA
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -225,6 +227,29 @@ def test_an_empty_folder_is_refused_for_the_only_replica_of_a_partition(
             third.start()
     third.properties[START_ANEW] = "true"
     third.start()
+
+
+def test_a_voter_without_its_metadata_folder_gets_advice_that_works(
+    flowlog_cluster: ClusterProcess,
+) -> None:
+    first, _, third = flowlog_cluster.brokers.values()
+    flowlog(first, "topics", "create", "t", "-p", "1")
+    producer = SteadyProducer(first.bootstrap)
+    with producer.running():
+        producer.wait_for_more()
+    third.kill()
+    shutil.rmtree(third.data_dir / METADATA)
+    with pytest.raises(FlowlogError, match=f"add -X {START_ANEW}=true for one start"):
+        third.start()
+    third.properties |= {START_ANEW: "true", RESTORE: "true"}
+    with pytest.raises(FlowlogError, match="works only on a single broker"):
+        third.start()
+    assert not list(third.data_dir.glob("*-stray"))
+    del third.properties[RESTORE]
+    third.start()
+    flowlog(first, "cluster", "health", "--watch", "--exit-when-healthy", "--within", "60")
+    first.kill()
+    assert set(numbers_in(third.bootstrap)) == producer.acknowledged
 
 
 def test_a_voter_does_not_start_as_a_quorum_of_its_own(flowlog_cluster: ClusterProcess) -> None:

@@ -23,6 +23,7 @@ from .log_directory import METADATA_TOPIC_ID, take_lock
 
 METADATA_LOG: Final = METADATA_TOPIC_ID, 0
 RESTORE: Final = "log.stray.restore"
+IF_NOT_POSSIBLE: Final = "If that is not possible,"
 
 logger = logging.getLogger(__name__)
 
@@ -172,8 +173,19 @@ def refusal(
     """The error for refusing to start from these directories, with both remedies."""
     return DirectoriesError(
         f"log.dirs: {problem}",
-        hint=f"nothing was changed. {remedy[0].upper()}{remedy[1:]}; then start again. If that"
-        " is not possible, start once as below: old logs are kept as ...-stray; with -X"
+        hint=f"nothing was changed. {remedy[0].upper()}{remedy[1:]}; then start again."
+        f" {IF_NOT_POSSIBLE} start once as below: old logs are kept as ...-stray; with -X"
         f" {RESTORE}=true they are also restored as topics",
         try_command=f"flowlog broker --data-dir {shlex.quote(','.join(paths))} {command_options}",
     )
+
+
+def advise_for_cluster(error: DirectoriesError) -> None:
+    """Replace the last resort of a `refusal`, which is for a standalone broker."""
+    first_remedy, found, _ = error.hint.partition(IF_NOT_POSSIBLE)
+    if found:
+        error.try_command = ""
+        error.hint = (
+            f"{first_remedy}{IF_NOT_POSSIBLE} add -X {df.START_ANEW}=true for one start: old logs are"
+            " kept as ...-stray, and fetched again from other replicas"
+        )

@@ -15,7 +15,7 @@ from flowlog.testing.files import MemoryFiles
 @pytest.mark.parametrize(
     ("setting", "error"),
     [
-        ({"controller.quorum.bootstrap.servers": "b:2"}, "from before the cluster grew"),
+        ({"controller.quorum.bootstrap.servers": "b:2"}, "is from a single broker"),
         ({"log.stray.restore": "true"}, "only on a single broker"),
     ],
 )

@@ -86,7 +86,7 @@ def the_last_voter_starts_with_its_old_list_of_voters() -> None:
         last.restore(last.back_up())
         last.start()
         site.wait(lambda: last.exit_error, "refuse a copy")
-        assert "before the cluster grew" in str(last.exit_error)
+        assert "is from a single broker" in str(last.exit_error)
 
 
 def a_copied_replica_is_still_one_after_a_clean_restart() -> None:
