@@ -250,8 +250,9 @@ async def test_a_refusal_hides_no_gap_and_delays_no_batch_that_is_next(
     await settle()
     with patch.object(scene.partition, "lacks_replicas", True):
         socket.connection.data_received(numbered(0))
-    for sequence in later:
-        socket.connection.data_received(numbered(sequence))
+    for data in map(numbered, later):  # In two pieces it is served like a large request.
+        socket.connection.data_received(data[:5])
+        socket.connection.data_received(data[5:])
     await settle()
     assert [error for _, error, _ in socket.answers[2:]] == errors
 
