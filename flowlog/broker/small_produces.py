@@ -136,7 +136,13 @@ class ProduceGroup:
         self._waiting_count = len(written.requests)
         if partition.is_committed(written.end_offset) or not written.requests:
             written.acknowledge()
-        elif partition.waits_for_disk:
+            return
+        if log.producers:
+            target = template.topic or template.topic_id, self._index
+            for sender, request, _ in written.requests:
+                order = sender.context.client.batch_order
+                order.note_written(target, request.batch, partition, services.metadata)
+        if partition.waits_for_disk:
             self._spawn(self._wait_for_disk, written)
         else:
             self._wait_for_followers(written)

@@ -235,6 +235,31 @@ async def test_batches_behind_a_refused_one_get_its_error_and_no_gap_is_reported
     assert socket.answers[first:] == refused + written
 
 
+@pytest.mark.parametrize("first", [0, 1], ids=["new producer", "known producer"])
+@pytest.mark.parametrize("cut", [0, 5], ids=["small", "in pieces"])
+async def test_a_batch_does_not_overtake_one_that_was_truncated_under_another_leader(
+    scene: Scene, first: int, cut: int
+) -> None:
+    socket = scene.send(*map(numbered, range(first)))
+    await settle()
+    scene.add_follower()
+    data = numbered(first)
+    for piece in filter(None, (data[:cut], data[cut:])):
+        socket.connection.data_received(piece)
+    await settle()
+    scene.partition.resign()
+    await settle()
+    scene.partition.log.truncate_to(1 + first)
+    scene.partition.is_led_here, scene.partition.replicas = True, None
+    scene.partition.leader_epoch += 2
+    for sequence in 1, 0, 1:
+        socket.connection.data_received(numbered(first + sequence))
+    await settle()
+    sequences = first, first + 1
+    refused = [(n, ErrorCode.not_leader_or_follower, -1) for n in sequences]
+    assert socket.answers[first:] == refused + [ok(n + 1, n) for n in sequences]
+
+
 @pytest.mark.parametrize(
     ("later", "errors"),
     [

@@ -10,7 +10,7 @@ A batch whose records have to be read (the topic is compacted, or has a codec of
 a thread unless it is small. The connection's next request waits, so a producer's batches stay in order.
 OUT_OF_ORDER_SEQUENCE_NUMBER makes a producer fail or change its epoch, which can duplicate records. So
 unlike in Kafka, the leader of a replicated partition returns it only after checking that it still leads,
-and no broker returns it for a gap that it has caused itself (`refusals`).
+and no broker returns it for a gap that it has caused itself (`batch_order`).
 Most small requests for one partition are served by `small_produces.py`: a new rule belongs there too.
 Source: ProduceRequest.json in apache/kafka.
 """
@@ -28,10 +28,10 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
+from flowlog.broker.handlers.common.batch_order import Target
 from flowlog.broker.handlers.common.context import RequestContext, Services
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
 from flowlog.broker.handlers.common.parked import Parked, ParkedProduce
-from flowlog.broker.handlers.common.refusals import Target
 from flowlog.broker.handlers.common.transaction_gate import (
     NO_ADMISSIONS,
     Admissions,
@@ -161,15 +161,26 @@ async def _finish(
         try:
             try:
                 _check_still_leader(partition)
-                _append(partition, records, row, context, uncommitted, verification)
+                _append(target, partition, records, row, context, uncommitted, verification)
             except NeedsThreadError:
                 now_ms = context.services.clock.now_ms()
                 conformed = await partition.log.conform(records, now_ms=now_ms)
                 _check_still_leader(partition)
-                _append(partition, conformed, row, context, uncommitted, verification, is_read=True)
+                _append(
+                    target,
+                    partition,
+                    conformed,
+                    row,
+                    context,
+                    uncommitted,
+                    verification,
+                    is_read=True,
+                )
         except (KafkaError, OSError) as error:
             _reject(row, error, partition)
-            context.client.refusals.note(target, records, row.error_code)
+            context.client.batch_order.note_refused(
+                target, records, row.error_code, context.services.metadata
+            )
             if _needs_leader_check(error, partition):
                 out_of_order.append((partition, row))
     if out_of_order:
@@ -271,7 +282,7 @@ def _append_topic(
     deferred: list[Deferred],
     admissions: Admissions = NO_ADMISSIONS,
 ) -> ProduceTopicResult:
-    rows, refusals = [], context.client.refusals
+    rows, order = [], context.client.batch_order
     for index, records in topic.partitions:
         row, target = ProducePartitionResult(index), (topic.name or topic.topic_id, index)
         partition = verification = None
@@ -284,8 +295,8 @@ def _append_topic(
                 if request.transactional_id is None:
                     raise KafkaError(ErrorCode.transactional_id_authorization_failed)
                 verification = admitted(admissions, target)
-            if refusals:
-                refusals.check(target, records, partition.log)
+            if order:
+                order.check(target, records, partition)
             # Nothing overtakes a deferred batch: the partition may be the same.
             if deferred or (
                 not partition.log.log_end_offset
@@ -293,7 +304,7 @@ def _append_topic(
             ):
                 deferred.append(Deferred(target, partition, records, row, verification))
             else:
-                _append(partition, records, row, context, uncommitted, verification)
+                _append(target, partition, records, row, context, uncommitted, verification)
         except NeedsThreadError:
             assert partition is not None
             assert records is not None
@@ -303,7 +314,7 @@ def _append_topic(
                 deferred.append(Deferred(target, partition, records, row, verification))
             else:
                 _reject(row, error, partition)
-                refusals.note(target, records, row.error_code)
+                order.note_refused(target, records, row.error_code, context.services.metadata)
         rows.append(row)
     return ProduceTopicResult(topic.name, topic.topic_id, rows)
 
@@ -354,6 +365,7 @@ def check_replicas(partition: Partition, acks: int) -> None:
 
 
 def _append(
+    target: Target,
     partition: Partition,
     records: Buffer,
     row: ProducePartitionResult,
@@ -372,3 +384,7 @@ def _append(
     row.base_offset, last_offset, row.log_append_time_ms, row.log_start_offset, _ = result
     if not partition.is_committed(last_offset + 1):
         uncommitted.append((partition, last_offset + 1, row))
+        if partition.log.producers:
+            context.client.batch_order.note_written(
+                target, records, partition, context.services.metadata
+            )

@@ -12,7 +12,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers import produce
-from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.context import Client, RequestContext
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
@@ -72,6 +72,7 @@ class Broker:
             transaction_gate=self.coordinator,
             partitions=self,
             cluster=None,
+            metadata=SimpleNamespace(names_max=10),
             clock=SimpleNamespace(now_ms=lambda: NOW_MS),
         )
 
@@ -86,7 +87,7 @@ class Broker:
         rows = [(index, memoryview(bytearray(batch))) for index, batch in batches]
         services: Any = self.services
         request = ProduceRequest(transactional_id, -1, 1000, [ProduceTopic(TOPIC, None, rows)])
-        context = RequestContext(services, SimpleNamespace(), version, None)  # type: ignore[arg-type]
+        context = RequestContext(services, Client("client", 1, "broker", 2), version, None)
         answer: Any = produce.handle(request, context)
         results = await answer if hasattr(answer, "__await__") else answer
         return [ErrorCode(row.error_code) for row in results[0].partitions]

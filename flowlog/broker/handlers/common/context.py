@@ -16,7 +16,7 @@ from flowlog.clock import Clock
 from flowlog.errors import KafkaError
 from flowlog.records.batch import Buffer
 
-from .refusals import Refusals
+from .batch_order import BatchOrder
 
 if TYPE_CHECKING:
     from flowlog.broker.admin.configs import ConfigAdmin
@@ -140,7 +140,7 @@ class Client:
     software: str = "unknown"
     fetched: dict[Partition, int] = field(default_factory=dict)
     """The last fetch offset in each partition; its complement once that batch was checked."""
-    refusals: Refusals = field(default_factory=Refusals)
+    batch_order: BatchOrder = field(default_factory=BatchOrder)
     waiter: Watcher | None = None
     """Set while the current request waits for records."""
     follower_session: FollowerSession | None = None
