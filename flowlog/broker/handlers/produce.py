@@ -45,7 +45,6 @@ from flowlog.broker.storage.record_reading import NeedsThreadError
 from flowlog.errors import KafkaError
 from flowlog.records.batch import Buffer, RejectedRecordsError
 from flowlog.wire.produce import (
-    NodeEndpoint,
     ProducePartitionResult,
     ProduceRequest,
     ProduceTopic,
@@ -78,10 +77,13 @@ Results = list[ProduceTopicResult]
 Appended = tuple[Partition, int, ProducePartitionResult]  # partition, end offset, its answer
 
 
-class Redirected(Results):
-    """Results with leader hints, and those leaders' endpoints."""
+class ClusterResults(Results):
+    """Results that get leader hints when they are written, which may be seconds from now.
 
-    endpoints: list[NodeEndpoint]
+    An outdated hint just before a current one makes librdkafka stay with the wrong broker.
+    """
+
+    context: RequestContext
 
 
 class Deferred(NamedTuple):
@@ -141,8 +143,9 @@ async def _handle_transactional(
 
 
 def write_response(version: int, results: Results | None) -> tuple[bytearray] | None:
-    if type(results) is Redirected:
-        return (write_produce_response(version, results, node_endpoints=results.endpoints),)
+    if type(results) is ClusterResults:
+        endpoints = add_leader_hints(results, results.context)
+        return (write_produce_response(version, results, node_endpoints=endpoints),)
     return None if results is None else (write_produce_response(version, results),)
 
 
@@ -261,9 +264,9 @@ def replication_error(partition: Partition, end_offset: int) -> ErrorCode | None
 
 def _answer(request: ProduceRequest, context: RequestContext, results: Results) -> Results | None:
     if request.acks != NO_RESPONSE:
-        if context.services.cluster and (endpoints := add_leader_hints(results, context)):
-            results = Redirected(results)
-            results.endpoints = endpoints
+        if context.services.cluster:
+            results = ClusterResults(results)
+            results.context = context
         return results
     for topic in results:
         for row in topic.partitions:

@@ -286,6 +286,23 @@ async def test_nothing_waits_for_the_followers_of_a_deleted_topic(
         await partition.wait_committed(1)
 
 
+async def test_a_response_that_had_to_wait_names_no_former_leader(
+    pair: Pair, stalled: set[str]
+) -> None:
+    await pair.create("queued", (1, 2), (2, 1), (1,))
+    stalled.add("queued-0")
+    await pair.send("queued", 0)
+    await pair.send("queued", 1, 2)
+    witness = pair.first.partitions.find("queued", 2)
+    await until(lambda: witness.log.log_end_offset)
+    await pair.write(PartitionChangeRecord(1, witness.topic_id, leader=1))
+    stalled.clear()
+    assert await pair.outcomes() == [(ErrorCode.none, 0)]
+    refused = (await pair.receive()).responses[0].partition_responses[0]
+    assert refused.error_code == ErrorCode.not_leader_or_follower
+    assert refused.current_leader.leader_id == -1, "nor does a broker that refuses name itself"
+
+
 async def test_a_share_group_does_not_start_at_a_new_leaders_stale_high_watermark(
     pair: Pair, stalled: set[str]
 ) -> None:

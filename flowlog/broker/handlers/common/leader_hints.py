@@ -30,6 +30,9 @@ def add_leader_hints(
             if found is None or row.index >= len(found.partitions):
                 continue
             partition = found.partitions[row.index]
+            is_back = partition.leader == context.services.node_id
+            if is_back and row.error_code == ErrorCode.not_leader_or_follower:
+                continue  # After a hint at the previous leader, librdkafka would stay with that one.
             leader = image.brokers.get(partition.leader)
             if leader is not None and (address := context.address_of(leader.node_id)):
                 row.current_leader = leader.node_id, partition.leader_epoch
