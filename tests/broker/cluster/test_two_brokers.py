@@ -286,6 +286,26 @@ async def test_nothing_waits_for_the_followers_of_a_deleted_topic(
         await partition.wait_committed(1)
 
 
+@pytest.mark.parametrize(
+    ("software", "hint"),
+    [("confluent-kafka-python", -1), ("librdkafka", -1), ("apache-kafka-java", 2)],
+)
+async def test_librdkafka_s_producers_get_no_leader_hints(
+    pair: Pair, software: str, hint: int
+) -> None:
+    await pair.create(software, (2, 1))
+    request = messages.api_versions.ApiVersionsRequest(
+        client_software_name=software, client_software_version="1"
+    )
+    await pair.client.call(API_VERSIONS, 3, request)
+    await pair.send(software, 0)
+    [row] = (await pair.receive()).responses[0].partition_responses
+    assert (row.error_code, row.current_leader.leader_id) == (
+        ErrorCode.not_leader_or_follower,
+        hint,
+    )
+
+
 async def test_a_response_that_had_to_wait_names_no_former_leader(
     pair: Pair, stalled: set[str]
 ) -> None:

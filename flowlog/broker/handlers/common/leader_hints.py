@@ -13,6 +13,9 @@ from flowlog.wire.fetch import FetchTopicResult
 from flowlog.wire.produce import ProduceTopicResult
 
 HINTED: Final = (ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch)
+LIBRDKAFKA: Final = ("librdkafka", "confluent-kafka")
+"""Its producers get no hints. When a hint and newer metadata arrive together, version 2.16 may
+keep sending to the wrong broker for good. Without one it asks for metadata."""
 
 
 def add_leader_hints(
@@ -21,6 +24,8 @@ def add_leader_hints(
     """Set `current_leader` in rows with a leadership error; return those leaders' endpoints."""
     endpoints = {}
     for topic in topics:
+        if isinstance(topic, ProduceTopicResult) and context.client.software.startswith(LIBRDKAFKA):
+            return []
         for row in topic.partitions:
             if row.error_code not in HINTED:
                 continue
