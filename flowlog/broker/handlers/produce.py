@@ -78,10 +78,7 @@ Appended = tuple[Partition, int, ProducePartitionResult]  # partition, end offse
 
 
 class ClusterResults(Results):
-    """Results that get leader hints when they are written, which may be seconds from now.
-
-    An outdated hint just before a current one makes librdkafka stay with the wrong broker.
-    """
+    """Results that get leader hints when they are written, which may be seconds from now."""
 
     context: RequestContext
 

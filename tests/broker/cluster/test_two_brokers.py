@@ -290,9 +290,7 @@ async def test_nothing_waits_for_the_followers_of_a_deleted_topic(
     ("software", "hint"),
     [("confluent-kafka-python", -1), ("librdkafka", -1), ("apache-kafka-java", 2)],
 )
-async def test_librdkafka_s_producers_get_no_leader_hints(
-    pair: Pair, software: str, hint: int
-) -> None:
+async def test_librdkafka_gets_no_leader_hints(pair: Pair, software: str, hint: int) -> None:
     await pair.create(software, (2, 1))
     request = messages.api_versions.ApiVersionsRequest(
         client_software_name=software, client_software_version="1"

@@ -14,18 +14,18 @@ from flowlog.wire.produce import ProduceTopicResult
 
 HINTED: Final = (ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch)
 LIBRDKAFKA: Final = ("librdkafka", "confluent-kafka")
-"""Its producers get no hints. When a hint and newer metadata arrive together, version 2.16 may
-keep sending to the wrong broker for good. Without one it asks for metadata."""
+"""It gets no hints. When a hint and newer metadata arrive together, version 2.16 may
+stay with the wrong broker for good. Without one it asks for metadata."""
 
 
 def add_leader_hints(
     topics: Iterable[FetchTopicResult | ProduceTopicResult], context: RequestContext
 ) -> list[NodeEndpoint]:
     """Set `current_leader` in rows with a leadership error; return those leaders' endpoints."""
+    if context.client.software.startswith(LIBRDKAFKA):
+        return []
     endpoints = {}
     for topic in topics:
-        if isinstance(topic, ProduceTopicResult) and context.client.software.startswith(LIBRDKAFKA):
-            return []
         for row in topic.partitions:
             if row.error_code not in HINTED:
                 continue
@@ -37,7 +37,7 @@ def add_leader_hints(
             partition = found.partitions[row.index]
             is_back = partition.leader == context.services.node_id
             if is_back and row.error_code == ErrorCode.not_leader_or_follower:
-                continue  # After a hint at the previous leader, librdkafka would stay with that one.
+                continue  # It would contradict the error, and perhaps the hint just before.
             leader = image.brokers.get(partition.leader)
             if leader is not None and (address := context.address_of(leader.node_id)):
                 row.current_leader = leader.node_id, partition.leader_epoch
