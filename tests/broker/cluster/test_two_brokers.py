@@ -37,7 +37,7 @@ from tests.broker.raw_client import API_VERSIONS, RawClient
 
 pytestmark = pytest.mark.anyio
 
-PRODUCE, FETCH, DELETE_RECORDS, BROKER_HEARTBEAT = 0, 1, 21, 63
+PRODUCE, FETCH, METADATA, DELETE_RECORDS, BROKER_HEARTBEAT = 0, 1, 3, 21, 63
 BATCH = build_batch([Record(b"k", b"v" * 1000, (), 1)])
 
 
@@ -302,6 +302,16 @@ async def test_librdkafka_gets_no_leader_hints(pair: Pair, software: str, hint: 
         ErrorCode.not_leader_or_follower,
         hint,
     )
+
+
+async def test_metadata_names_no_controller_that_it_does_not_list(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = messages.metadata.MetadataRequest(topics=())
+    assert (await pair.client.call(METADATA, 12, request)).controller_id == 1
+    image = pair.first.metadata
+    monkeypatch.setattr(type(image), "live_brokers", lambda _: [image.brokers[2]])
+    assert (await pair.client.call(METADATA, 12, request)).controller_id == -1
 
 
 async def test_a_response_that_had_to_wait_names_no_former_leader(

@@ -215,9 +215,13 @@ class RequestContext:
         """This broker's id, since it forwards admin requests; -1 if the quorum has no leader.
 
         Not the active controller's id: if that node died, some clients would keep waiting for it.
+        Also -1 while this broker is fenced, and so missing from the list of brokers.
         """
         cluster, me = self.services.cluster, self.services.node_id
-        return me if cluster is None or cluster.quorum.leader_id >= 0 else -1
+        if cluster is None:
+            return me
+        is_listed = any(node_id == me for node_id, *_ in self.broker_addresses())
+        return me if is_listed and cluster.quorum.leader_id >= 0 else -1
 
     def broker_address(self) -> tuple[str, int]:
         """The host and port that this client should use for this broker.
