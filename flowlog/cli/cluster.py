@@ -609,8 +609,8 @@ def unregister_command(node: int, yes: bool) -> None:
     with _admin(chosen) as admin:
         if left := [one for one in admin.describe().partitions if node in one.replicas]:
             chosen.note(
-                f"warning: broker {node} still has {plural(len(left), 'replica')}. Unless its disk is lost,"
-                f" keep that until flowlog cluster drain {node} has finished"
+                f"warning: broker {node} still has {plural(len(left), 'replica')}. If you still have its disk,"
+                f" keep it until flowlog cluster drain {node} has finished"
             )
         if not yes:
             confirm(str(node), f"this unregisters broker {node}")

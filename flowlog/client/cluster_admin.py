@@ -182,15 +182,14 @@ class ClusterAdmin:
                     raise
 
     def problems(self, now_ms: int) -> list[Problem]:
-        """Those that the cluster knows of, and brokers that this machine cannot connect to."""
+        """The health problems, including brokers that this machine cannot connect to."""
         state = self.describe()
         found = state.problems(now_ms)
         for broker in state.brokers:
             if not broker.is_away:
+                host, port = broker.address.host, broker.address.port
                 try:
-                    socket.create_connection(
-                        (broker.address.host, broker.address.port), PICK_S
-                    ).close()
+                    socket.create_connection((host, port), PICK_S).close()
                 except OSError as error:
                     detail = f"cannot connect to {broker.address}, which it advertises: {error}"
                     found.append(Problem("unreachable", f"broker {broker.node_id}", detail))

@@ -67,7 +67,7 @@ def snapshot_request(
 def request_for(
     cluster_id: str, node_id: int, message: Message, here: Address | None
 ) -> tuple[int, int, Any]:
-    """API key, version and request for a message of the machine to this node."""
+    """API key, version and request that carry `message` to the node `node_id`."""
     match message:
         case Vote():
             return VOTE, 2, _vote_request(cluster_id, node_id, message)

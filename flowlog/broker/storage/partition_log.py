@@ -288,6 +288,7 @@ class PartitionLog:
 
         None for a batch that was not written, and is left to `append_as_leader`: it is refused,
         transactional, a duplicate or its producer's second one here, or a new segment is due.
+        So is a batch of an unknown producer that does not begin at sequence 0.
 
         Raises:
             KafkaError: the log is closed.

@@ -74,7 +74,7 @@ def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
     own_host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
     if own_host != host and not settings.get("advertised.listeners"):
         raise ConfigError(
-            f"the brokers tell clients each other's addresses, and {host} is none",
+            f"the brokers tell clients each other's addresses, and clients cannot connect to {host}",
             hint="add --advertise HOST:PORT with an address of this machine that clients can reach",
         )
     plans = []

@@ -14,8 +14,8 @@ from flowlog.wire.produce import ProduceTopicResult
 
 HINTED: Final = (ErrorCode.not_leader_or_follower, ErrorCode.fenced_leader_epoch)
 LIBRDKAFKA: Final = ("librdkafka", "confluent-kafka")
-"""It gets no hints. When a hint and newer metadata arrive together, version 2.16 may
-stay with the wrong broker for good. Without one it asks for metadata."""
+"""Clients that get no hints, and ask for metadata instead. When a hint and newer metadata arrive
+together, librdkafka 2.16 may stay with the wrong broker for good."""
 
 
 def add_leader_hints(
@@ -35,8 +35,8 @@ def add_leader_hints(
             if found is None or row.index >= len(found.partitions):
                 continue
             partition = found.partitions[row.index]
-            is_back = partition.leader == context.services.node_id
-            if is_back and row.error_code == ErrorCode.not_leader_or_follower:
+            leads_here = partition.leader == context.services.node_id
+            if leads_here and row.error_code == ErrorCode.not_leader_or_follower:
                 continue  # It would contradict the error, and perhaps the hint just before.
             leader = image.brokers.get(partition.leader)
             if leader is not None and (address := context.address_of(leader.node_id)):
