@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+import time
 from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
@@ -30,6 +31,8 @@ from benchmarks.servers import (
 from flowlog.ports import free_port
 
 PROCESS = "the process"
+IDLE_CORES = 0.1
+IDLE_WAIT_S = 10.0
 
 
 def measure(
@@ -50,6 +53,7 @@ def measure(
             for load in loads:
                 # The order turns round by round: neither server is always the first.
                 for server in servers if number % 2 == 0 else reversed(servers):
+                    _wait_until_idle([other for other in servers if other is not server])
                     _measure_load(server, load, size, results)
         for server in servers:
             memory = resident_mb(*server.pids)
@@ -69,6 +73,17 @@ def _measure_start(server: Server, name: str, results: Results) -> None:
     memory = resident_mb(*server.pids)
     if memory is not None:
         results.add(PROCESS, "memory idle", "MB", server.name, memory)
+
+
+def _wait_until_idle(servers: Sequence[Server]) -> None:
+    """After its turn a server may still compile code or delete files, on the next one's cores."""
+    pids = [pid for server in servers for pid in server.pids]
+    deadline, step_s = time.monotonic() + IDLE_WAIT_S, 0.5
+    while pids and time.monotonic() < deadline:
+        before_s = cpu_seconds(*pids)
+        time.sleep(step_s)
+        if cpu_seconds(*pids) - before_s <= IDLE_CORES * step_s:
+            return
 
 
 def _measure_load(server: Server, load: Load, size: Size, results: Results) -> None:
