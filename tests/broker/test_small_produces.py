@@ -8,13 +8,14 @@ import struct
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.connection import PIPELINED_MAX, Connection
 from flowlog.broker.controller.image import PartitionImage
+from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.replication.replicas import Replicas
 from flowlog.broker.small_produces import SmallProduces, Written
 from flowlog.broker.storage.files.os_file_system import OsFile
@@ -258,6 +259,20 @@ async def test_a_batch_does_not_overtake_one_that_was_truncated_under_another_le
     sequences = first, first + 1
     refused = [(n, ErrorCode.not_leader_or_follower, -1) for n in sequences]
     assert socket.answers[first:] == refused + [ok(n + 1, n) for n in sequences]
+
+
+async def test_batches_behind_a_gap_at_a_deposed_leader_get_the_retriable_error(
+    scene: Scene,
+) -> None:
+    socket = scene.send(numbered(0))
+    await settle()
+    scene.add_follower()
+    cluster = Mock(confirm_leadership=AsyncMock(side_effect=[set(), {scene.partition}]))
+    with patch.object(RequestContext, "cluster", cluster):
+        for sequence in 2, 3:  # Between the two, this broker is elected again.
+            socket.connection.data_received(numbered(sequence))
+            await settle()
+    assert socket.answers[1:] == [(n, ErrorCode.not_leader_or_follower, -1) for n in (2, 3)]
 
 
 @pytest.mark.parametrize(

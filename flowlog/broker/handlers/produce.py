@@ -83,12 +83,12 @@ class ClusterResults(Results):
     context: RequestContext
 
 
-class Deferred(NamedTuple):
-    """A batch for `_finish`: it must be read first, seems out of order, or creates one of many logs."""
+class Batch(NamedTuple):
+    """One partition's batch in a request, and its row in the response."""
 
     target: Target
     partition: Partition
-    records: memoryview
+    records: Buffer
     row: ProducePartitionResult
     verification: Verification | None
 
@@ -104,7 +104,7 @@ def handle(
     if request.transactional_id is not None:
         return _handle_transactional(request, request.transactional_id, context)
     uncommitted: list[Appended] = []
-    deferred: list[Deferred] = []
+    deferred: list[Batch] = []
     results = []
     for topic in request.topics:  # A comprehension is one more call in Python 3.11.
         results.append(_append_topic(topic, request, context, uncommitted, deferred))  # noqa: PERF401
@@ -131,7 +131,7 @@ async def _handle_transactional(
                     verifier.add((topic.name or topic.topic_id, index), partition, records)
     admissions = await verifier.verify(transactional_id)
     uncommitted: list[Appended] = []
-    deferred: list[Deferred] = []
+    deferred: list[Batch] = []
     results = [
         _append_topic(topic, request, context, uncommitted, deferred, admissions)
         for topic in request.topics
@@ -151,38 +151,23 @@ async def _finish(
     context: RequestContext,
     results: Results,
     uncommitted: list[Appended],
-    deferred: list[Deferred],
+    deferred: list[Batch],
 ) -> Results | None:
-    """Append the deferred batches, in the request's order, and wait for the disk."""
+    """Append the deferred batches, in the request's order, and wait for the disk.
+
+    A batch is deferred if it must be read first, seems out of order, or creates one of many logs.
+    """
     out_of_order = []
-    for number, (target, partition, records, row, verification) in enumerate(deferred, 1):
+    for number, batch in enumerate(deferred, 1):
         if number % NEW_LOGS_AT_ONCE == 0:
             await asyncio.sleep(0)
         try:
-            try:
-                _check_still_leader(partition)
-                _append(target, partition, records, row, context, uncommitted, verification)
-            except NeedsThreadError:
-                now_ms = context.services.clock.now_ms()
-                conformed = await partition.log.conform(records, now_ms=now_ms)
-                _check_still_leader(partition)
-                _append(
-                    target,
-                    partition,
-                    conformed,
-                    row,
-                    context,
-                    uncommitted,
-                    verification,
-                    is_read=True,
-                )
+            await _append_deferred(batch, context, uncommitted)
         except (KafkaError, OSError) as error:
-            _reject(row, error, partition)
-            context.client.batch_order.note_refused(
-                target, records, row.error_code, context.services.metadata
-            )
-            if _needs_leader_check(error, partition):
-                out_of_order.append((partition, row))
+            _reject(batch.row, error, batch.partition)
+            _note_refused(batch.target, batch.records, batch.row, context)
+            if _needs_leader_check(error, batch.partition):
+                out_of_order.append(batch)
     if out_of_order:
         await _reject_if_deposed(out_of_order, context)
     kept = []
@@ -202,6 +187,20 @@ async def _finish(
     return await answer if isinstance(answer, Parked) else answer
 
 
+async def _append_deferred(
+    batch: Batch, context: RequestContext, uncommitted: list[Appended]
+) -> None:
+    partition = batch.partition
+    _check_still_leader(partition)
+    try:
+        _append(batch, context, uncommitted)
+    except NeedsThreadError:
+        now_ms = context.services.clock.now_ms()
+        conformed = await partition.log.conform(batch.records, now_ms=now_ms)
+        _check_still_leader(partition)
+        _append(batch._replace(records=conformed), context, uncommitted, is_conformed=True)
+
+
 def _needs_leader_check(error: KafkaError | OSError, partition: Partition) -> bool:
     """Whether the error is a gap in the sequence, which a newer leader may not have."""
     return (
@@ -211,15 +210,14 @@ def _needs_leader_check(error: KafkaError | OSError, partition: Partition) -> bo
     )
 
 
-async def _reject_if_deposed(
-    rejected: list[tuple[Partition, ProducePartitionResult]], context: RequestContext
-) -> None:
+async def _reject_if_deposed(rejected: list[Batch], context: RequestContext) -> None:
     """Make the errors retriable, unless the controller confirms that this broker leads."""
-    led = await context.cluster.confirm_leadership({partition for partition, _ in rejected})
-    for partition, row in rejected:
+    led = await context.cluster.confirm_leadership({batch.partition for batch in rejected})
+    for target, partition, records, row, _ in rejected:
         if partition not in led:
             row.error_code, row.error_message = ErrorCode.not_leader_or_follower, None
             row.log_start_offset = -1
+            _note_refused(target, records, row, context)
 
 
 def _check_still_leader(partition: Partition) -> None:
@@ -279,13 +277,13 @@ def _append_topic(
     request: ProduceRequest,
     context: RequestContext,
     uncommitted: list[Appended],
-    deferred: list[Deferred],
+    deferred: list[Batch],
     admissions: Admissions = NO_ADMISSIONS,
 ) -> ProduceTopicResult:
     rows, order = [], context.client.batch_order
     for index, records in topic.partitions:
         row, target = ProducePartitionResult(index), (topic.name or topic.topic_id, index)
-        partition = verification = None
+        partition = verification = batch = None
         try:
             partition = _find(topic, index, request, context)
             if records is None:
@@ -297,24 +295,24 @@ def _append_topic(
                 verification = admitted(admissions, target)
             if order:
                 order.check(target, records, partition)
+            batch = Batch(target, partition, records, row, verification)
             # Nothing overtakes a deferred batch: the partition may be the same.
             if deferred or (
                 not partition.log.log_end_offset
                 and len(request.topics) * len(topic.partitions) > NEW_LOGS_AT_ONCE
             ):
-                deferred.append(Deferred(target, partition, records, row, verification))
+                deferred.append(batch)
             else:
-                _append(target, partition, records, row, context, uncommitted, verification)
+                _append(batch, context, uncommitted)
         except NeedsThreadError:
-            assert partition is not None
-            assert records is not None
-            deferred.append(Deferred(target, partition, records, row, verification))
+            assert batch is not None
+            deferred.append(batch)
         except (KafkaError, OSError) as error:
-            if partition and records and _needs_leader_check(error, partition):
-                deferred.append(Deferred(target, partition, records, row, verification))
+            if batch and _needs_leader_check(error, batch.partition):
+                deferred.append(batch)
             else:
                 _reject(row, error, partition)
-                order.note_refused(target, records, row.error_code, context.services.metadata)
+                _note_refused(target, records, row, context)
         rows.append(row)
     return ProduceTopicResult(topic.name, topic.topic_id, rows)
 
@@ -335,6 +333,13 @@ def _reject(
         row.log_start_offset = partition.log.log_start_offset
     if isinstance(error, RejectedRecordsError):
         row.record_errors = error.record_errors
+
+
+def _note_refused(
+    target: Target, records: Buffer | None, row: ProducePartitionResult, context: RequestContext
+) -> None:
+    image = context.services.metadata
+    context.client.batch_order.note_refused(target, records, row.error_code, image)
 
 
 def _find(
@@ -365,21 +370,15 @@ def check_replicas(partition: Partition, acks: int) -> None:
 
 
 def _append(
-    target: Target,
-    partition: Partition,
-    records: Buffer,
-    row: ProducePartitionResult,
-    context: RequestContext,
-    uncommitted: list[Appended],
-    verification: Verification | None,
-    is_read: bool = False,
+    batch: Batch, context: RequestContext, uncommitted: list[Appended], is_conformed: bool = False
 ) -> None:
+    target, partition, records, row, verification = batch
     result = partition.append(
         records,
         now_ms=context.services.clock.now_ms(),
         zstd_allowed=context.version >= ZSTD_SINCE,
         verification=verification,
-        is_conformed=is_read,
+        is_conformed=is_conformed,
     )
     row.base_offset, last_offset, row.log_append_time_ms, row.log_start_offset, _ = result
     if not partition.is_committed(last_offset + 1):
