@@ -67,7 +67,6 @@ from flowlog.broker.storage.directory_files import (
 from flowlog.broker.storage.directory_survey import (
     RESTORE,
     DirectoriesError,
-    advise_for_cluster,
     refusal,
 )
 from flowlog.broker.storage.files.environment import NO_SPACE
@@ -500,8 +499,8 @@ class Node:
         try:
             return await anyio.to_thread.run_sync(cls._open, config, clock, files)
         except DirectoriesError as error:
-            if config.voters:
-                advise_for_cluster(error)
+            if config.voters and error.cluster_hint:
+                error.hint, error.try_command = error.cluster_hint, ""
             raise
 
     @classmethod

@@ -23,7 +23,6 @@ from .log_directory import METADATA_TOPIC_ID, take_lock
 
 METADATA_LOG: Final = METADATA_TOPIC_ID, 0
 RESTORE: Final = "log.stray.restore"
-IF_NOT_POSSIBLE: Final = "If that is not possible,"
 
 logger = logging.getLogger(__name__)
 
@@ -163,6 +162,9 @@ class DirectorySurvey:
 class DirectoriesError(ConfigError):
     """The directories in `log.dirs` are inconsistent."""
 
+    cluster_hint = ""
+    """Replaces the hint and the command in a cluster, where other brokers have the records."""
+
 
 def refusal(
     problem: str,
@@ -171,21 +173,18 @@ def refusal(
     command_options: str = f"-X {df.START_ANEW}=true",
 ) -> DirectoriesError:
     """The error for refusing to start from these directories, with both remedies."""
-    return DirectoriesError(
+    first_remedy = (
+        f"nothing was changed. {remedy[0].upper()}{remedy[1:]}; then start again."
+        " If that is not possible,"
+    )
+    error = DirectoriesError(
         f"log.dirs: {problem}",
-        hint=f"nothing was changed. {remedy[0].upper()}{remedy[1:]}; then start again."
-        f" {IF_NOT_POSSIBLE} start once as below: old logs are kept as ...-stray; with -X"
+        hint=f"{first_remedy} start once as below: old logs are kept as ...-stray; with -X"
         f" {RESTORE}=true they are also restored as topics",
         try_command=f"flowlog broker --data-dir {shlex.quote(','.join(paths))} {command_options}",
     )
-
-
-def advise_for_cluster(error: DirectoriesError) -> None:
-    """Replace the last resort of a `refusal`, which is for a standalone broker."""
-    first_remedy, found, _ = error.hint.partition(IF_NOT_POSSIBLE)
-    if found:
-        error.try_command = ""
-        error.hint = (
-            f"{first_remedy}{IF_NOT_POSSIBLE} add -X {df.START_ANEW}=true for one start: old logs are"
-            " kept as ...-stray, and fetched again from other replicas"
-        )
+    error.cluster_hint = (
+        f"{first_remedy} add -X {df.START_ANEW}=true for one start: old logs are kept as"
+        " ...-stray, and fetched again from other replicas"
+    )
+    return error
