@@ -16,6 +16,8 @@ from flowlog.wire import messages
 
 TOPIC: Final = "numbers"
 PARTITIONS: Final = (0, 1)
+TRIMMED: Final = 2
+"""One more partition, whose records are deleted."""
 METADATA, FIND_COORDINATOR = (3, 12), (10, 3)
 GROUP_KEY, TRANSACTION_KEY = 0, 1
 TIMEOUT_S: Final = 3.0

@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 from flowlog.broker.handlers import produce
 from flowlog.broker.replication.partition import Partition
+from flowlog.broker.replication.replicas import Replicas
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
 from flowlog.broker.shard_runtime.partition_commit_log import PartitionCommitLog
 from flowlog.broker.storage.producer_state import ProducerStateTable
@@ -38,6 +39,7 @@ PLANTED_BUGS: Final[Mapping[str, Callable[[], AbstractContextManager[Any]]]] = {
     "open transactions are readable": _replacing(
         Partition, "readable_end", lambda partition, _: partition.high_watermark
     ),
+    "deletions do not wait for followers": _replacing(Replicas, "have_deleted", lambda *_: True),
     "retries are not recognized": _replacing(ProducerStateTable, "check", lambda *_: None),
     **{
         name: MISTAKES[name]

@@ -97,7 +97,7 @@ class Scenario:
 
     def _wait_for_progress(self) -> None:
         self._workload.progress.clear()
-        self._wait(lambda: len(self._workload.progress) == 2 + len(PARTITIONS), "serve all clients")
+        self._wait(lambda: len(self._workload.progress) == 3 + len(PARTITIONS), "serve all clients")
 
     def _is_in_sync(self) -> bool:
         return all(broker.is_ready for broker in self._brokers) and all(

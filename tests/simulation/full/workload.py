@@ -7,6 +7,7 @@ import itertools
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
 from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
@@ -16,11 +17,11 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record, iter_records
 from flowlog.wire import messages
 
-from .client import GROUP_KEY, PARTITIONS, TOPIC, TRANSACTION_KEY, Client, Target
+from .client import GROUP_KEY, PARTITIONS, TOPIC, TRANSACTION_KEY, TRIMMED, Client, Target
 
 PRODUCE, FETCH, OFFSET_COMMIT, OFFSET_FETCH = (0, 12), (1, 10), (8, 9), (9, 7)
 CREATE_TOPICS, INIT_PRODUCER_ID, END_TXN, TXN_OFFSET_COMMIT = (19, 7), (22, 5), (26, 5), (28, 5)
-HEARTBEAT: Final = (68, 1)
+HEARTBEAT, DELETE_RECORDS = (68, 1), (21, 2)
 TXN, MEMBERS = "txn", "members"
 TXN_COORDINATOR: Final = (TRANSACTION_KEY, TXN)
 ENDS_TRANSACTION: Final = {
@@ -30,6 +31,7 @@ ENDS_TRANSACTION: Final = {
     ErrorCode.transaction_abortable,
 }
 """Expected once a transaction has timed out."""
+NOT_IDEMPOTENT: Final = SimpleNamespace(producer_id=-1, producer_epoch=-1)
 ENDS_MEMBERSHIP: Final = {ErrorCode.unknown_member_id, ErrorCode.fenced_member_epoch}
 
 Place = tuple[int, int]
@@ -57,7 +59,7 @@ class Workload:
     async def run(self) -> None:
         """Work until `is_stopping`, then check the final state."""
         client, m = Client(self._node_ids), messages.create_topics
-        topic = m.CreatableTopic(name=TOPIC, num_partitions=len(PARTITIONS), replication_factor=3)
+        topic = m.CreatableTopic(name=TOPIC, num_partitions=TRIMMED + 1, replication_factor=3)
         request = m.CreateTopicsRequest(topics=(topic,))
         created = await client.call(None, CREATE_TOPICS, request, lambda r: r.topics[0])
         assert not created.error_code, created
@@ -66,6 +68,7 @@ class Workload:
             *map(self._read, PARTITIONS),
             *map(self._be_member, "ab"),
             self._transact(),
+            self._trim(),
         )
         await self._check_outcome(client)
 
@@ -84,6 +87,21 @@ class Workload:
             assert not row.error_code, f"an idempotent write failed: {row}"
             self._acknowledge({(partition, row.base_offset): number})
             self.progress[f"writes to {partition}"] += 1
+
+    async def _trim(self) -> None:
+        """Write and delete. Only the true leader acknowledges a write, and it names its log start."""
+        client, m, deleted = Client(self._node_ids), messages.delete_records, 0
+        while await self._pause():
+            row = await _write(client, NOT_IDEMPOTENT, TRIMMED, 0, sequence=-1)
+            assert not row.error_code, f"a write failed: {row}"
+            assert row.log_start_offset >= deleted, f"records before {deleted} are back: {row}"
+            offset = row.base_offset + random.randint(0, 1)
+            rows = (m.DeleteRecordsPartition(partition_index=TRIMMED, offset=offset),)
+            topics = (m.DeleteRecordsTopic(name=TOPIC, partitions=rows),)
+            request = m.DeleteRecordsRequest(topics=topics, timeout_ms=2_000)
+            if not (await client.call(TRIMMED, DELETE_RECORDS, request, _first_row)).error_code:
+                deleted = offset
+                self.progress["deletions"] += 1
 
     def _acknowledge(self, records: dict[Place, int]) -> None:
         assert not records.keys() & self._acknowledged, f"two records at one offset: {records}"
