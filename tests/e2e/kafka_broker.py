@@ -47,6 +47,8 @@ class KafkaNode(BrokerProcess):
         super().__init__(data_dir, properties)
         self._run_class = str(kafka / "bin" / "kafka-run-class.sh")
         self.log = data_dir / "kafka.log"
+        self.first_voters = ""
+        """ID@HOST:PORT:DIRECTORY,... for the nodes that begin a cluster whose voters can change."""
 
     def start(self) -> None:
         assert not self.is_running, "it runs already"
@@ -90,7 +92,9 @@ class KafkaNode(BrokerProcess):
     def _format(self, settings: Path) -> None:
         command = [self._run_class, "kafka.tools.StorageTool", "format"]
         command += ["-t", CLUSTER_ID, "-c", str(settings)]
-        if "controller.quorum.voters" not in self.properties:
+        if self.first_voters:
+            command += ["--initial-controllers", self.first_voters]
+        elif "controller.quorum.voters" not in self.properties:
             command.append("--no-initial-controllers")
         done = subprocess.run(command, check=False, capture_output=True, env=QUICK_START, text=True)
         if done.returncode:

@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Protocol
 
+from flowlog.broker.node import SNAPSHOT_BYTES
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
@@ -77,6 +78,8 @@ class KillableCluster:
         self._network = Network(range(1, count + 1)) if NETWORK.keys() & faults else None
         module = "tests.e2e.kill.power" if POWER.keys() & faults else module
         module = "tests.e2e.kill.slow_syncs" if "slow-disks" in faults else module
+        if "metadata-corrupted" in faults:
+            properties = {**(properties or {}), SNAPSHOT_BYTES: "32768"}
         self._cluster = cluster or ClusterProcess(
             folder, properties, count=count, network=self._network, module=module
         )

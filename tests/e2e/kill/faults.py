@@ -282,11 +282,13 @@ def _start_wiped(broker: BrokerProcess) -> None:
 
 @contextmanager
 def metadata_corrupted(scene: Scene) -> Iterator[None]:
-    """Bits flip in a broker's metadata log. If it refuses to start, it gets an empty folder."""
+    """Bits flip in a metadata log or snapshot. If the broker refuses to start, it gets an empty folder."""
     scene.wait_in_sync()
     broker, rng = scene.some_broker, scene.random
     broker.kill()
-    path = max((broker.data_dir / METADATA).glob("*.log"), key=lambda one: one.stat().st_size)
+    folder = broker.data_dir / METADATA
+    log = max(folder.glob("*.log"), key=lambda one: one.stat().st_size)
+    path = rng.choice([log, *sorted(folder.glob("*-*.checkpoint"))[-1:]])
     content = bytearray(path.read_bytes())
     for _ in range(rng.randint(1, 8)):
         content[rng.randrange(len(content))] ^= 1 << rng.randrange(8)

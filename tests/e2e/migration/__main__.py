@@ -17,16 +17,23 @@ from .clients import Clients
 from .nodes import MigratingCluster
 
 
-def migrate(folder: Path, *, nodes: int, is_shared: bool = False) -> list[str]:
+def migrate(
+    folder: Path, *, nodes: int, is_shared: bool = False, from_kafka: bool = False
+) -> list[str]:
     """Move there and back; return the promises that were broken."""
     kafka = distribution(Path(os.environ["FLOWLOG_KAFKA_SCRIPT"]), folder / "kafka")
     cluster = MigratingCluster(folder, kafka, nodes)
     try:
-        cluster.start()
+        if from_kafka:
+            cluster.start_as_kafka()
+            moves = cluster.move_to_flowlog, cluster.move_to_kafka
+        else:
+            cluster.start_as_flowlog()
+            moves = cluster.move_to_kafka, cluster.move_to_flowlog
         clients = Clients(cluster)
         with clients.running(is_shared=is_shared):
             clients.catch_up()
-            for move in (cluster.move_to_kafka, cluster.move_to_flowlog):
+            for move in moves:
                 with clients.open_transactions():
                     move()
                 clients.catch_up()
@@ -43,10 +50,16 @@ def main() -> int:
         "--nodes", type=int, default=3, help="of each kind; each has every partition"
     )
     parser.add_argument("--shared", action="store_true", help="a share group takes part")
+    parser.add_argument("--from-kafka", action="store_true", help="begin and end as Apache Kafka")
     parser.add_argument("--keep", type=Path, help="a new folder in which the nodes' logs stay")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="flowlog-migration-") as name:
-        broken = migrate(options.keep or Path(name), nodes=options.nodes, is_shared=options.shared)
+        broken = migrate(
+            options.keep or Path(name),
+            nodes=options.nodes,
+            is_shared=options.shared,
+            from_kafka=options.from_kafka,
+        )
     print(*broken, f"{len(broken)} promises broken", sep="\n")
     return 1 if broken else 0
 

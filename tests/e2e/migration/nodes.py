@@ -12,7 +12,9 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final
+from uuid import uuid4
 
+from flowlog.broker.storage.files.text_formats import encode_topic_id
 from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.ports import free_ports
@@ -30,7 +32,7 @@ def say(text: str) -> None:
 
 
 class MigratingCluster:
-    """Begins as `count` nodes of flowlog. Every node is broker and controller."""
+    """Has `count` nodes of one kind, except during a move. Every node is broker and controller."""
 
     def __init__(self, folder: Path, kafka: Path, count: int) -> None:
         self._folder, self._kafka, self._count = folder, kafka, count
@@ -38,19 +40,28 @@ class MigratingCluster:
         self._settings |= {name: str(count) for name in REPLICATED if name.endswith(".factor")}
         minimums = (name for name in REPLICATED if name.endswith((".isr", ".insync.replicas")))
         self._settings |= dict.fromkeys(minimums, str((count + 1) // 2))
-        self._first = ClusterProcess(
-            folder, {**self._settings, "cluster.id": CLUSTER_ID}, count=count
-        )
-        self._serving: Mapping[int, BrokerProcess] = self._first.brokers
-        self._all = dict(self._serving)
+        self._serving: Mapping[int, BrokerProcess] = {}
+        self._all: dict[int, BrokerProcess] = {}
 
     @property
     def bootstrap(self) -> str:
         """The nodes that serve now."""
         return ",".join(node.bootstrap for node in self._serving.values())
 
-    def start(self) -> None:
-        self._first.start()
+    def start_as_flowlog(self) -> None:
+        settings = {**self._settings, "cluster.id": CLUSTER_ID}
+        cluster = ClusterProcess(self._folder, settings, count=self._count)
+        self._serving, self._all = cluster.brokers, dict(cluster.brokers)
+        cluster.start()
+
+    def start_as_kafka(self) -> None:
+        nodes, controllers = self._kafka_nodes()
+        voters = (f"{n}@{at}:{encode_topic_id(uuid4())}" for n, at in controllers.items())
+        first_voters = ",".join(voters)
+        for node in nodes.values():
+            node.first_voters = first_voters
+        self._serving, self._all = nodes, dict(nodes)
+        self._start_together()
 
     def kill(self) -> None:
         """End every process, and keep what flowlog's nodes logged last."""
@@ -62,21 +73,24 @@ class MigratingCluster:
     def move_to_kafka(self) -> None:
         tool = [str(self._kafka / "bin" / "kafka-features.sh"), "--bootstrap-server"]
         _run(*tool, self.bootstrap, "upgrade", "--feature", "kraft.version=1")
+        self._replace_by(*self._kafka_nodes())
+
+    def _kafka_nodes(self) -> tuple[dict[int, KafkaNode], dict[int, str]]:
+        """New nodes, and the addresses of their controller listeners."""
         ports = free_ports(2 * self._count)
         controllers = {number: f"127.0.0.1:{ports.pop()}" for number in self._next_ids()}
+        known = [*(node.bootstrap for node in self._serving.values()), *controllers.values()]
         nodes = {}
         for number, port in zip(controllers, ports, strict=True):
             own = {
                 "node.id": str(number),
                 "process.roles": "broker,controller",
                 "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://{controllers[number]}",
-                "controller.quorum.bootstrap.servers": ",".join(
-                    [self.bootstrap, *controllers.values()]
-                ),
+                "controller.quorum.bootstrap.servers": ",".join(known),
             }
             nodes[number] = KafkaNode(self._folder / str(number), self._settings | own, self._kafka)
             nodes[number].port = port
-        self._replace_by(nodes, controllers)
+        return nodes, controllers
 
     def move_to_flowlog(self) -> None:
         nodes = {
@@ -94,12 +108,15 @@ class MigratingCluster:
         say("all nodes are killed and restarted")
         for node in self._serving.values():
             node.kill()
+        self._start_together()
+
+    def _start_together(self) -> None:
         with ThreadPoolExecutor(self._count) as threads:
             list(threads.map(lambda node: node.start(), self._serving.values()))
         self._command("health", "--watch", "--exit-when-healthy")
 
     def _next_ids(self) -> range:
-        return range(max(self._all) + 1, max(self._all) + 1 + self._count)
+        return range(len(self._all) + 1, len(self._all) + 1 + self._count)
 
     def _replace_by(self, new: Mapping[int, BrokerProcess], controllers: Mapping[int, str]) -> None:
         """`controllers`: the addresses of nodes that have a listener of their own for that."""
