@@ -471,7 +471,7 @@ class Connection(asyncio.BufferedProtocol):
         """Reject the request while the metadata is old, or forward it; True if either."""
         services = self._services
         assert services.cluster is not None
-        is_outdated = services.is_joining or services.cluster.quorum.is_left_behind
+        is_outdated = services.is_joining or services.cluster.is_outdated
         if is_outdated and not (api.is_for_nodes or api.key in WHILE_JOINING):
             self._transport.abort()  # Clients retry, here or on another broker.
             return True

@@ -82,6 +82,7 @@ class Cluster:
     ) -> None:
         self.quorum = quorum
         self.controller = controller
+        self._has_served = False
         self.sessions = BrokerSessions(config.integer("broker.session.timeout.ms"))
         self.leader_throttle = Throttle("leader", controller.image, config, clock)
         self._clock = clock
@@ -143,6 +144,15 @@ class Cluster:
         brokers, node_id = self.controller.image.brokers, self.quorum.node_id
         while node_id not in brokers or brokers[node_id].is_fenced:
             await self.quorum.wait_changed(1)
+        self._has_served = True
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the metadata would mislead clients.
+
+        Until a restarted broker is unfenced, it may name its dead predecessor as a leader.
+        """
+        return not self._has_served or self.quorum.is_left_behind
 
     def check_id(self, cluster_id: str | None) -> None:
         """Refuse nodes of another cluster. Raises KafkaError INCONSISTENT_CLUSTER_ID."""

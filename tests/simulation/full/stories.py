@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
-from typing import Final
+from contextlib import suppress
+from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.peers import Address, Peer
+from flowlog.broker.peers import Address, Peer, PeerError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.simulated_cluster import PORT, SimulatedBroker
 from flowlog.wire import messages
 
 from .backups import LONG_S, Site, site_of
-from .client import TOPIC, Client
+from .client import METADATA, TOPIC, Client
 from .scenario import REMOVE_VOTER
 from .workload import PRODUCE
 
@@ -104,7 +106,30 @@ def a_copied_replica_is_still_one_after_a_clean_restart() -> None:
             site.stop(copy)
 
 
+def a_restarted_broker_does_not_name_its_predecessor_as_leader() -> None:
+    async def first_metadata(broker: SimulatedBroker) -> Any:
+        peer = Peer(Address(broker.host, PORT), "consumer")
+        request = messages.metadata.MetadataRequest(topics=None)
+        while True:
+            with suppress(PeerError):
+                return await peer.call(*METADATA, request, timeout_s=LONG_S)
+            await asyncio.sleep(0.01)
+
+    with site_of() as site:
+        site.start(*site.brokers)
+        _, leader, follower = _controller_first(site)
+        site.create_topic(leader.node_id, follower.node_id)
+        site.write()
+        site.world.sync_max_s = 0.2  # Its registration takes a while.
+        leader.kill()
+        leader.start()
+        response = site.result_of(first_metadata(leader))
+        assert response.topics[0].partitions[0].leader_id == follower.node_id
+        assert len(response.brokers) == len(site.brokers)
+
+
 STORIES: Final = (
+    a_restarted_broker_does_not_name_its_predecessor_as_leader,
     a_copied_replica_is_still_one_after_a_clean_restart,
     a_deposed_leader_reports_no_gap_in_a_sequence,
     the_last_voter_starts_with_its_old_list_of_voters,
