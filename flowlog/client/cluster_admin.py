@@ -340,8 +340,9 @@ class ClusterAdmin:
         check(response.error_code, "move partitions", response.error_message)
         for topic in response.responses:
             for row in topic.partitions:
-                action = f"move {topic.name}-{row.partition_index}"
-                check(row.error_code, action, row.error_message)
+                if row.error_code != ErrorCode.no_reassignment_in_progress:  # Finished meanwhile.
+                    action = f"move {topic.name}-{row.partition_index}"
+                    check(row.error_code, action, row.error_message)
 
     def elect_preferred_leaders(
         self, wanted: Collection[TopicPartition]

@@ -1,11 +1,13 @@
-"""What `ClusterAdmin` reports about offline partitions."""
+"""What `ClusterAdmin` makes of offline partitions and finished reassignments."""
 
 from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster_admin import (
     DESCRIBE_CLUSTER,
@@ -85,3 +87,16 @@ def test_health_names_the_broker_that_an_election_waits_for(
 def test_unregistering_is_not_suggested_unless_it_is_known_to_help(admin: ClusterAdmin) -> None:
     found = details(admin)
     assert (found["broker 3"], found["t-0"]) == ("at host:3", "no leader; replicas on 1, 2, 3")
+
+
+def test_cancelling_a_reassignment_that_has_just_finished_is_no_error() -> None:
+    error_code = ErrorCode.no_reassignment_in_progress
+    row = SimpleNamespace(partition_index=0, error_code=error_code, error_message=None)
+    topic = SimpleNamespace(name="t", partitions=[row])
+    response = SimpleNamespace(error_code=0, error_message=None, responses=[topic])
+    admin = ClusterAdmin(ClientSettings("host:1"))
+    with patch.object(admin, "_call", return_value=response):
+        admin.reassign({("t", 0): None})
+        row.error_code = ErrorCode.invalid_replica_assignment
+        with pytest.raises(ClientError, match="move t-0"):
+            admin.reassign({("t", 0): None})
