@@ -42,7 +42,7 @@ from flowlog.broker.peers import Address, Peer, PeerError, PeerGoneError, Peers
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.clock import Clock
-from flowlog.errors import KafkaError, StorageError
+from flowlog.errors import FlowlogError, KafkaError, StorageError
 from flowlog.logs import RARELY
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
@@ -190,6 +190,8 @@ class Quorum:
         self.me = me
         self._states = states
         self._stored = states.read()
+        self._committed_before = min(states.read_committed(), log.log_end_offset)
+        """What was committed when this node last ran."""
         latest_epoch = self._end.epoch_before(log.log_end_offset)
         if len(keys) == 1 and self._stored.epoch < latest_epoch:
             self._stored = State(latest_epoch)  # A standalone broker keeps no state file.
@@ -581,12 +583,8 @@ class Quorum:
         if row.diverging_epoch.end_offset >= 0:
             known = log.epochs.end_offset_for(row.diverging_epoch.epoch, log.log_end_offset)
             end_offset = min(max(0, known[1]), row.diverging_epoch.end_offset)
+            self._check_keeps_committed(answer.leader_id, end_offset)
             logger.info("metadata log truncated from %d to %d", position.offset, end_offset)
-            if end_offset < self.applied:
-                raise StorageError(
-                    f"node {answer.leader_id} lacks metadata from {end_offset} on, which was committed "
-                    f"up to {self.applied}: its data folder, or those of a majority, lost records"
-                )
             log.truncate_to(end_offset)
             self._voters.truncate_to(end_offset)
             self._apply_voters()
@@ -600,11 +598,7 @@ class Quorum:
 
     async def _fetch_snapshot(self, peer: Peer, snapshot_id: SnapshotId, answer: Answer) -> bool:
         """Fetch the leader's snapshot, because its log starts after the end of this one."""
-        if snapshot_id.end_offset < self.applied:
-            raise StorageError(
-                f"node {answer.leader_id} has a snapshot of the metadata up to {snapshot_id.end_offset}, "
-                f"and {self.applied} was committed: its data folder, or those of a majority, lost records"
-            )
+        self._check_keeps_committed(answer.leader_id, snapshot_id.end_offset)
         encoded, size = bytearray(), 1
         while len(encoded) < size:
             request = snapshot_request(
@@ -628,6 +622,19 @@ class Quorum:
         logger.info("metadata up to %d loaded from a snapshot", snapshot_id.end_offset)
         self._note_change()
         return True
+
+    def _check_keeps_committed(self, leader_id: int, end_offset: int) -> None:
+        """Raise FlowlogError if following this leader would discard committed metadata."""
+        committed = max(self.applied, self._committed_before)
+        if end_offset < committed:
+            raise FlowlogError(
+                f"node {leader_id} leads, but lacks committed metadata (offsets {end_offset} to"
+                f" {committed - 1}). The others may have lost topics and records that this broker has",
+                code="STORAGE",
+                hint="a broker was probably started from an old folder or a disk snapshot. To keep what"
+                " is here, stop all brokers and start that one from its latest folder; empty the"
+                " others that ran meanwhile. To give it up, start this broker with an empty folder",
+            )
 
     # Voters
 
@@ -781,6 +788,8 @@ class Quorum:
             batches = [batch for batch in iter_batches(data) if batch.next_offset <= end_offset]
             await follower.apply(batches)
             self.applied = batches[-1].next_offset
+            if self.applied > self._committed_before:
+                self._states.note_committed(min(self.applied, self.log.recovery_point))
             self._note_change()
             self._new_bytes += len(data)
             is_flushed = self.applied <= self.log.recovery_point  # A leader's disk may lag.

@@ -3,23 +3,30 @@
 One line of JSON in the metadata log's folder, in either of Kafka's two layouts: with the voted
 candidate's directory id, or without it while `kraft.version` is 0. Source: FileQuorumStateStore in
 apache/kafka.
+
+Beside it, `committed-offset` says how far the log is known to be committed. It is flowlog's own, and
+is never synced: an older value, or none, only makes a check weaker.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import zlib
+from contextlib import closing, suppress
 from typing import Any, Final
 from uuid import UUID
 
 from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file
+from flowlog.broker.storage.files.names import COMMITTED_OFFSET, QUORUM_STATE
 from flowlog.broker.storage.files.text_formats import decode_topic_id, encode_topic_id
 from flowlog.errors import StorageError
 
 from .machine import NO_NODE, Key, State
 
-NAME: Final = "quorum-state"
 NO_DIRECTORY: Final = encode_topic_id(UUID(int=0))
+
+logger = logging.getLogger(__name__)
 
 
 def encode_state(state: State, kraft_version: int) -> bytes:
@@ -53,10 +60,13 @@ def decode_state(content: bytes) -> State:
         is_new = bool(document.get("isNew", False))
         return State(int(document["leaderEpoch"]), int(document["leaderId"]), voted, is_new)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise StorageError(f"{NAME} cannot be read: {error}") from error
+        raise StorageError(f"{QUORUM_STATE} cannot be read: {error}") from error
 
 
-logger = logging.getLogger(__name__)
+def _committed_line(offset: int) -> bytes:
+    """Always of the same length, so that it can be overwritten in place."""
+    digits = b"%020d" % offset
+    return b"%s %08x\n" % (digits, zlib.crc32(digits))
 
 
 class StateFile:
@@ -64,7 +74,8 @@ class StateFile:
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         self._files = files
-        self._path = f"{directory}/{NAME}"
+        self._path = f"{directory}/{QUORUM_STATE}"
+        self._committed_path = f"{directory}/{COMMITTED_OFFSET}"
 
     def read(self) -> State:
         """The stored state, or that of a new node if the file is missing or damaged."""
@@ -79,3 +90,20 @@ class StateFile:
     def write(self, state: State, kraft_version: int) -> None:
         """Write the state durably. Raises OSError."""
         replace_file(self._files, self._path, encode_state(state, kraft_version))
+
+    def read_committed(self) -> int:
+        """The offset of an earlier `note_committed`; 0 if the file is missing or damaged."""
+        try:
+            line = read_file(self._files, self._committed_path)
+            offset = int(line.partition(b" ")[0])
+        except (OSError, ValueError):
+            return 0
+        return offset if line == _committed_line(offset) else 0
+
+    def note_committed(self, offset: int) -> None:
+        """The log is on disk and committed up to this offset."""
+        with (
+            suppress(OSError),
+            closing(self._files.open(self._committed_path, create=True)) as file,
+        ):
+            file.pwrite(_committed_line(offset), 0)

@@ -8,7 +8,10 @@ from uuid import UUID
 import pytest
 
 from flowlog.broker.raft.machine import Key, State
-from flowlog.broker.raft.quorum_state import decode_state, encode_state
+from flowlog.broker.raft.quorum_state import StateFile, decode_state, encode_state
+from flowlog.broker.storage.files.file_system import read_file, write_file
+from flowlog.broker.storage.files.names import COMMITTED_OFFSET
+from flowlog.testing.files import MemoryFiles
 
 STATIC = {"clusterId": "", "appliedOffset": 0, "currentVoters": [], "data_version": 0}
 DYNAMIC = {"votedDirectoryId": "A" * 22, "data_version": 1}
@@ -34,3 +37,19 @@ def test_the_state_is_read_as_it_was_written(
     encoded = encode_state(state, version)
     assert json.loads(encoded) == {"leaderEpoch": 4, "leaderId": 3, **fields}
     assert decode_state(encoded) == state
+
+
+def test_a_torn_committed_offset_counts_as_none() -> None:
+    files, path = MemoryFiles(), f"/log/{COMMITTED_OFFSET}"
+    files.make_dirs("/log")
+    states = StateFile(files, "/log")
+    assert states.read_committed() == 0
+    states.note_committed(99)
+    before = read_file(files, path)
+    states.note_committed(100)
+    assert states.read_committed() == 100
+    after = read_file(files, path)
+    for cut in range(len(after)):
+        for torn in after[:cut], after[:cut] + before[cut:]:
+            write_file(files, path, torn)
+            assert states.read_committed() in (0, 99, 100)

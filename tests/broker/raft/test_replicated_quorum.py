@@ -22,7 +22,7 @@ from flowlog.broker.peers import Address
 from flowlog.broker.raft.machine import BeginEpoch
 from flowlog.broker.raft.quorum import ReplicaProgress
 from flowlog.broker.raft.quorum_state import StateFile
-from flowlog.errors import KafkaError, StorageError
+from flowlog.errors import FlowlogError, KafkaError, StorageError
 from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest
 from tests.broker.raft.network import Network, Node, address, simulated, voter
 
@@ -273,7 +273,7 @@ async def test_a_node_stops_rather_than_truncate_committed_records(network: Netw
     await sleep(MOMENT_S)
     await network.crash(leader)
     network.start(1, voters=[1])
-    with pytest.RaisesGroup(StorageError):
+    with pytest.RaisesGroup(pytest.RaisesExc(FlowlogError, match="lacks committed metadata")):
         await network.nodes.pop(2).task
     assert observer.quorum.log.log_end_offset == 2
 

@@ -128,7 +128,34 @@ def a_restarted_broker_does_not_name_its_predecessor_as_leader() -> None:
         assert len(response.brokers) == len(site.brokers)
 
 
+def a_broker_keeps_what_the_others_lost_to_an_old_folder() -> None:
+    with site_of() as site:
+        site.start(*site.brokers)
+        keeper, replaced, behind = site.brokers
+        site.create_topic(1, 2, 3)
+        replaced.kill()
+        old_folder = replaced.files
+        replaced.lose_disk()
+        site.start(replaced)
+        site.world.run(LONG_S)
+        site.stop(behind)
+        site.write()
+        keeper.kill()
+        replaced.kill()
+        latest_folder, replaced.files = replaced.files, old_folder
+        site.start(replaced, behind)
+        for _ in range(2):
+            keeper.start()
+            site.wait(lambda: not keeper.process.is_alive, "refuse")
+            assert "lacks committed metadata" in repr(keeper.exit_error)
+        replaced.kill()  # As the error advises.
+        replaced.files = latest_folder
+        behind.lose_disk()
+        site.check()
+
+
 STORIES: Final = (
+    a_broker_keeps_what_the_others_lost_to_an_old_folder,
     a_restarted_broker_does_not_name_its_predecessor_as_leader,
     a_copied_replica_is_still_one_after_a_clean_restart,
     a_deposed_leader_reports_no_gap_in_a_sequence,

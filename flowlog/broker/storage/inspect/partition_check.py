@@ -8,6 +8,7 @@ from typing import Final
 from flowlog.broker.storage.files.file_system import DirEntry
 from flowlog.broker.storage.files.names import (
     CLUSTER_ID,
+    COMMITTED_OFFSET,
     CUT,
     EPOCH_CHECKPOINT,
     FOLDER_STAMP,
@@ -98,9 +99,11 @@ class PartitionCheck:
                     yield Finding(path, None, "belongs to no segment")
             elif name.endswith(CUT):
                 continue  # Kept for manual inspection.
-            elif name.endswith(METADATA_SNAPSHOT) or name.startswith(FOLDER_STAMP):
+            elif name.endswith(METADATA_SNAPSHOT) or name.startswith(
+                (FOLDER_STAMP, QUORUM_STATE, COMMITTED_OFFSET)
+            ):
                 continue  # Belongs to the metadata log.
-            elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID, QUORUM_STATE) and (
+            elif name not in (EPOCH_CHECKPOINT, PARTITION_METADATA, CLUSTER_ID) and (
                 parsed is None or parsed[1] not in PARTITION_SUFFIXES
             ):
                 yield Finding(path, None, "is not a partition file")
