@@ -12,7 +12,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.wire import messages
 
-from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError
+from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
 from .wire_client import API_VERSIONS, PICK_S, Range, WireClient, check
@@ -170,7 +170,7 @@ class ClusterAdmin:
         self._wire.close()
 
     def _call(self, api_key: int, versions: Range, request: Any) -> Any:
-        addresses = list(self._settings.addresses())
+        addresses, not_serving = list(self._settings.addresses()), None
         while True:
             address = self._wire.pick(addresses)
             addresses.remove(address)
@@ -178,8 +178,12 @@ class ClusterAdmin:
                 return self._wire.call(address, api_key, versions, request)
             except ClientError as error:
                 self._wire.close()
-                if error.code != CANNOT_CONNECT or not addresses:
+                if error.code != CANNOT_CONNECT:
                     raise
+                if isinstance(error, NotServingError):
+                    not_serving = error  # It says more than a refused connection.
+                if not addresses:
+                    raise not_serving or error from None
 
     def problems(self, now_ms: int) -> list[Problem]:
         """The health problems, including brokers that this machine cannot connect to."""

@@ -103,6 +103,18 @@ class ClientError(FlowlogError):
         self.retriable = retriable
 
 
+class NotServingError(ClientError):
+    """A broker is there, but closed the connection instead of responding."""
+
+    def __init__(self, address: str) -> None:
+        super().__init__(
+            f"the broker at {address} closed the connection",
+            code=CANNOT_CONNECT,
+            hint="it may be starting, or waiting for other brokers: see its log",
+        )
+        self.try_command = ""
+
+
 def code_of(error: KafkaError) -> str:
     """The stable code of a librdkafka error: ours where it has one, else the protocol's name."""
     name = str(error.name())

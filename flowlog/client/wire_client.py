@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError
+from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.wire import codec, messages
@@ -73,6 +73,8 @@ class WireClient:
         except TimeoutError:
             raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
+            if address in self._connections and isinstance(error, EOFError | ConnectionError):
+                raise NotServingError(str(address)) from None
             raise ClientError(f"cannot talk to {address}: {error}", code=CANNOT_CONNECT) from None
 
     def pick(self, addresses: Sequence[Address]) -> Address:

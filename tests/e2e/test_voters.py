@@ -7,6 +7,7 @@ import logging
 import shutil
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, redirect_stderr, redirect_stdout
 from pathlib import Path
 
@@ -273,3 +274,27 @@ def test_a_live_voter_is_not_removed_just_after_another_has_died(
         flowlog_cluster.brokers[dead.node_id].kill()
         with pytest.raises(FlowlogError, match=r"too few voters|is offline"):
             admin.remove_voter(live)
+
+
+def test_a_broker_that_waits_for_the_others_is_not_reported_as_absent(
+    flowlog_cluster: ClusterProcess,
+) -> None:
+    first, second, _ = flowlog_cluster.brokers.values()
+    flowlog_cluster.kill()
+    settings = ClientSettings(f"{first.bootstrap},{second.bootstrap}")
+
+    def is_reported_as_waiting() -> bool:
+        with closing(ClusterAdmin(settings)) as admin, pytest.raises(FlowlogError) as raised:
+            admin.describe()
+        return "waiting for other brokers" in raised.value.hint
+
+    assert not is_reported_as_waiting()
+    with ThreadPoolExecutor(1) as threads:
+        starting = threads.submit(first.start)
+        try:
+            wait_until(is_reported_as_waiting, what="reported as waiting")
+        finally:
+            second.start()
+        starting.result()
+    first.stop()
+    assert main(["log", "verify", str(first.data_dir)]) == 0, "the quorum's files are known"
