@@ -190,8 +190,9 @@ class Quorum:
         self.me = me
         self._states = states
         self._stored = states.read()
-        self._committed_before = min(states.read_committed(), log.log_end_offset)
-        """What was committed when this node last ran."""
+        committed = states.read_committed()
+        self._committed_before = committed if committed <= log.log_end_offset else 0
+        """What was committed when this node last ran. In a backup, the log may be the older file."""
         latest_epoch = self._end.epoch_before(log.log_end_offset)
         if len(keys) == 1 and self._stored.epoch < latest_epoch:
             self._stored = State(latest_epoch)  # A standalone broker keeps no state file.
