@@ -249,7 +249,7 @@ class Node:
         if len(given) > 1 and quorum.machine.is_alone and not has_shrunk:
             raise ConfigError(
                 f"the data in {path} is from a single broker, which would lead alone and ignore the other voters",
-                hint="to grow a cluster from this data, list only this broker in --voters and let the others"
+                hint="if this broker is the only voter, list only it in --voters and let others"
                 " --join. If it is a backup from before the cluster grew, start with an empty folder",
             )
         stored = identity.get(VOTERS, "")

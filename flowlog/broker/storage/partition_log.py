@@ -78,6 +78,8 @@ class AppendOrigin(enum.Enum):
 
 CLIENT: Final = AppendOrigin.CLIENT
 """Python 3.11 takes as long to look up a member of an enum as for a short function call."""
+OWN_BATCH_BYTES: Final = 20 * 1024 * 1024
+"""Allowed however small the segments are: fencing a broker changes all its partitions in one batch."""
 
 
 class AppendResult(NamedTuple):
@@ -262,7 +264,10 @@ class PartitionLog:
                     return self._duplicate(duplicate)
         if config.takes_append_time:
             batch = rewriting.with_append_time(batch, now_ms)
-        if batch.size_bytes > config.segment_bytes:  # Followers take it: the limit may be new.
+        # Followers take a larger batch: the limit may be new.
+        if batch.size_bytes > config.segment_bytes and (
+            origin is CLIENT or batch.size_bytes > OWN_BATCH_BYTES
+        ):
             raise KafkaError(
                 ErrorCode.record_list_too_large,
                 f"the batch has {batch.size_bytes} bytes, segment.bytes is {config.segment_bytes}",

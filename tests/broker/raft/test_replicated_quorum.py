@@ -18,6 +18,7 @@ from flowlog.broker.controller.control_records import (
     control_batch,
     read_control_batch,
 )
+from flowlog.broker.controller.records import ProducerIdsRecord
 from flowlog.broker.peers import Address
 from flowlog.broker.raft.machine import BeginEpoch
 from flowlog.broker.raft.quorum import ReplicaProgress
@@ -210,6 +211,15 @@ async def test_a_write_fails_if_another_leader_commits_its_offsets(network: Netw
     network.isolated.clear()
     await failures
     assert (old.numbers, old.quorum.voters) == ([2, 3, 4], ())
+
+
+@simulated
+async def test_a_change_may_be_larger_than_the_distance_between_snapshots(network: Network) -> None:
+    network.snapshot_bytes = 400
+    leader, follower, _ = await network.start_three()
+    await leader.quorum.append([ProducerIdsRecord(0, 0, number) for number in range(100)])
+    await sleep(1)
+    assert follower.numbers == list(range(100))
 
 
 @simulated
