@@ -162,7 +162,7 @@ class Quorum:
         """`voters` is the static list, used until the log has a voters record.
 
         After `snapshot_bytes` of new records, a snapshot replaces older ones. `remember_voters` is
-        called with the voters from the log, formatted as a static list. `bootstrap`: more nodes to
+        called with the committed voters, formatted as a static list. `bootstrap`: more nodes to
         ask for the leader, in case the voters have moved. `is_copy`: see `State`.
         """
         self.node_id = node_id = me.node_id
@@ -175,6 +175,7 @@ class Quorum:
         self._named: dict[int, Address] = {}
         """Leader addresses as reported by other nodes; the voter set may be stale."""
         self._remember_voters = remember_voters
+        self._remembered: tuple[Voter, ...] = ()
         self.cluster_id = cluster_id
         self.applied = 0
         """Exclusive: committed records below this offset have been applied."""
@@ -668,10 +669,15 @@ class Quorum:
         """Apply the latest voter set, after the log was opened or its voters records changed."""
         self.machine.set_voters(self._voters.latest)
         if self.voters:
-            addresses = self.addresses
-            logger.info("the metadata quorum's voters are %s", sorted(addresses))
-            self._remember_voters(_voters_text(addresses))
+            logger.info("the metadata quorum's voters are %s", sorted(self.addresses))
         self._settle()
+
+    def _remember_committed_voters(self) -> None:
+        """Until it is committed and on this disk, a voters record may still disappear."""
+        is_kept = self._voters.latest.end_offset <= min(self.applied, self.log.recovery_point)
+        if is_kept and self.voters != self._remembered:
+            self._remembered = self.voters
+            self._remember_voters(_voters_text(self.addresses))
 
     async def write_voters(self, voters: Sequence[Voter]) -> None:
         """Write a new voter set; return once it is committed.
@@ -781,6 +787,7 @@ class Quorum:
         while True:
             if self.applied < self.log.log_start_offset:
                 await self._load_snapshot(follower)
+            self._remember_committed_voters()
             end_offset = self.machine.high_watermark
             if end_offset <= self.applied:
                 await self.wait_changed(1)

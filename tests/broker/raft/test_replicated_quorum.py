@@ -211,6 +211,7 @@ async def test_a_write_fails_if_another_leader_commits_its_offsets(network: Netw
     network.isolated.clear()
     await failures
     assert (old.numbers, old.quorum.voters) == ([2, 3, 4], ())
+    assert old.remembered == [], "the next start would refuse the static list"
 
 
 @simulated
