@@ -81,7 +81,7 @@ def _wait_until_idle(servers: Sequence[Server]) -> None:
     deadline, step_s = time.monotonic() + IDLE_WAIT_S, 0.5
     while pids and time.monotonic() < deadline:
         before_s = cpu_seconds(*pids)
-        time.sleep(step_s)
+        time.sleep(step_s)  # CPU use is sampled over this time; no event says "idle".
         if cpu_seconds(*pids) - before_s <= IDLE_CORES * step_s:
             return
 

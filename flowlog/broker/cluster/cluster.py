@@ -150,7 +150,7 @@ class Cluster:
     def is_outdated(self) -> bool:
         """Whether the metadata would mislead clients.
 
-        Until a restarted broker is unfenced, it may name its dead predecessor as a leader.
+        Until a restarted broker is unfenced, it may still list itself as a leader.
         """
         return not self._has_served or self.quorum.is_left_behind
 

@@ -192,8 +192,9 @@ class Quorum:
         self._states = states
         self._stored = states.read()
         committed = states.read_committed()
+        # A backup of a running broker may have a log that is older than this offset.
         self._committed_before = committed if committed <= log.log_end_offset else 0
-        """What was committed when this node last ran. In a backup, the log may be the older file."""
+        """What was committed when this node last ran."""
         latest_epoch = self._end.epoch_before(log.log_end_offset)
         if len(keys) == 1 and self._stored.epoch < latest_epoch:
             self._stored = State(latest_epoch)  # A standalone broker keeps no state file.
@@ -673,7 +674,7 @@ class Quorum:
         self._settle()
 
     def _remember_committed_voters(self) -> None:
-        """Until it is committed and on this disk, a voters record may still disappear."""
+        """Store the voters once their record is committed and flushed: until then it may be lost."""
         is_kept = self._voters.latest.end_offset <= min(self.applied, self.log.recovery_point)
         if is_kept and self.voters != self._remembered:
             self._remembered = self.voters
