@@ -248,7 +248,8 @@ class Node:
         has_shrunk = not self.stamp.is_copy and set(map(str, given)) <= known_voter_ids(identity)
         if len(given) > 1 and quorum.machine.is_alone and not has_shrunk:
             raise ConfigError(
-                f"the data in {path} is from a single broker, which would lead alone and ignore the other voters",
+                f"the data in {path} is from a single broker or an only voter, which would lead"
+                " alone and ignore the other voters",
                 hint="if this broker is the only voter, list only it in --voters and let others"
                 " --join. If it is a backup from before the cluster grew, start with an empty folder",
             )

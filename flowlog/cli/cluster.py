@@ -82,9 +82,16 @@ def command() -> None:
 @contextmanager
 def _admin(chosen: Options) -> Iterator[ClusterAdmin]:
     from flowlog.client.cluster_admin import ClusterAdmin
+    from flowlog.client.errors import TIMED_OUT, ClientError
 
-    with closing(ClusterAdmin(chosen.settings())) as admin:
-        yield admin
+    try:
+        with closing(ClusterAdmin(chosen.settings())) as admin:
+            yield admin
+    except ClientError as error:
+        if error.code == TIMED_OUT:
+            error.hint = "a majority of the voters must be running. If they are, raise --timeout"
+            error.try_command = "flowlog cluster health"
+        raise
 
 
 @command.command("info")

@@ -123,3 +123,6 @@ def test_partitions_move_and_brokers_come_and_go(
     code, out, _ = run("cluster", "health", "-b", brokers.bootstrap, "--timeout", "3")
     assert code == UNHEALTHY
     assert "no-controller" in out
+    code, _, err = run("cluster", "quorum", "-b", brokers.bootstrap, "--timeout", "1")
+    assert code != 0
+    assert "a majority of the voters must be running" in err

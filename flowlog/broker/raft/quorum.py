@@ -340,10 +340,10 @@ class Quorum:
             await self.wait_changed(1)
             if self._now_ms() > warn_ms:
                 logger.warning(
-                    "still waiting for the voters %s. Start them; if they have new addresses, pass"
-                    " those to every node with --voters%s",
+                    "still waiting for the voters %s. Start those that are down; if they have new"
+                    " addresses, pass those to every node with --voters. %s",
                     _voters_text(self.addresses),
-                    ". All are needed: see storage.copy above" if self._stored.is_copy else "",
+                    _who_is_needed(self._stored),
                     extra=RARELY,
                 )
 
@@ -831,6 +831,16 @@ class Quorum:
             self.log.delete_records_before(self.snapshots.ids[0].end_offset)
             self.log.apply_retention(self._clock.now_ms(), self.applied)
             self._voters.forget_before(self.log.log_start_offset)
+
+
+def _who_is_needed(state: State) -> str:
+    if state.is_copy:
+        return "All are needed: see storage.copy above"
+    if state.is_new:
+        return (
+            "This node's folder is new: it needs all others, or a majority with their old folders"
+        )
+    return "A majority is needed; a voter with a new folder does not count"
 
 
 def _voters_text(addresses: Mapping[int, Address]) -> str:
