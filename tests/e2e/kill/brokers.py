@@ -19,7 +19,7 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kafka_broker import MixedCluster, distribution
-from tests.e2e.kill.faults import FAULTS, KILLS, NEED_A_SET_UP, NETWORK, POWER, REASSIGNMENTS
+from tests.e2e.kill.faults import FAULTS, KILLS, NEED_A_SET_UP, NETWORK, POWER, WITH_FOUR_BROKERS
 from tests.e2e.kill.load import create_topic
 from tests.e2e.kill.network import Network
 from tests.e2e.kill.scene import PROBES, Scene
@@ -74,7 +74,7 @@ class KillableCluster:
         self._outside = ExitStack()
         """What is to be taken away in the end."""
         self._disk = folder / "3" if "disk-full" in faults else None
-        count = 4 if REASSIGNMENTS.keys() & faults else 3
+        count = 4 if WITH_FOUR_BROKERS.keys() & faults else 3
         self._network = Network(range(1, count + 1)) if NETWORK.keys() & faults else None
         module = "tests.e2e.kill.power" if POWER.keys() & faults else module
         module = "tests.e2e.kill.slow_syncs" if "slow-disks" in faults else module

@@ -41,6 +41,8 @@ CUT_S: Final = 12.0
 STARVED_S: Final = 30
 LEADER_CHANGES_MAX: Final = 2
 FLOOD_S: Final = 5
+VOTER_CHANGE_S: Final = 0.04
+"""About as long as a change of the voters takes."""
 TRANSACTION_TIMEOUT_MS: Final = 2_000
 METADATA: Final = "00000000-0000-0000-0000-000000000001-0"
 
@@ -222,6 +224,23 @@ def killed_while_reassigned(scene: Scene) -> Iterator[None]:
         time.sleep(scene.random.uniform(0, 0.2))
         with one_killed(scene):
             yield
+
+
+@contextmanager
+def killed_while_voters_change(scene: Scene) -> Iterator[None]:
+    """One of four voters is removed and added again. Both times one broker dies, or all do."""
+    rng, brokers = scene.random, scene.cluster.brokers
+    node = rng.choice([scene.choose_controller(), rng.choice(list(brokers))])
+    for is_voter in (False, True):
+        controller = brokers[scene.choose_controller()]
+        victims = rng.choice([[controller], [brokers[node]], [scene.some_broker], brokers.values()])
+        with ThreadPoolExecutor(1) as thread:
+            change = thread.submit(scene.set_voter, node, is_voter=is_voter)
+            time.sleep(VOTER_CHANGE_S * rng.random())
+            with _killed(scene, *victims):
+                pass
+        change.result()
+    yield
 
 
 @contextmanager
@@ -465,9 +484,10 @@ POWER: Final[Mapping[str, Fault]] = {
     "one-loses-power": one_loses_power,
     "all-lose-power": all_lose_power,
 }
-REASSIGNMENTS: Final[Mapping[str, Fault]] = {
+WITH_FOUR_BROKERS: Final[Mapping[str, Fault]] = {
     "reassigned": reassigned,
     "killed-while-reassigned": killed_while_reassigned,
+    "killed-while-voters-change": killed_while_voters_change,
 }
 FAULTS: Final[Mapping[str, Fault]] = {
     **KILLS,
@@ -488,7 +508,9 @@ FAULTS: Final[Mapping[str, Fault]] = {
     "metadata-corrupted": metadata_corrupted,
     **NETWORK,
     **POWER,
-    **REASSIGNMENTS,
+    **WITH_FOUR_BROKERS,
 }
-NEED_A_SET_UP: Final = frozenset({*NETWORK, *POWER, "disk-full", "slow-disks"})
+NEED_A_SET_UP: Final = frozenset(
+    {*NETWORK, *POWER, "disk-full", "slow-disks", "killed-while-voters-change"}
+)
 """Faults for which brokers are started in a special way. Those of a mixed cluster are not."""

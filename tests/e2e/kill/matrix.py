@@ -31,6 +31,7 @@ ROUNDS: Final = {
     "restarted-in-turn": (3, 20),
     "reassigned": (20, 20),
     "killed-while-reassigned": (10, 50),
+    "killed-while-voters-change": (10, 50),
     "transaction-abandoned": (20, 20),
     "one-loses-power": (20, 20),
     "all-lose-power": (20, 20),
