@@ -74,7 +74,8 @@ class LogCleaner:
                 await self._clean(chosen)
                 self._failed.pop(chosen.log, None)
             except (CleaningFailedError, OSError, KafkaError) as error:
-                self._log_failure(chosen.log, str(error))
+                if not (chosen.log.is_closed or chosen.is_truncated):  # Else its files are gone.
+                    self._log_failure(chosen.log, str(error))
 
     async def _choose(self, done: set[PartitionLog]) -> _Candidate | None:
         best: _Candidate | None = None

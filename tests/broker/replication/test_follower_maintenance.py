@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -59,3 +59,21 @@ async def test_a_follower_compacts_up_to_the_last_stable_offset(
     chosen = await LogCleaner(node, ManualClock())._choose(set())
     assert chosen is not None
     assert (chosen.log, chosen.dirty.first_uncleanable_offset) == (followed.log, stable)
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_a_replica_that_moves_away_while_it_is_cleaned_is_no_failure(
+    has_moved: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    node, followed = following(LogConfig(cleanup_policy=frozenset({"compact"})))
+    followed.advance(6)
+
+    async def find_no_files(_: object) -> None:
+        if has_moved:
+            followed.log.drop_files()
+        raise FileNotFoundError
+
+    cleaner = LogCleaner(node, ManualClock())
+    with patch.object(cleaner, "_clean", find_no_files):
+        await cleaner.clean_all()
+    assert ("is not compacted" in caplog.text) != has_moved
