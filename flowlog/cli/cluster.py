@@ -23,7 +23,6 @@ from .text import parse_size, plural, short_size
 if TYPE_CHECKING:
     from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
     from flowlog.client.placement import Replicas, TopicPartition
-    from flowlog.client.settings import Address
 
 METADATA_LAG_S = 3.0
 POLL_S: Final = 0.5
@@ -250,14 +249,17 @@ def _change_quorum(
         if is_added and (voter is not None and other is None):
             chosen.note(f"node {node} is already a voter")
             return
-        if voter is None and not (is_added and other):
+        brokers = admin.describe().brokers
+        # A new controller may not have heard from a running broker yet.
+        is_running = any(one.node_id == node and not one.is_away for one in brokers)
+        if voter is None and not (is_added and (other or is_running)):
             raise FlowlogError(
                 f"node {node} is not {'an observer' if is_added else 'a voter'} of the metadata quorum",
                 code="NODE_NOT_FOUND",
                 hint="start it with --join first" if is_added else "",
                 try_command="flowlog cluster quorum",
             )
-        addresses = {broker.node_id: broker.address for broker in admin.describe().brokers}
+        addresses = {broker.node_id: broker.address for broker in brokers}
         if address is not None:
             addresses[node] = ClientSettings(address).addresses()[0]
         if is_added and not (node in addresses and admin.is_controller(addresses[node])):
@@ -282,28 +284,13 @@ def _change_quorum(
             chosen.note("nothing was changed; add --apply to do so")
             return
         if voter is not None:
-            admin.remove_voter(voter)
+            admin.set_voter(node, None)
         if is_added:
-            _add_voter(admin, node, addresses[node], chosen.settings().timeout_s)
+            admin.set_voter(node, addresses[node])
     spare = (len(after) - 1) // 2
     chosen.note(
         f"the quorum has {plural(len(after), 'voter')} and tolerates {plural(spare, 'failure')}"
     )
-
-
-def _add_voter(admin: ClusterAdmin, node: int, address: Address, timeout_s: float) -> None:
-    """Add a voter, with retries: the leader briefly refuses a new node."""
-    from flowlog.client.errors import ClientError
-
-    deadline_s = time.monotonic() + timeout_s
-    while True:
-        members = [one for one in admin.quorum().members if one.node_id == node]
-        try:
-            return admin.add_voter(max(members, key=lambda one: one.fetched_ms or 0), address)
-        except ClientError as error:
-            if error.code != "REQUEST_TIMED_OUT" or time.monotonic() > deadline_s:
-                raise
-        time.sleep(POLL_S)
 
 
 def _show_quorum(chosen: Options) -> None:
@@ -598,12 +585,10 @@ def _reassign(
 def _note_offline(
     chosen: Options, admin: ClusterAdmin, wanted: Mapping[TopicPartition, Replicas]
 ) -> None:
-    for one in admin.describe().partitions:
-        if one.leader is None and (one.topic, one.partition) in wanted:
-            chosen.note(
-                f"{one.topic}-{one.partition} has no leader to copy from: start its brokers, or"
-                " unregister one that is gone for good"
-            )
+    names = {f"{topic}-{index}" for topic, index in wanted}
+    for one in admin.describe().problems(SystemClock().now_ms()):
+        if one.problem == "offline" and one.subject in names:
+            chosen.note(f"{one.subject} cannot move: {one.detail}; see flowlog cluster health")
             return
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import socket
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 from uuid import UUID
 
 from kio.schema.errors import ErrorCode
@@ -16,6 +18,9 @@ from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
 from .wire_client import API_VERSIONS, PICK_S, Range, WireClient, check
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 METADATA, ELECT_LEADERS, REASSIGN, LIST_MOVES = 3, 43, 45, 46
 DESCRIBE_QUORUM, DESCRIBE_CLUSTER, UNREGISTER, DESCRIBE_PARTITIONS = 55, 60, 64, 75
@@ -28,6 +33,13 @@ SIDES: Final = ("leader", "follower")
 METADATA_LOG: Final = "__cluster_metadata"
 VOTERS_LISTENER: Final = "CONTROLLER"
 """Apache Kafka's name for the controller listener."""
+NOT_CONTROLLER: Final = "NOT_CONTROLLER"
+VOTERS_UNSETTLED: Final = (
+    *(NOT_CONTROLLER, "NOT_LEADER_OR_FOLLOWER"),  # The controller changed.
+    *("NODE_NOT_FOUND", "REQUEST_TIMED_OUT"),  # It has not heard from a node yet.
+    *("DUPLICATE_VOTER", "VOTER_NOT_FOUND"),  # An earlier attempt has succeeded.
+)
+RETRY_S: Final = 0.1
 NO_CONTROLLER: Final = frozenset({TIMED_OUT, CANNOT_CONNECT, "NOT_LEADER_OR_FOLLOWER"})
 """The errors that controller requests get while there is no active controller."""
 LOST_DIRECTORY: Final = UUID(int=2)
@@ -136,14 +148,18 @@ class ClusterState:
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
         for one in self.partitions:
             name = f"{one.topic}-{one.partition}"
-            missing = set(one.replicas) - set(one.in_sync)
-            missing -= set(adding.get((one.topic, one.partition), ()))
+            holders = set(one.replicas) - set(adding.get((one.topic, one.partition), ()))
             if one.leader is None:
                 detail = f"no leader; replicas on {_numbers(one.replicas)}"
                 if awaited := self.awaited.get((one.topic, one.partition)):
                     detail += f"; waiting for {_numbers(awaited)}"
+                elif len(holders) == 1:
+                    detail += (
+                        f"; only broker {_numbers(holders)} has its records. Start it, with an"
+                        " empty folder if its disk is lost"
+                    )
                 found.append(Problem("offline", name, detail))
-            elif missing:
+            elif missing := holders - set(one.in_sync):
                 detail = f"not in sync: {_numbers(missing)}"
                 found.append(Problem("under-replicated", name, detail))
         return found
@@ -158,6 +174,29 @@ class ClusterState:
         return Problem("broker-away", f"broker {broker.node_id}", detail)
 
 
+_Method = Callable[Concatenate["ClusterAdmin", P], R]
+
+
+def _retried(*codes: str) -> Callable[[_Method[P, R]], _Method[P, R]]:
+    """Repeat a method after these errors, until the timeout. It must be safe to call twice."""
+
+    def decorate(method: _Method[P, R]) -> _Method[P, R]:
+        @functools.wraps(method)
+        def retrying(admin: ClusterAdmin, /, *arguments: P.args, **options: P.kwargs) -> R:
+            deadline_s = time.monotonic() + admin.timeout_s
+            while True:
+                try:
+                    return method(admin, *arguments, **options)
+                except ClientError as error:
+                    if error.code not in codes or time.monotonic() > deadline_s:
+                        raise
+                time.sleep(RETRY_S)
+
+        return retrying
+
+    return decorate
+
+
 class ClusterAdmin:
     """Sends requests to the first reachable broker, which forwards controller requests."""
 
@@ -165,6 +204,7 @@ class ClusterAdmin:
         """Nothing connects yet. All calls raise `ClientError`."""
         self._settings = settings
         self._wire = WireClient(settings)
+        self.timeout_s = settings.timeout_s
 
     def close(self) -> None:
         self._wire.close()
@@ -306,6 +346,7 @@ class ClusterAdmin:
             ),
         )
 
+    @_retried(NOT_CONTROLLER)
     def moves(self) -> list[Move]:
         """The reassignments in progress."""
         request = messages.list_partition_reassignments.ListPartitionReassignmentsRequest(
@@ -324,6 +365,7 @@ class ClusterAdmin:
             for row in topic.partitions
         ]
 
+    @_retried(NOT_CONTROLLER)
     def reassign(self, wanted: Mapping[TopicPartition, Replicas | None]) -> None:
         """Start reassignments; None cancels a partition's reassignment."""
         m = messages.alter_partition_reassignments
@@ -348,6 +390,7 @@ class ClusterAdmin:
                     action = f"move {topic.name}-{row.partition_index}"
                     check(row.error_code, action, row.error_message)
 
+    @_retried(NOT_CONTROLLER)
     def elect_preferred_leaders(
         self, wanted: Collection[TopicPartition]
     ) -> dict[TopicPartition, str | None]:
@@ -372,6 +415,7 @@ class ClusterAdmin:
                 outcomes[topic.topic, row.partition_id] = None if is_done else reason
         return outcomes
 
+    @_retried(NOT_CONTROLLER)
     def unregister(self, node_id: int) -> None:
         """Unregister a broker that has left."""
         request = messages.unregister_broker.UnregisterBrokerRequest(broker_id=node_id)
@@ -383,6 +427,19 @@ class ClusterAdmin:
         request = messages.api_versions.ApiVersionsRequest()
         served = self._wire.call(address, API_VERSIONS, (0, 0), request).api_keys
         return any(api.api_key == VOTE for api in served)
+
+    @_retried(*VOTERS_UNSETTLED)
+    def set_voter(self, node_id: int, address: Address | None) -> None:
+        """Make a node a voter at `address`, or with None an observer, unless it is one already."""
+        members = [one for one in self.quorum().members if one.node_id == node_id]
+        voter = next((one for one in members if one.is_voter), None)
+        if address is None:
+            if voter is not None:
+                self.remove_voter(voter)
+        elif not members:
+            raise ClientError(f"node {node_id} is not fetching the metadata", code="NODE_NOT_FOUND")
+        elif voter is None:
+            self.add_voter(max(members, key=lambda one: one.fetched_ms or 0), address)
 
     def add_voter(self, member: QuorumMember, address: Address) -> None:
         """Promote an observer to a voter; return once the change is complete."""
@@ -433,6 +490,7 @@ class ClusterAdmin:
             settings[f"{side}.replication.throttled.replicas"] = text
         self._alter_settings(changes, "change the throttle")
 
+    @_retried(NOT_CONTROLLER)
     def _alter_settings(
         self, changes: Mapping[tuple[int, str], Mapping[str, str | None]], action: str
     ) -> None:
@@ -458,7 +516,7 @@ class ClusterAdmin:
 
     @property
     def _timeout_ms(self) -> int:
-        return int(self._settings.timeout_s * 1000)
+        return int(self.timeout_s * 1000)
 
 
 def _by_topic(partitions: Iterable[TopicPartition]) -> dict[str, list[int]]:

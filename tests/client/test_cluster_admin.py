@@ -14,9 +14,14 @@ from flowlog.client.cluster_admin import (
     DESCRIBE_PARTITIONS,
     METADATA,
     ClusterAdmin,
+    ClusterState,
+    Move,
+    PartitionState,
+    QuorumMember,
+    QuorumState,
 )
 from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.client.settings import ClientSettings
+from flowlog.client.settings import Address, ClientSettings
 
 Nodes = tuple[int, ...] | None
 
@@ -100,3 +105,48 @@ def test_cancelling_a_reassignment_that_has_just_finished_is_no_error() -> None:
         row.error_code = ErrorCode.invalid_replica_assignment
         with pytest.raises(ClientError, match="move t-0"):
             admin.reassign({("t", 0): None})
+
+
+def test_health_says_how_a_partition_with_one_replica_comes_back() -> None:
+    partition = PartitionState("t", 0, None, (3, 4), ())
+    state = ClusterState("", None, (), (partition,), (Move("t", 0, (4,), (3,)),))
+    assert "only broker 3 has its records. Start it" in state.problems(0)[-1].detail
+
+
+def test_a_setting_is_sent_again_when_the_controller_changes() -> None:
+    responses = [
+        SimpleNamespace(responses=[SimpleNamespace(error_code=code, error_message=None)])
+        for code in (ErrorCode.not_controller, ErrorCode.none)
+    ]
+    admin = ClusterAdmin(ClientSettings("host:1"))
+    with patch.object(admin, "_call", side_effect=responses) as call:
+        admin.set_for_all_brokers("min.insync.replicas", "2")
+    assert call.call_count == 2
+
+
+def quorum_with(*, is_voter: bool | None) -> QuorumState:
+    """Node 4 as a voter, as an observer, or not at all."""
+    members = () if is_voter is None else (QuorumMember(4, is_voter, 0, 0, 0, None),)
+    return QuorumState(1, 1, 0, members)
+
+
+def test_a_voter_is_added_once_though_controllers_change() -> None:
+    """The first does not know the node yet. The second writes the change, but is deposed."""
+    admin = ClusterAdmin(ClientSettings("host:1"))
+    views = [quorum_with(is_voter=one) for one in (None, False, True)]
+    deposed = ClientError("deposed", code="NOT_CONTROLLER")
+    with (
+        patch.object(admin, "quorum", side_effect=views),
+        patch.object(admin, "add_voter", side_effect=deposed) as add_voter,
+    ):
+        admin.set_voter(4, Address("host", 4))
+    add_voter.assert_called_once()
+
+
+def test_a_node_that_never_fetches_is_reported() -> None:
+    admin = ClusterAdmin(ClientSettings("host:1", timeout_s=0.01))
+    with (
+        patch.object(admin, "quorum", return_value=quorum_with(is_voter=None)),
+        pytest.raises(ClientError, match="node 4 is not fetching"),
+    ):
+        admin.set_voter(4, Address("host", 4))

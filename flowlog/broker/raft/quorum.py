@@ -340,8 +340,9 @@ class Quorum:
             await self.wait_changed(1)
             if self._now_ms() > warn_ms:
                 logger.warning(
-                    "still waiting for the voters %s. Start those that are down; if they have new"
-                    " addresses, pass those to every node with --voters. %s",
+                    "still waiting for the voters %s. Start those that are down. If they have new"
+                    " addresses, pass those to every node with --voters; if they were replaced,"
+                    " --join a broker that runs. %s",
                     _voters_text(self.addresses),
                     _who_is_needed(self._stored),
                     extra=RARELY,

@@ -117,20 +117,10 @@ class Scene:
         return self.admin(ClusterAdmin.quorum).leader
 
     def set_voter(self, node_id: int, *, is_voter: bool) -> None:
-        """Add or remove a voter, unless an attempt whose response was lost has done so."""
         [address] = ClientSettings(self.cluster.brokers[node_id].bootstrap).addresses()
-
-        def is_done(admin: ClusterAdmin) -> bool:
-            member = next((m for m in admin.quorum().members if m.node_id == node_id), None)
-            if member is None:  # An observer that has not found the leader yet.
-                return False
-            if member.is_voter and not is_voter:
-                admin.remove_voter(member)
-            elif is_voter and not member.is_voter:
-                admin.add_voter(member, address)
-            return member.is_voter == is_voter
-
-        wait_until(lambda: self.admin(is_done), what="changing voters", deadline_s=DEADLINE_S)
+        self.admin(lambda admin: admin.set_voter(node_id, address if is_voter else None))
+        members = self.admin(ClusterAdmin.quorum).members
+        assert any(one.is_voter and one.node_id == node_id for one in members) == is_voter, members
 
     def has_quorum_without(self, node_id: int) -> bool:
         """Mixed clusters may have fewer than three voters."""
