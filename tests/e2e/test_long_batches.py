@@ -5,16 +5,21 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 
 import flowlog as fl
+from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
+from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol
 from flowlog.streams.runtime.kafka.group_reader import GroupReader
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
+from tests.e2e.waiting import wait_until
 
 WINDOWS = 25
 CALL_S = 0.2
@@ -99,6 +104,34 @@ def test_a_rebalance_ends_the_batch_before_it_would_evict_the_worker(
             first.wait_until(lambda: billing.billed_count() == 500, "billed")
     assert "the group is rebalancing" in caplog.text
     assert (billing.billed_count(), is_evicted(caplog)) == (500, False)
+
+
+def test_a_keep_alive_while_partitions_are_revoked_does_not_abort_the_process(
+    flowlog_broker: Any,
+) -> None:
+    """A worker commits then, which calls steps. The same poll goes on to the next assignment."""
+    name, on_revoked = f"app-{uuid4().hex[:8]}", Mock()
+    with producing(flowlog_broker.bootstrap) as producer:
+        producer.produce(name, "1")
+    reader = GroupReader(
+        ClientSettings(flowlog_broker.bootstrap),
+        GroupProtocol.CLASSIC,
+        name,
+        [name],
+        tables=(),
+        before_assigned=lambda parts: parts,
+        on_assigned=lambda _: (),
+        on_revoked=on_revoked,
+        on_lost=Mock(),
+        on_no_offsets=Mock(),
+        stop=threading.Event(),
+    )
+    on_revoked.side_effect = lambda _: reader.keep_alive()
+    with closing(reader):
+        wait_until(lambda: bool(reader.poll(0.1).ends), what="read to the end")
+        reader.rejoin()
+        assert reader.poll(30).batches, "nothing was committed, so the record is read again"
+        on_revoked.assert_called_once()
 
 
 def test_a_single_call_that_outlasts_the_poll_interval_is_redone_with_more_time(

@@ -10,8 +10,8 @@ import logging
 import re
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
@@ -135,6 +135,7 @@ class GroupReader:
         self._on_revoked = on_revoked
         self._on_lost = on_lost
         self._on_no_offsets = on_no_offsets
+        self._is_in_callback = False
         self._callback_error: Exception | None = None
         self._topics = list(topics)
         if topics:
@@ -159,8 +160,13 @@ class GroupReader:
         return self._split(messages)
 
     def keep_alive(self) -> None:
-        """Restart the poll interval. Asking for no message runs no callback either."""
-        self.consumer.consume(0, 0)
+        """Restart the poll interval. Asking for no message runs no callback either.
+
+        Does nothing in a rebalance: after a nested call, confluent-kafka aborts the process at the
+        next callback of the same poll.
+        """
+        if not self._is_in_callback:
+            self.consumer.consume(0, 0)
 
     def pause(self, parts: Collection[TopicPart]) -> None:
         """Pause fetching these partitions."""
@@ -299,10 +305,21 @@ class GroupReader:
         else:
             log.warning("%s", error.str())
 
-    # Rebalances: an exception must not get into librdkafka's callback
+    # Rebalances
+
+    @contextmanager
+    def _in_callback(self) -> Iterator[None]:
+        """An exception must not get into librdkafka's callback; `poll` raises it afterwards."""
+        self._is_in_callback = True
+        try:
+            yield
+        except Exception as error:
+            self._callback_error = error
+        finally:
+            self._is_in_callback = False
 
     def _assign(self, consumer: Any, partitions: Sequence[Any]) -> None:
-        try:
+        with self._in_callback():
             self.membership = consumer.consumer_group_metadata()
             self._note_member_id()
             new = {(p.topic, p.partition): p for p in partitions}
@@ -325,8 +342,6 @@ class GroupReader:
             self.read_again({part: committed[part].offset for part in earlier})
             self.resume(earlier - waiting)
             self.is_assigned = True
-        except Exception as error:
-            self._callback_error = error
 
     def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Any]:
         """The partitions to start and their committed offsets; retries while a broker is down.
@@ -351,17 +366,13 @@ class GroupReader:
 
     def _revoke(self, _consumer: Any, partitions: Sequence[Any]) -> None:
         self.is_assigned = self._protocol.is_incremental
-        try:
+        with self._in_callback():
             self._on_revoked(_parts(partitions))
-        except Exception as error:
-            self._callback_error = error
 
     def _lose(self, _consumer: Any, _partitions: Sequence[Any]) -> None:
         self.is_assigned = False
-        try:
+        with self._in_callback():
             self._on_lost()
-        except Exception as error:
-            self._callback_error = error
 
     def _raise_callback_error(self) -> None:
         if self._callback_error is not None:
