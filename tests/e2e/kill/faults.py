@@ -31,6 +31,7 @@ from tests.e2e.kill.network import DELAY_S
 from tests.e2e.kill.power import drop_unsynced, forget_written_logs
 from tests.e2e.kill.scene import DEADLINE_S, FIRST_WRITE, PROBES, Scene
 from tests.e2e.kill.transactions import succeed
+from tests.e2e.waiting import wait_until
 from tests.e2e.zombies.raw_producer import RawProducer
 
 FROZEN_S: Final = 15.0
@@ -397,7 +398,13 @@ def disk_full(scene: Scene) -> Iterator[None]:
     yield
     filler.unlink()
     scene.wait_for_writes()
-    if any(line.startswith("error[STORAGE]") for line in list(broker.lines)[known:]):
+
+    def has_failed() -> bool:
+        """It says so last of all, seconds after it has stopped serving."""
+        return any(line.startswith("error[STORAGE]") for line in list(broker.lines)[known:])
+
+    wait_until(lambda: has_failed() or scene.is_in_sync(), what="recovered", deadline_s=DEADLINE_S)
+    if has_failed():
         broker.wait()
         broker.start()
 

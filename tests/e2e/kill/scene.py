@@ -88,6 +88,9 @@ class Scene:
 
         wait_until(lambda: count() == len(self.cluster.brokers), what="all unfenced")
 
+    def is_in_sync(self) -> bool:
+        return all(len(p.in_sync) == len(p.replicas) for p in self.partitions())
+
     def wait_in_sync(self) -> None:
         self.wait_for_all(lambda p: len(p.in_sync) == len(p.replicas), "in sync")
 
