@@ -94,7 +94,7 @@ class Cluster:
     def retry(self, call: Callable[[], T]) -> T:
         """Call again while it fails with a retriable error, up to the time limit.
 
-        A new topic has no leader for a moment (NOT_LEADER_FOR_PARTITION).
+        A partition has no leader for a moment when it is new, and when its leader changes.
         """
         deadline = time.monotonic() + self.timeout_s
         while True:

@@ -53,13 +53,20 @@ _CODES: Final[Mapping[str, str]] = {
     "_INVALID_ARG": "CONFIG",
 }
 
-_COORDINATOR_MOVES: Final = (
+_WHILE_MOVING: Final = (
+    "NOT_LEADER_FOR_PARTITION",
+    "LEADER_NOT_AVAILABLE",
+    "OFFSET_NOT_AVAILABLE",
+    "REPLICA_NOT_AVAILABLE",
+    "FENCED_LEADER_EPOCH",
+    "UNKNOWN_LEADER_EPOCH",
+    "_DESTROY_BROKER",
     "NOT_COORDINATOR",
     "COORDINATOR_NOT_AVAILABLE",
     "COORDINATOR_LOAD_IN_PROGRESS",
 )
-"""Returned while a group's coordinator moves or loads. librdkafka passes them on without marking
-them retriable."""
+"""Returned while a partition's leader or a group's coordinator changes. librdkafka passes them on
+without marking them retriable."""
 
 _HINTS: Final[Mapping[str, str]] = {
     CANNOT_CONNECT: "is a broker running there, and does it advertise an address you can reach?",
@@ -142,7 +149,7 @@ def client_error(error: KafkaError, action: str, *, hint: str = "") -> ClientErr
         f"cannot {action}: {_one_line(reason)}",
         code=code_of(error),
         hint=hint,
-        retriable=error.retriable() or error.name() in _COORDINATOR_MOVES,
+        retriable=error.retriable() or error.name() in _WHILE_MOVING,
     )
 
 

@@ -32,11 +32,11 @@ def test_the_message_is_one_line_without_librdkafkas_prefix() -> None:
     assert str(error) == "cannot do it: wrong value"
 
 
-def test_a_missing_leader_is_worth_another_try() -> None:
-    assert client_error(KafkaError(KafkaError.UNKNOWN_TOPIC_OR_PART), "x").retriable in (
-        True,
-        False,
-    )
+@pytest.mark.parametrize(
+    "name", ["NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAILABLE", "FENCED_LEADER_EPOCH"]
+)
+def test_a_missing_leader_is_worth_another_try(name: str) -> None:
+    assert client_error(KafkaError(getattr(KafkaError, name)), "x").retriable
     assert not client_error(KafkaError(KafkaError.TOPIC_ALREADY_EXISTS), "x").retriable
 
 

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from math import inf
+from typing import Final
 
 from flowlog.streams.runtime.admin.compaction import CompactionWatch
-from flowlog.streams.runtime.kafka.group_reader import GroupReader, Polled
+from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, GroupReader, Polled
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet, TopicPart
 from flowlog.streams.runtime.versions.guard import VersionGuard
+
+STOCK_BYTES: Final = 4 << 20
+"""A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
 
 
 class Intake:
@@ -38,6 +42,10 @@ class Intake:
         self._compaction = compaction
         self._on_repeat = on_repeat
         self._full: set[TopicPart] = set()
+        self._stocked: set[TopicPart] = set()
+        """Paused by `share_fetches`."""
+        self._stock_counts: dict[TopicPart, int] = {}
+        """How many messages are enough for a slow task, by the size of the latest."""
         self._load_ends: dict[TopicPart, int] = {}
         self._next_sample_s = 0.0
         self._role = guard.role
@@ -50,6 +58,8 @@ class Intake:
             if (task := self._task_of(part)) is None:
                 continue
             topic = part[0]
+            size_bytes = len(messages[-1].value() or b"-")
+            self._stock_counts[part] = min(BATCH_RECORDS, 2 + STOCK_BYTES // size_bytes)
             if task.has_received(topic, messages[0].offset()):
                 self._on_repeat()
             if not task.inputs[topic].is_loading:
@@ -73,22 +83,47 @@ class Intake:
             for task in self._tasks.running.values():
                 self._sample_ends(task, now_s)
 
+    def share_fetches(self) -> None:
+        """The worker is slower than its input: pause the partitions that have enough work.
+
+        The client has one queue for all partitions. Behind a slow task's backlog, the records and
+        marks of other tasks would wait for minutes.
+        """
+        parts = [p for p, enough in self._stock_counts.items() if self._stock_of(p) >= enough]
+        self._reader.pause([p for p in parts if p not in self._stocked and p not in self._full])
+        self._stocked.update(parts)
+        for part in parts:
+            if task := self._task_of(part):
+                task.inputs.note_more(part[0])  # The client reports the end again after the pause.
+
+    @property
+    def has_stock(self) -> bool:
+        """Whether `share_fetches` has paused a partition."""
+        return bool(self._stocked)
+
     def maybe_resume(self) -> None:
         """Fetch the paused partitions again whose buffers are half empty."""
-        for part in [part for part in self._full if self._has_room(part)]:
-            self._full.remove(part)
+        paused = self._full | self._stocked
+        self._full = {part for part in self._full if not self._has_room(part)}
+        self._stocked = {p for p in self._stocked if 2 * self._stock_of(p) >= self._stock_counts[p]}
+        for part in paused - self._full - self._stocked:
             self._reader.resume([part])
 
     def resume_all(self) -> None:
         """The tasks have dropped their buffers."""
-        self._reader.resume(self._full)
+        self._reader.resume(self._full | self._stocked)
         self._full.clear()
+        self._stocked.clear()
         self._load_ends.clear()
 
     def forget(self, parts: Collection[TopicPart]) -> None:
         """The tasks of these partitions end; what was held back for them will be read again."""
+        if paused := (self._full | self._stocked).intersection(parts):
+            self._reader.resume(paused)  # A pause would last into the next assignment.
         self._full.difference_update(parts)
+        self._stocked.difference_update(parts)
         for part in parts:
+            self._stock_counts.pop(part, None)
             self._load_ends.pop(part, None)
         self._guard.forget(parts)
 
@@ -102,7 +137,10 @@ class Intake:
         repartition topics: those have marks.
         """
         as_of_s = self._freshness.fetched_s(task)
-        for part, end in self._reader.seen_ends([(t, task.partition) for t in task.topics]).items():
+        parts = [
+            (t, task.partition) for t in task.topics if (t, task.partition) not in self._stocked
+        ]
+        for part, end in self._reader.seen_ends(parts).items():
             task.inputs[part[0]].write_times.sample(end, now_s)
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0
             task.note_high_watermark(part[0], end, as_of_s, limit)
@@ -118,6 +156,15 @@ class Intake:
         if waiting_count > MANY_MESSAGES and part not in self._full:
             self._full.add(part)
             self._reader.pause([part])
+
+    def _stock_of(self, part: TopicPart) -> int:
+        """How many messages can be processed without another fetch of their partition."""
+        if (task := self._task_of(part)) is None:
+            return 0
+        topic = task.inputs[part[0]]
+        if topic.is_table and len(task.topics) > 1:
+            return 0  # A join may be waiting for the table's newest rows.
+        return min(topic.ready_count, topic.undelayed_count)
 
     def _has_room(self, part: TopicPart) -> bool:
         if (task := self._task_of(part)) is None:

@@ -60,7 +60,7 @@ from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.streams.runtime.queries.owners import Owners
 from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
-from flowlog.streams.runtime.restoring.restorer import Restorer
+from flowlog.streams.runtime.restoring.restorer import Restorer, is_transient
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs
@@ -119,6 +119,7 @@ JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see furt
 BURST_S: Final = 5.0  # steps that run this long at once may outlast a transaction next time
 EARLY_ROWS: Final = 1_000  # so many results are worth sending before the commit
 WORK_S: Final = 0.5  # processing time between polls
+START_WAIT_S: Final = 60.0
 STOP_WAIT_S: Final = 30.0
 STALLED_AFTER_S: Final = 60.0
 STORE_FLUSH_S: Final = 30.0
@@ -185,6 +186,8 @@ class Worker:
         self._last_commit_s = self._last_tick_s = -inf
         self._next_idle_check_s = 0.0
         self._next_store_flush_s = 0.0
+        self._next_turn: Task | None = None
+        self._has_started = False
         self._has_new_tasks = False
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
@@ -227,7 +230,7 @@ class Worker:
     def _run(self, stop: threading.Event) -> None:
         self._stop = stop
         try:
-            self._run_tasks(stop)
+            self._start(stop)
             while not stop.is_set():
                 self._restart(stop)
         finally:
@@ -240,6 +243,21 @@ class Worker:
         if self._server is not None:
             self._server.stop()
             self._server = None
+
+    def _start(self, stop: threading.Event) -> None:
+        """The first run. A wrong address fails at once; a broker that fails meanwhile is no error."""
+        self._cluster.metadata()
+        give_up_s = time.monotonic() + START_WAIT_S
+        while True:
+            try:
+                return self._run_tasks(stop)
+            except ClientError as error:
+                is_late = not self._has_started and time.monotonic() > give_up_s
+                if is_late or not is_transient(error):
+                    raise
+                log.warning("%s: %s; starting again", self._topology.app, error)
+            if stop.wait(RESTART_PAUSE_S) or self._has_started:
+                return None
 
     def _restart(self, stop: threading.Event) -> None:
         """Run again, with the commits and the topics matching a pattern that the cluster has now."""
@@ -261,12 +279,12 @@ class Worker:
         self._topology = dataclasses.replace(topology, sorted_before=inventory.sorted_topics)
         self._topics = TopicWatch(self._cluster, self._topology, self._counts)
         self._protocol = prepare_group(self._cluster, self._topology)
+        self._sender = self._make_sender()
         pulse = Pulse()
         runner = AsyncRunner(pulse)
         global_reader = GlobalReader(self._cluster, self._settings, self.global_rows)
         global_reader.start()
         restorer = self._restorer = Restorer(self._cluster, self._settings, self._topology.app)
-        self._sender = self._make_sender()
         self._outlet = self._guard.wrap_sender(self._sender)
         self._tasks = TaskSet(
             self._topology,
@@ -320,6 +338,7 @@ class Worker:
                 self._server = server
                 self._address = server.start()
                 log.info("%s: serving queries at http://%s", self._topology.app, server.address)
+            self._has_started = True
             log.info("%s: worker started on %s", self._topology.app, self._settings.bootstrap)
             while not stop.is_set() and not self._matches.has_changed:
                 self._step()
@@ -418,9 +437,12 @@ class Worker:
         if self._has_more_work:  # otherwise all buffered messages are waiting for more input
             running = self._tasks.running.values()
             waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
-        limit = self._poll_records if waiting < BATCH_RECORDS else 1
-        polled = self._reader.poll(0.0 if waiting else self._poll_wait_s(), limit=limit)
-        is_behind = waiting + sum(map(len, polled.batches.values())) >= BATCH_RECORDS
+        if waiting >= BATCH_RECORDS:
+            self._intake.share_fetches()
+        wait_s = 0.0 if waiting else self._poll_wait_s()
+        polled = self._reader.poll(wait_s, limit=self._poll_records)
+        count = waiting + sum(map(len, polled.batches.values()))
+        is_behind = count >= BATCH_RECORDS or self._intake.has_stock
         self._freshness.note_poll(time.monotonic(), is_behind=is_behind)
         self._restorer.has_busy_tasks = is_behind
         try:
@@ -431,6 +453,7 @@ class Worker:
                 self._announce_tasks()
             self._intake.deliver(polled, time.monotonic())
             self._work()
+            self._intake.maybe_resume()
             self._check_idle()
             self._maybe_commit(is_behind=is_behind)
         except _REDONE as error:
@@ -470,8 +493,9 @@ class Worker:
         is_busy = self._has_more_work = True
         while is_busy and not self._stop.is_set():
             is_busy = False
-            for task in self._tasks_to_run():
+            for task in self._from_next_turn(self._tasks_to_run()):
                 if time.monotonic() >= end_s:
+                    self._next_turn = task
                     return
                 if self._pace.is_slow(task.id) and any(map(len, task.inputs.topics)):
                     self._commit()
@@ -482,7 +506,12 @@ class Worker:
                     )
                     self._maybe_send(task)
         self._has_more_work = False
-        self._intake.maybe_resume()
+
+    def _from_next_turn(self, tasks: list[Task]) -> list[Task]:
+        """Go on where the last `_work` ran out of time, so that slow tasks cannot starve the rest."""
+        first, self._next_turn = self._next_turn, None
+        at = tasks.index(first) if first in tasks else 0
+        return tasks[at:] + tasks[:at]
 
     def _process(self, task: Task) -> int:
         started_s = time.monotonic()

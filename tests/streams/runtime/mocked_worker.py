@@ -23,6 +23,7 @@ from flowlog.streams.state.memory import MemoryStore
 
 CLASSES = {
     "AsyncRunner": "runner",
+    "Cluster": "cluster",
     "GlobalReader": "global_reader",
     "GroupReader": "reader",
     "VersionGuard": "guard",

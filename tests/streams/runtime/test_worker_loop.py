@@ -155,13 +155,103 @@ def test_a_slow_step_commits_and_polls_between_batches(
     run = start(app, FIRST, commit_interval_ms=10**9)
     run.step({FIRST: BATCH_RECORDS + 1})
     assert (len(run.sent), run.committed[FIRST].offset) == (1, 0)
-    for done, limit in (1, 1), (2, BATCH_RECORDS):
+    for done in 1, 2:
         run.step()
         assert (len(run.sent), run.committed[FIRST].offset) == (done + 1, done)
-        assert run.mocks.reader.poll.call_args == call(0.0, limit=limit)
+        assert run.mocks.reader.poll.call_args == call(0.0, limit=BATCH_RECORDS)
     run.stop.set()
     run.step()
     assert len(run.sent) == 3
+
+
+def slow_worker(start: Start, patch: pytest.MonkeyPatch) -> tuple[MockedWorker, set[Any]]:
+    """It processes one record a step, and polls ten at most. Also returns what is paused."""
+    patch.setattr(module, "BATCH_RECORDS", 10)
+    patch.setattr(intake, "BATCH_RECORDS", 10)
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def slow(number: int) -> int:
+        run.now_s += 2
+        return number
+
+    run, paused = start(app, FIRST, SECOND), set[Any]()
+    run.mocks.reader.configure_mock(pause=paused.update, resume=paused.difference_update)
+    return run, paused
+
+
+def test_a_slow_task_with_enough_work_makes_way_for_the_records_of_others(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, paused = slow_worker(start, monkeypatch)
+    run.step({FIRST: 11})
+    for _ in range(5):
+        run.step()
+        assert paused == {FIRST}
+    run.step()
+    assert not paused
+
+
+def test_a_paused_task_does_not_take_its_last_record_for_the_end(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, _ = slow_worker(start, monkeypatch)
+    run.step({FIRST: 11})
+    for _step in range(10):
+        run.step()
+    inputs = run.worker.running()[TaskId(0, 0)].inputs
+    assert (len(run.sent), inputs.is_idle) == (11, False)
+    run.step({FIRST: 0})
+    assert inputs.is_idle
+
+
+def test_restores_give_way_while_a_partition_is_paused(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, _ = slow_worker(start, monkeypatch)
+    run.step({FIRST: 11})
+    for _step in range(3):
+        run.step()
+        assert run.mocks.restorer.has_busy_tasks
+
+
+def test_a_slow_join_keeps_fetching_its_table(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(intake, "BATCH_RECORDS", 2)
+    run = start(joining(), FIRST, OTHER)
+    task = run.worker.running()[TaskId(0, 0)]
+    task.process = lambda *_, **__: 0
+    run.step({FIRST: 3, OTHER: 3})
+    run.worker._intake.share_fetches()
+    run.mocks.reader.pause.assert_called_once_with([FIRST])
+
+
+def test_large_records_are_enough_work_sooner(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(intake, "STOCK_BYTES", 3)
+    run, paused = slow_worker(start, monkeypatch)
+    run.step({FIRST: 8, SECOND: 4})
+    run.step()
+    assert paused == {FIRST}
+
+
+def test_a_pause_ends_with_its_task(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    run, paused = slow_worker(start, monkeypatch)
+    run.step({FIRST: 11})
+    run.step()
+    assert paused == {FIRST}
+    run.worker._on_revoked([FIRST])
+    assert not paused
+
+
+def test_slow_tasks_take_turns(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    run, _ = slow_worker(start, monkeypatch)
+    run.step({FIRST: 4, SECOND: 4})
+    for _ in range(3):
+        run.step()
+    assert (run.committed[FIRST].offset, run.committed[SECOND].offset) == (2, 2)
 
 
 @pytest.mark.parametrize("other", ["", "foreign", encode_position(TaskPosition(commit_number=1))])
@@ -547,6 +637,37 @@ def test_only_an_orderly_stop_commits_but_any_closes_everything(
     assert gc.get_threshold() == thresholds
 
 
+@pytest.mark.parametrize(
+    ("code", "failure_count", "starts"),
+    [("TIMED_OUT", 2, True), ("TIMED_OUT", 9, False), ("NOT_ALLOWED", 1, False)],
+)
+def test_a_starting_worker_waits_a_minute_for_a_broker_that_fails(
+    monkeypatch: pytest.MonkeyPatch, code: str, failure_count: int, starts: bool
+) -> None:
+    monkeypatch.setattr(module, "RESTART_PAUSE_S", 0)
+    run = MockedWorker(monkeypatch, counting())
+
+    def prepare_group(*_: Any) -> Mock:
+        if run.mocks.prepare_group.call_count <= failure_count:
+            run.now_s += 20
+            raise ClientError("no", code=code)
+        run.stop.set()
+        return Mock()
+
+    run.mocks.prepare_group.side_effect = prepare_group
+    with nullcontext() if starts else pytest.raises(ClientError):
+        run.worker._run(run.stop)
+    assert run.mocks.GroupReader.called == starts
+
+
+def test_a_worker_with_a_wrong_address_fails_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    run = MockedWorker(monkeypatch, counting())
+    run.mocks.cluster.metadata.side_effect = ClientError("no", code="CANNOT_CONNECT")
+    with pytest.raises(ClientError):
+        run.start()
+    assert not run.mocks.check_start.called
+
+
 def test_options_choose_the_sender_and_where_reading_starts(start: Start) -> None:
     assert start(counting()).calls("Sender", "Standbys", "Server") == ["TransactionalSender"]
     assert start(counting(processing="at_least_once")).calls("Sender") == ["KafkaSender"]
@@ -615,7 +736,8 @@ def test_a_restarted_task_can_be_paused_again(
             run.assign(FIRST, OTHER)
     run.calls()
     run.step({FIRST: 3})
-    assert (resumed.count(FIRST), run.calls("pause")) == (1, ["reader.pause"])
+    assert run.calls("pause") == ["reader.pause"]
+    assert resumed.count(FIRST) == (1 if event == "rolled back" else 2)  # Also after the restore.
 
 
 @pytest.mark.parametrize("has_state", [True, False])

@@ -153,10 +153,8 @@ class GroupReader:
             self._note_member_id()
         if first is None:
             return Polled()
-        messages = [first]
-        if limit > 1:
-            messages += self.consumer.consume(limit, 0)
-            self._raise_callback_error()
+        messages = [first, *self.consumer.consume(limit, 0)]
+        self._raise_callback_error()
         return self._split(messages)
 
     def keep_alive(self) -> None:

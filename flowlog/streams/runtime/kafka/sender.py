@@ -19,7 +19,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import RecordTooLargeError
@@ -119,6 +119,7 @@ class KafkaSender:
 
         Raises:
             SendError: the cluster refuses the producer.
+            ClientError: it does not respond.
         """
         self._settings = settings
         self._cluster = Cluster(settings)
@@ -132,7 +133,7 @@ class KafkaSender:
         try:
             self._producer = self._make_producer()
         except CommitRefusedError as error:
-            raise SendError(str(error)) from None
+            raise ClientError(str(error), code=TIMED_OUT) from None
 
     # Rows
 
@@ -401,6 +402,7 @@ class TransactionalSender(KafkaSender):
 
         Raises:
             SendError: it refuses transactions.
+            ClientError: it does not respond.
         """
         self.transactional_id = f"{app}-{uuid4().hex[:12]}"
         self._is_open = False

@@ -247,7 +247,7 @@ def test_the_start_waits_for_transactions_for_a_limited_time(
     client: Mock, retriable: bool, is_stopping: bool, attempts: int
 ) -> None:
     client.init_transactions.side_effect = [failure("_TIMED_OUT", retriable=retriable)] * 9
-    with pytest.raises(SendError):
+    with pytest.raises(ClientError if retriable else SendError):
         transactional(is_stopping=is_stopping)
     assert client.init_transactions.call_count == attempts
 
