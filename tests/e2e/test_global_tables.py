@@ -13,6 +13,7 @@ from confluent_kafka import Producer
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.clock import SystemClock
@@ -100,6 +101,14 @@ def test_a_global_table_is_not_loaded_while_a_transaction_hides_rows(flowlog_bro
             other.abort_transaction()
             loaded.result()
         assert [rows.reader_of(table)(key) for key in (b"USD", b"EUR")] == [None, 2]
+
+
+def test_a_broker_that_is_away_is_no_damage_to_a_global_table() -> None:
+    app, cluster = fl.App("app"), Cluster(ClientSettings(bootstrap="127.0.0.1:1", timeout_s=0.2))
+    app.global_table("rates", value=int)
+    rows = global_tables.GlobalRows(app.topology().global_tables)
+    with pytest.raises(ClientError):  # The worker tries again after this one.
+        global_tables.GlobalReader(cluster, cluster.settings, rows).start()
 
 
 def test_of_a_key_in_several_partitions_the_newest_row_counts(

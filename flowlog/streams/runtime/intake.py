@@ -11,12 +11,15 @@ from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, GroupReade
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
+from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet, TopicPart
 from flowlog.streams.runtime.versions.guard import VersionGuard
 
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
+STOCK_S: Final = 3.0
+"""And at least work for so long in all: after a pause, the client may take a second to fetch."""
 
 
 class Intake:
@@ -42,8 +45,8 @@ class Intake:
         self._compaction = compaction
         self._on_repeat = on_repeat
         self._full: set[TopicPart] = set()
-        self._stocked: set[TopicPart] = set()
-        """Paused by `share_fetches`."""
+        self._stocked: dict[TopicPart, int] = {}
+        """Paused by `share_fetches`, with the number of messages that was enough."""
         self._stock_counts: dict[TopicPart, int] = {}
         """How many messages are enough for a slow task, by the size of the latest."""
         self._load_ends: dict[TopicPart, int] = {}
@@ -53,6 +56,9 @@ class Intake:
 
     def deliver(self, polled: Polled, now_s: float) -> None:
         """Buffer what the version guard admits. Messages without a task will be read again."""
+        for part in {*polled.batches, *polled.ends} - self._paused:
+            if task := self._task_of(part):
+                task.inputs[part[0]].is_paused = False
         polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
         for part, messages in polled.batches.items():
             if (task := self._task_of(part)) is None:
@@ -69,7 +75,7 @@ class Intake:
             task.inputs[topic].note_arrival(task.received_offsets[topic], now_s)
             if task.inputs[topic].is_loading:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
-            self._maybe_pause(part, task.inputs.ready_count(topic))
+            self._maybe_pause(task, part, task.inputs.ready_count(topic))
         for part, end_offset in polled.ends.items():
             if (task := self._task_of(part)) is None:
                 continue
@@ -77,55 +83,71 @@ class Intake:
             task.note_end(part[0], end_offset)
             if self._guard.will_admit_more(part):
                 task.inputs.note_more(part[0])
-            self._maybe_pause(part, self._guard.held_count(part))
+            self._maybe_pause(task, part, self._guard.held_count(part))
         if now_s >= self._next_sample_s or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + SETTLE_S, self._guard.role
             for task in self._tasks.running.values():
                 self._sample_ends(task, now_s)
 
-    def share_fetches(self) -> None:
+    def share_fetches(self, pace: Pace) -> None:
         """The worker is slower than its input: pause the partitions that have enough work.
 
         The client has one queue for all partitions. Behind a slow task's backlog, the records and
         marks of other tasks would wait for minutes.
         """
-        parts = [p for p, enough in self._stock_counts.items() if self._stock_of(p) >= enough]
-        self._reader.pause([p for p in parts if p not in self._stocked and p not in self._full])
-        self._stocked.update(parts)
-        for part in parts:
-            if task := self._task_of(part):
-                task.inputs.note_more(part[0])  # The client reports the end again after the pause.
+        busy = [task for task in self._tasks.running.values() if any(task.inputs.topics)]
+        for task in busy:
+            by_time = int(pace.rate(task.id) * STOCK_S / len(busy))
+            for topic in task.inputs.topics:
+                part = topic.name, task.partition
+                enough = max(by_time, self._stock_counts.get(part, BATCH_RECORDS))
+                if part not in self._paused and self._stock_of(part) >= enough:
+                    self._stocked[part] = enough
+                    self._reader.pause([part])
+                    topic.is_paused = True
+                    task.inputs.note_more(topic.name)  # The client reports the end again.
 
     @property
     def has_stock(self) -> bool:
         """Whether `share_fetches` has paused a partition."""
         return bool(self._stocked)
 
-    def maybe_resume(self) -> None:
-        """Fetch the paused partitions again whose buffers are half empty."""
-        paused = self._full | self._stocked
+    def maybe_resume(self, *, is_busy: bool) -> None:
+        """Fetch the paused partitions again whose buffers are half empty.
+
+        `is_busy`: the worker has more to process. Otherwise it has time for any partition.
+        """
+        paused = self._paused
         self._full = {part for part in self._full if not self._has_room(part)}
-        self._stocked = {p for p in self._stocked if 2 * self._stock_of(p) >= self._stock_counts[p]}
-        for part in paused - self._full - self._stocked:
+        self._stocked = {
+            part: enough
+            for part, enough in self._stocked.items()
+            if is_busy and 2 * self._stock_of(part) >= enough
+        }
+        for part in paused - self._paused:
             self._reader.resume([part])
 
     def resume_all(self) -> None:
         """The tasks have dropped their buffers."""
-        self._reader.resume(self._full | self._stocked)
+        self._reader.resume(self._paused)
         self._full.clear()
         self._stocked.clear()
         self._load_ends.clear()
 
     def forget(self, parts: Collection[TopicPart]) -> None:
         """The tasks of these partitions end; what was held back for them will be read again."""
-        if paused := (self._full | self._stocked).intersection(parts):
+        if paused := self._paused.intersection(parts):
             self._reader.resume(paused)  # A pause would last into the next assignment.
         self._full.difference_update(parts)
-        self._stocked.difference_update(parts)
         for part in parts:
+            self._stocked.pop(part, None)
             self._stock_counts.pop(part, None)
             self._load_ends.pop(part, None)
         self._guard.forget(parts)
+
+    @property
+    def _paused(self) -> set[TopicPart]:
+        return self._full.union(self._stocked)
 
     def _task_of(self, part: TopicPart) -> Task | None:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
@@ -137,9 +159,8 @@ class Intake:
         repartition topics: those have marks.
         """
         as_of_s = self._freshness.fetched_s(task)
-        parts = [
-            (t, task.partition) for t in task.topics if (t, task.partition) not in self._stocked
-        ]
+        parts = [(topic, task.partition) for topic in task.topics]
+        parts = [p for p in parts if not task.inputs[p[0]].is_paused or self._guard.held_count(p)]
         for part, end in self._reader.seen_ends(parts).items():
             task.inputs[part[0]].write_times.sample(end, now_s)
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0
@@ -152,10 +173,11 @@ class Intake:
         if next_offset >= self._load_ends.get(part, inf):
             task.note_end(part[0], next_offset)
 
-    def _maybe_pause(self, part: TopicPart, waiting_count: int) -> None:
+    def _maybe_pause(self, task: Task, part: TopicPart, waiting_count: int) -> None:
         if waiting_count > MANY_MESSAGES and part not in self._full:
             self._full.add(part)
             self._reader.pause([part])
+            task.inputs[part[0]].is_paused = True
 
     def _stock_of(self, part: TopicPart) -> int:
         """How many messages can be processed without another fetch of their partition."""

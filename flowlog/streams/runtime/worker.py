@@ -280,10 +280,14 @@ class Worker:
         self._topics = TopicWatch(self._cluster, self._topology, self._counts)
         self._protocol = prepare_group(self._cluster, self._topology)
         self._sender = self._make_sender()
+        global_reader = GlobalReader(self._cluster, self._settings, self.global_rows)
+        try:
+            global_reader.start()
+        except BaseException:
+            self._sender.close()
+            raise
         pulse = Pulse()
         runner = AsyncRunner(pulse)
-        global_reader = GlobalReader(self._cluster, self._settings, self.global_rows)
-        global_reader.start()
         restorer = self._restorer = Restorer(self._cluster, self._settings, self._topology.app)
         self._outlet = self._guard.wrap_sender(self._sender)
         self._tasks = TaskSet(
@@ -438,7 +442,7 @@ class Worker:
             running = self._tasks.running.values()
             waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
         if waiting >= BATCH_RECORDS:
-            self._intake.share_fetches()
+            self._intake.share_fetches(self._pace)
         wait_s = 0.0 if waiting else self._poll_wait_s()
         polled = self._reader.poll(wait_s, limit=self._poll_records)
         count = waiting + sum(map(len, polled.batches.values()))
@@ -453,7 +457,7 @@ class Worker:
                 self._announce_tasks()
             self._intake.deliver(polled, time.monotonic())
             self._work()
-            self._intake.maybe_resume()
+            self._intake.maybe_resume(is_busy=self._has_more_work)
             self._check_idle()
             self._maybe_commit(is_behind=is_behind)
         except _REDONE as error:

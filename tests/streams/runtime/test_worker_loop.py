@@ -24,6 +24,7 @@ from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_positio
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks.mark_writer import QUIET_S
+from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import TaskId
 from flowlog.streams.runtime.tasks.task_set import Assigned
 from flowlog.streams.state.memory import MemoryStore
@@ -164,15 +165,17 @@ def test_a_slow_step_commits_and_polls_between_batches(
     assert len(run.sent) == 3
 
 
-def slow_worker(start: Start, patch: pytest.MonkeyPatch) -> tuple[MockedWorker, set[Any]]:
-    """It processes one record a step, and polls ten at most. Also returns what is paused."""
+def slow_worker(
+    start: Start, patch: pytest.MonkeyPatch, record_s: float = 2
+) -> tuple[MockedWorker, set[Any]]:
+    """Ten records count as a full poll. Also returns what is paused."""
     patch.setattr(module, "BATCH_RECORDS", 10)
     patch.setattr(intake, "BATCH_RECORDS", 10)
     app = fl.App("app")
 
     @app.stream(app.topic("in", value=int), to="out")
     def slow(number: int) -> int:
-        run.now_s += 2
+        run.now_s += record_s
         return number
 
     run, paused = start(app, FIRST, SECOND), set[Any]()
@@ -205,6 +208,42 @@ def test_a_paused_task_does_not_take_its_last_record_for_the_end(
     assert inputs.is_idle
 
 
+def test_the_end_offset_from_before_a_pause_does_not_count(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, _ = slow_worker(start, monkeypatch)
+    run.step({FIRST: 11})
+    task, paused_s = run.worker.running()[TaskId(0, 0)], run.now_s
+    for _step in range(15):
+        run.step(after_s=0.2)
+        assert not run.worker._freshness.is_recent(task, run.now_s)
+    assert task.inputs["in"].watermark.time_s < paused_s
+    for _step in range(2):
+        run.step({FIRST: 0}, after_s=0.2)
+    assert task.inputs["in"].watermark.time_s > paused_s
+
+
+@pytest.mark.parametrize(("count", "is_paused"), [(300, False), (400, True)])
+def test_a_paused_partition_has_work_for_seconds(
+    start: Start, monkeypatch: pytest.MonkeyPatch, count: int, is_paused: bool
+) -> None:
+    run, paused = slow_worker(start, monkeypatch, record_s=0.01)
+    run.step({FIRST: count})
+    run.step()
+    assert bool(paused) == is_paused
+
+
+def test_a_worker_whose_tasks_wait_is_not_behind(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, paused = slow_worker(start, monkeypatch)
+    run.step({FIRST: 11})
+    run.worker.running()[TaskId(0, 0)].process = lambda *_, **__: 0
+    run.step()
+    run.step()
+    assert (paused, run.mocks.restorer.has_busy_tasks) == (set(), False)
+
+
 def test_restores_give_way_while_a_partition_is_paused(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -223,7 +262,7 @@ def test_a_slow_join_keeps_fetching_its_table(
     task = run.worker.running()[TaskId(0, 0)]
     task.process = lambda *_, **__: 0
     run.step({FIRST: 3, OTHER: 3})
-    run.worker._intake.share_fetches()
+    run.worker._intake.share_fetches(Pace())
     run.mocks.reader.pause.assert_called_once_with([FIRST])
 
 
@@ -660,6 +699,14 @@ def test_a_starting_worker_waits_a_minute_for_a_broker_that_fails(
     assert run.mocks.GroupReader.called == starts
 
 
+def test_a_worker_that_cannot_load_its_global_tables_closes_its_producer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    run = MockedWorker(monkeypatch, counting())
+    run.mocks.global_reader.start.side_effect = ClientError("no", code="TIMED_OUT")
+    assert run.start().calls("close") == ["sender.close"]
+
+
 def test_a_worker_with_a_wrong_address_fails_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     run = MockedWorker(monkeypatch, counting())
     run.mocks.cluster.metadata.side_effect = ClientError("no", code="CANNOT_CONNECT")
@@ -1045,6 +1092,19 @@ def test_in_a_rebuild_a_task_finishes_when_nothing_is_hidden_below_its_limit(
     run.hidden[FIRST] = 3
     run.step({FIRST: 0}, after_s=1)
     assert run.position(FIRST).finished == (0 if limit else 7)
+
+
+def test_in_a_rebuild_a_task_finishes_while_the_held_records_pause_its_partition(
+    start: Start,
+) -> None:
+    run = start(counting(), FIRST)
+    run.mocks.guard.configure_mock(drain_request=7, limit=lambda _: 3, held_count=lambda _: 10**6)
+    run.hidden[FIRST] = 3
+    run.step({FIRST: 0}, after_s=1)
+    assert run.calls("pause")
+    run.mocks.guard.limit = lambda _: 0
+    run.step(after_s=1)
+    assert run.position(FIRST).finished == 7
 
 
 def test_after_a_rebuild_records_wait_for_what_is_hidden_beyond_the_old_limit(start: Start) -> None:

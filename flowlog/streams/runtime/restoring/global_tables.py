@@ -15,6 +15,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.key_spelling import SpellingCheck
 from flowlog.streams.topology.nodes import GlobalTableNode
 
@@ -125,6 +126,7 @@ class GlobalReader:
 
         Raises:
             StateError: they cannot be read.
+            ClientError: a broker is away.
         """
         if not self._rows.tables:
             return
@@ -132,6 +134,8 @@ class GlobalReader:
         self._thread.start()
         if not self._loaded.wait(LOAD_WAIT_S) or self._error is not None:
             self.close()
+            if isinstance(self._error, ClientError) and is_transient(self._error):
+                raise self._error
             raise StateError(
                 f"global tables cannot be read: {self._error or 'no response'}",
                 hint="an open transaction in their topics also holds this up: flowlog txn list",

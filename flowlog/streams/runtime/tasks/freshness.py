@@ -117,5 +117,6 @@ class Freshness:
         return self._recency.get(task.id, Recency()).reached_s
 
     def _ends(self, task: Task, topics: Collection[str]) -> dict[str, int]:
-        ends = self._seen_ends([(topic, task.partition) for topic in topics])
+        fetched = [topic for topic in topics if not task.inputs[topic].is_paused]
+        ends = self._seen_ends([(topic, task.partition) for topic in fetched])
         return {topic: end for (topic, _), end in ends.items()}

@@ -51,6 +51,7 @@ class InputTopic:
         "_times",
         "is_at_end",
         "is_loading",
+        "is_paused",
         "is_table",
         "name",
         "watermark",
@@ -72,6 +73,8 @@ class InputTopic:
         self.is_table = is_table
         self.is_loading = is_loading
         self.is_at_end = False
+        self.is_paused = False
+        """From a pause until the next fetch. No marks arrive then, and the client's end offset is old."""
         self._time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []

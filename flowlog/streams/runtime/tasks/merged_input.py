@@ -111,6 +111,10 @@ class ReorderDelay:
             self._waited_ms = time_ms
         return timed_out
 
+    def note_pause(self) -> None:
+        """No marks can arrive now: the wait for them begins again afterwards."""
+        self._waiting.clear()
+
     def forget_writers(self) -> None:
         """Expect no further marks: the writers have been asked to stop."""
         self._mark_offsets.clear()
@@ -286,6 +290,8 @@ class MergedInput(InputTopic):
                 self.progress.assume(writer, processed_ms)
         if self.delay is None:
             return []
+        if self.is_paused:
+            self.delay.note_pause()
         last_offset = max((row[1] for row in self._last.values()), default=-1)
         latest_ms = self._rows[-1][0] if self else -1
         timed_out = self.delay.tick(now_s, last_offset=last_offset, latest_ms=latest_ms)
@@ -351,6 +357,7 @@ class MergedInput(InputTopic):
 
         Returns the writers that timed out and are no longer waited for.
         """
+        is_held = is_held and not self.is_paused
         if (
             not is_held
             or self._stuck_since_s is None

@@ -22,12 +22,17 @@ class Pace:
 
     def __init__(self) -> None:
         self._limits: dict[TaskId, int] = {}
+        self._rates: dict[TaskId, float] = {}
         self._slow: set[TaskId] = set()
         self._unfilled: set[TaskId] = set()
 
     def limit(self, task_id: TaskId) -> int:
         """How many messages the task should get now."""
         return self._limits.get(task_id, FIRST)
+
+    def rate(self, task_id: TaskId) -> float:
+        """Messages per second in the task's last full batch; 0 before the first."""
+        return self._rates.get(task_id, 0.0)
 
     def is_slow(self, task_id: TaskId) -> bool:
         """Whether the next batch may take so long that no transaction should be open meanwhile."""
@@ -42,6 +47,8 @@ class Pace:
 
     def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
         """Record that the task processed `count` messages."""
+        if duration_s and count >= self.limit(task_id):
+            self._rates[task_id] = count / duration_s
         if duration_s > FILLED_MAX_S and count > self.limit(task_id):
             self._unfilled.add(task_id)
         if duration_s > SLOW_S:

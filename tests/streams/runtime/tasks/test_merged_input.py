@@ -261,6 +261,16 @@ def test_a_live_record_does_not_wait_for_ever_for_a_dead_writer() -> None:
     assert records(take_all(inputs)) == ["0:1"]
 
 
+def test_writers_are_not_silent_while_their_topic_is_paused() -> None:
+    _, topic, _ = delayed(AT_END)
+    topic.is_paused = True
+    for now_s in range(0, 4 * int(PATIENCE_S), 10):
+        assert topic.tick(now_s) == topic.note_held(now_s, is_held=True) == []
+    topic.is_paused = False
+    assert topic.tick(now_s + 1) == topic.tick(now_s + 2) == []
+    assert topic.tick(now_s + PATIENCE_S) == [1]
+
+
 def test_a_live_record_waits_for_a_writer_that_still_has_earlier_input() -> None:
     log, topic, inputs = delayed(AT_END)
     log.mark(1, 2, NEAR_END)
