@@ -6,6 +6,7 @@ rebalances and turns to its other tasks, so slow steps get small batches.
 
 from __future__ import annotations
 
+from math import exp
 from typing import Final
 
 from flowlog.streams.topology.topology import TaskId
@@ -22,7 +23,8 @@ class Pace:
 
     def __init__(self) -> None:
         self._limits: dict[TaskId, int] = {}
-        self._rates: dict[TaskId, float] = {}
+        self._recent: dict[TaskId, tuple[float, float]] = {}
+        """Messages and seconds; older batches weigh less."""
         self._slow: set[TaskId] = set()
         self._unfilled: set[TaskId] = set()
 
@@ -31,8 +33,9 @@ class Pace:
         return self._limits.get(task_id, FIRST)
 
     def rate(self, task_id: TaskId) -> float:
-        """Messages per second in the task's last full batch; 0 before the first."""
-        return self._rates.get(task_id, 0.0)
+        """Messages per second over the task's last second or so of work; 0 before the first."""
+        count, duration_s = self._recent.get(task_id, (0, 0))
+        return count / duration_s if duration_s else 0.0
 
     def is_slow(self, task_id: TaskId) -> bool:
         """Whether the next batch may take so long that no transaction should be open meanwhile."""
@@ -47,8 +50,9 @@ class Pace:
 
     def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
         """Record that the task processed `count` messages."""
-        if duration_s and count >= self.limit(task_id):
-            self._rates[task_id] = count / duration_s
+        before, before_s = self._recent.get(task_id, (0, 0))
+        weight = exp(-duration_s)
+        self._recent[task_id] = before * weight + count, before_s * weight + duration_s
         if duration_s > FILLED_MAX_S and count > self.limit(task_id):
             self._unfilled.add(task_id)
         if duration_s > SLOW_S:

@@ -43,3 +43,12 @@ def test_a_full_batch_grows_if_the_larger_one_would_still_be_quick() -> None:
         pace = Pace()
         pace.note(TASK, count, share * MOMENT_S)
         assert pace.limit(TASK) == limit
+
+
+def test_the_rate_follows_a_task_that_gets_slower_in_short_turns() -> None:
+    pace, task = Pace(), TaskId(0, 0)
+    assert pace.rate(task) == 0
+    pace.note(task, 1_000, 0.01)
+    for _ in range(1_000):
+        pace.note(task, 1, 0.01)
+    assert round(pace.rate(task)) == 100
