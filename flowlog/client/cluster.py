@@ -15,7 +15,15 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from flowlog.errors import ConfigError
 
-from .errors import AUTH_FAILED, CANNOT_CONNECT, ClientError, client_error, code_of, topic_not_found
+from .errors import (
+    AUTH_FAILED,
+    CANNOT_CONNECT,
+    TIMED_OUT,
+    ClientError,
+    client_error,
+    code_of,
+    topic_not_found,
+)
 from .settings import Address, ClientSettings
 
 if TYPE_CHECKING:
@@ -38,6 +46,10 @@ class Cluster:
         self.settings = settings
         self._on_wait = on_wait
         self._admin: Any = None
+        self._replaced: Any = None
+        """The client before `_admin`. Other threads may still wait for its responses."""
+        self._brokers: list[str] = []
+        """Their addresses, as of the last metadata."""
         self._reported: list[KafkaError] = []
 
     @property
@@ -56,9 +68,35 @@ class Cluster:
             self._connect()
         return self._admin
 
+    def new_admin(self) -> Any:
+        """Another AdminClient, not yet connected. It can start from any broker seen so far.
+
+        Raises:
+            ConfigError: a property that librdkafka does not know.
+        """
+        from confluent_kafka import KafkaException
+        from confluent_kafka.admin import AdminClient
+
+        servers = ",".join(dict.fromkeys([*map(str, self.settings.addresses()), *self._brokers]))
+        own = {"bootstrap.servers": servers, "error_cb": self._reported.append}
+        try:
+            return AdminClient(self.settings.librdkafka(own))
+        except KafkaException as error:
+            raise config_error(error) from None
+
+    def reconnect(self) -> None:
+        """Call it after a timeout: a client keeps asking a silent broker, also for metadata."""
+        if self._admin is not None:
+            self._replaced, self._admin = self._admin, self.new_admin()
+
     def metadata(self) -> Any:
         """confluent-kafka's ClusterMetadata: brokers, topics, partitions, leaders."""
-        return self._fetch_metadata(self.admin)
+        admin = self.admin
+        try:
+            return self._fetch_metadata(admin)
+        except ClientError:
+            self.reconnect()
+            raise
 
     def topic_names(self) -> tuple[str, ...]:
         """Every topic there is, internal ones too, sorted."""
@@ -87,9 +125,12 @@ class Cluster:
             # librdkafka times the request out; the margin only guards against a lost response.
             return future.result(self.timeout_s + 5)
         except KafkaException as error:
-            raise client_error(error.args[0], action) from None
+            failure = client_error(error.args[0], action)
         except TimeoutError:
-            raise ClientError(f"cannot {action}: no response", code="TIMED_OUT") from None
+            failure = ClientError(f"cannot {action}: no response", code=TIMED_OUT)
+        if failure.code == TIMED_OUT:
+            self.reconnect()
+        raise failure
 
     def retry(self, call: Callable[[], T]) -> T:
         """Call again while it fails with a retriable error, up to the time limit.
@@ -106,14 +147,8 @@ class Cluster:
             time.sleep(_RETRY_PAUSE_S)
 
     def _connect(self) -> None:
-        from confluent_kafka import KafkaException
-        from confluent_kafka.admin import AdminClient
-
         probe(self.settings.addresses(), self.timeout_s)
-        try:
-            admin = AdminClient(self.settings.librdkafka({"error_cb": self._reported.append}))
-        except KafkaException as error:
-            raise config_error(error) from None
+        admin = self.new_admin()
         self._fetch_metadata(admin)
         self._admin = admin
 
@@ -124,11 +159,14 @@ class Cluster:
         while True:
             left_s = started + self.timeout_s - time.monotonic()
             try:
-                return admin.list_topics(timeout=max(0.1, min(left_s, _METADATA_SLICE_S)))
+                found = admin.list_topics(timeout=max(0.1, min(left_s, _METADATA_SLICE_S)))
             except KafkaException as error:
                 admin.poll(0)
                 self._raise_reported(error.args[0], final=left_s <= _METADATA_SLICE_S)
                 self._maybe_report(time.monotonic() - started)
+            else:
+                self._brokers = [str(Address(one.host, one.port)) for one in found.brokers.values()]
+                return found
 
     def _maybe_report(self, waited_s: float) -> None:
         if self._on_wait is not None and waited_s >= _REPORT_AFTER_S:

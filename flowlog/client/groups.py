@@ -46,12 +46,17 @@ class GroupDetail:
 
 def list_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
     """All groups that the coordinators know, by name."""
-    listed = cluster.wait(
-        cluster.admin.list_consumer_groups(request_timeout=cluster.timeout_s), "list groups"
-    )
-    if not listed.valid and listed.errors:
-        raise client_error(listed.errors[0].args[0], "list groups")
-    summaries = [GroupSummary(g.group_id, _word(g.state), _word(g.type)) for g in listed.valid]
+
+    def fetch() -> Any:
+        future = cluster.admin.list_consumer_groups(request_timeout=cluster.timeout_s)
+        listed = cluster.wait(future, "list groups")
+        if listed.errors:  # The groups of that broker would be missing.
+            cluster.reconnect()
+            raise client_error(listed.errors[0], "list the groups of all brokers")
+        return listed.valid
+
+    found = cluster.retry(fetch)
+    summaries = [GroupSummary(g.group_id, _word(g.state), _word(g.type)) for g in found]
     return tuple(sorted(summaries, key=lambda summary: summary.group_id))
 
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from .cluster import Cluster
+from .errors import TIMED_OUT, ClientError
+
+NO_RESPONSE: Final = -1001
+"""The offset that librdkafka returns, without an error, if a request times out or its connection fails."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -90,24 +94,35 @@ def _list_offsets(
 ) -> dict[Partition, int]:
     if not specs:
         return {}
-    return cluster.retry(_offsets_request(cluster, specs, options))
+
+    def attempt() -> dict[Partition, int]:
+        try:
+            return _ask_leaders(cluster, specs, options)
+        except ClientError as error:
+            if error.retriable and error.code != TIMED_OUT:
+                cluster.metadata()  # Otherwise librdkafka asks the same brokers again.
+            raise
+
+    return cluster.retry(attempt)
 
 
-def _offsets_request(
+def _ask_leaders(
     cluster: Cluster, specs: Mapping[Partition, Any], options: Mapping[str, Any]
-) -> Callable[[], dict[Partition, int]]:
+) -> dict[Partition, int]:
     from confluent_kafka import TopicPartition
 
-    def fetch() -> dict[Partition, int]:
-        futures = cluster.admin.list_offsets(
-            {TopicPartition(p.topic, p.number): spec for p, spec in specs.items()},
-            request_timeout=cluster.timeout_s,
-            **options,
-        )
-        found = {}
-        for key, future in futures.items():
-            partition = Partition(key.topic, key.partition)
-            found[partition] = int(cluster.wait(future, f"find offsets of {partition}").offset)
-        return found
-
-    return fetch
+    futures = cluster.admin.list_offsets(
+        {TopicPartition(p.topic, p.number): spec for p, spec in specs.items()},
+        request_timeout=cluster.timeout_s,
+        **options,
+    )
+    found = {}
+    for key, future in futures.items():
+        partition = Partition(key.topic, key.partition)
+        action = f"find offsets of {partition}"
+        found[partition] = int(cluster.wait(future, action).offset)
+        if found[partition] == NO_RESPONSE:
+            cluster.reconnect()
+            message = f"cannot {action}: no response from its leader"
+            raise ClientError(message, code=TIMED_OUT, retriable=True)
+    return found

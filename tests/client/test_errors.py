@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from confluent_kafka import KafkaError
 
-from flowlog.client.errors import client_error, group_not_found, topic_not_found
+from flowlog.client.errors import ClientError, client_error, group_not_found, topic_not_found
+from flowlog.client.groups import list_groups
 
 
 @pytest.mark.parametrize(
@@ -53,3 +56,10 @@ def test_an_unknown_group_names_the_closest_there_is() -> None:
 
 def test_a_group_whose_coordinator_moves_is_asked_again() -> None:
     assert client_error(KafkaError(KafkaError.NOT_COORDINATOR), "x").retriable
+
+
+def test_a_list_of_groups_that_lacks_a_broker_is_refused() -> None:
+    cluster = Mock(retry=lambda call: call())
+    cluster.wait.return_value = Mock(valid=[Mock()], errors=[KafkaError(KafkaError._TIMED_OUT)])
+    with pytest.raises(ClientError, match="groups of all brokers"):
+        list_groups(cluster)
