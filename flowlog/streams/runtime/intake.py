@@ -8,6 +8,7 @@ from typing import Final
 
 from flowlog.streams.runtime.admin.compaction import CompactionWatch
 from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, GroupReader, Polled
+from flowlog.streams.runtime.kafka.leader_watch import LeaderWatch
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
@@ -33,6 +34,7 @@ class Intake:
         freshness: Freshness,
         idleness: Idleness,
         compaction: CompactionWatch,
+        leaders: LeaderWatch,
         *,
         on_repeat: Callable[[], None],
     ) -> None:
@@ -43,6 +45,7 @@ class Intake:
         self._freshness = freshness
         self._idleness = idleness
         self._compaction = compaction
+        self._leaders = leaders
         self._on_repeat = on_repeat
         self._full: set[TopicPart] = set()
         self._stocked: dict[TopicPart, int] = {}
@@ -59,6 +62,9 @@ class Intake:
         for part in {*polled.batches, *polled.ends} - self._paused:
             if task := self._task_of(part):
                 task.inputs[part[0]].is_paused = False
+        is_sample_due = now_s >= self._next_sample_s
+        if is_sample_due:
+            self._check_leaders(now_s)
         polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
         for part, messages in polled.batches.items():
             if (task := self._task_of(part)) is None:
@@ -84,7 +90,7 @@ class Intake:
             if self._guard.will_admit_more(part):
                 task.inputs.note_more(part[0])
             self._maybe_pause(task, part, self._guard.held_count(part))
-        if now_s >= self._next_sample_s or self._guard.role != self._role:
+        if is_sample_due or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + SETTLE_S, self._guard.role
             for task in self._tasks.running.values():
                 self._sample_ends(task, now_s)
@@ -152,6 +158,15 @@ class Intake:
     def _task_of(self, part: TopicPart) -> Task | None:
         return self._tasks.running.get(self._tasks.task_id_of(*part))
 
+    def _check_leaders(self, now_s: float) -> None:
+        """Tell the tasks which of their partitions the client cannot fetch."""
+        tasks = self._tasks.running.values()
+        owners = {(topic, task.partition): task for task in tasks for topic in task.topics}
+        ends = self._reader.seen_ends(owners.keys() - self._paused)
+        cut_off = self._leaders.find_cut_off(ends, now_s)
+        for part, task in owners.items():
+            task.note_cut_off(part[0], is_cut_off=part in cut_off)
+
     def _sample_ends(self, task: Task, now_s: float) -> None:
         """Give a task the high watermarks that the client saw last.
 
@@ -160,7 +175,7 @@ class Intake:
         """
         as_of_s = self._freshness.fetched_s(task)
         parts = [(topic, task.partition) for topic in task.topics]
-        parts = [p for p in parts if not task.inputs[p[0]].is_paused or self._guard.held_count(p)]
+        parts = [p for p in parts if task.inputs[p[0]].is_fetched or self._guard.held_count(p)]
         for part, end in self._reader.seen_ends(parts).items():
             task.inputs[part[0]].write_times.sample(end, now_s)
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0

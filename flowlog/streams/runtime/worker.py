@@ -45,6 +45,7 @@ from flowlog.streams.runtime.kafka.group_reader import (
     OFFSET_UNKNOWN,
     GroupReader,
 )
+from flowlog.streams.runtime.kafka.leader_watch import LeaderWatch
 from flowlog.streams.runtime.kafka.positions import (
     committed_positions,
     decode_position,
@@ -319,6 +320,7 @@ class Worker:
             on_no_offsets=lambda: end_abandoned_commits(self._quick_cluster(), self._topology.app),
             stop=stop,
         )
+        leaders = LeaderWatch(self._cluster)
         self._intake = Intake(
             self._reader,
             self._tasks,
@@ -326,6 +328,7 @@ class Worker:
             self._freshness,
             self._idleness,
             CompactionWatch(self._quick_cluster(), self._topology),
+            leaders,
             on_repeat=self._check_topics,
         )
         self._commit_check = CommitCheck(self._reader, self._sender)
@@ -364,6 +367,7 @@ class Worker:
             if not self._matches.has_changed:  # Across a restart, the address stays the same.
                 self._stop_queries()
             self._watchdog.close()
+            leaders.close()
             self._reader.close()
             self._tasks.drop()
             if self._standbys is not None:

@@ -29,6 +29,7 @@ CLASSES = {
     "VersionGuard": "guard",
     "HttpServer": "server",
     "KafkaSender": "sender",
+    "LeaderWatch": "leaders",
     "Owners": "owners",
     "Restorer": "restorer",
     "RoutedTables": "tables",
@@ -62,6 +63,7 @@ class MockedWorker:
         """Topic and value of each output row."""
         self.hidden: Counter[TopicPart] = Counter()
         """How many records an open transaction hides at the end of each partition."""
+        self.cut_off: set[TopicPart] = set()
         self._offsets: Counter[TopicPart] = Counter()
         self._restored: list[Any] = []
         mocks = self.mocks = Mock()
@@ -105,6 +107,7 @@ class MockedWorker:
             seen_ends=lambda parts: {p: self._offsets[p] + self.hidden[p] for p in parts},
             committed=lambda parts: [self.committed[part] for part in parts],
         )
+        mocks.leaders.find_cut_off = lambda *_: self.cut_off
         mocks.sender.configure_mock(transactional_id="producer", send=self._send, is_expiring=bool)
         mocks.sender.commit.side_effect = self.commit
         mocks.restorer.configure_mock(

@@ -131,7 +131,9 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> Non
     )
     worker._sender = worker._outlet = RefusedSender()
     parts = worker._reader, worker._tasks, worker._guard, worker._freshness, worker._idleness
-    worker._intake = Intake(*parts, Mock(), on_repeat=lambda: None)
+    worker._intake = Intake(
+        *parts, Mock(), Mock(find_cut_off=lambda *_: ()), on_repeat=lambda: None
+    )
     for _ in range(2):
         worker._step()
     assert task.inputs.waiting("left") == 2_000, "right may still have something earlier"

@@ -665,7 +665,7 @@ def test_only_an_orderly_stop_commits_but_any_closes_everything(
         run.worker.run(run.stop)
     assert (run.committed[FIRST].offset, run.position(FIRST).owner) == (0 if error else 2, "host:7")
     assert run.mocks.sender.roll_back.called == bool(error)
-    closed = "reader standbys restorer sender guard runner global_reader"
+    closed = "reader leaders standbys restorer sender guard runner global_reader"
     assert set(run.calls("close", "stop")) == {
         "server.stop",
         *(f"{name}.close" for name in closed.split()),
@@ -1062,6 +1062,34 @@ def test_a_record_waits_for_the_rows_that_a_transaction_hides(
     run.hidden.clear()
     run.step({OTHER: 1}, after_s=0.1)
     assert run.sent == [("out", b"2")]
+
+
+def test_a_record_waits_for_a_table_whose_leader_is_silent(start: Start) -> None:
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: 1, FIRST: 0}, after_s=0.1)
+    run.cut_off = {OTHER}
+    for count in 1, 0, 0:
+        run.step({FIRST: count}, after_s=0.2)
+    assert run.sent == []
+    run.cut_off = set()
+    run.step(after_s=0.2)
+    assert run.sent == [("out", b"2")]
+
+
+@pytest.mark.parametrize("was_idle", [True, False])
+def test_a_writer_whose_leader_is_silent_is_behind(start: Start, was_idle: bool) -> None:
+    run = start(rekeying(1), FIRST)
+    for count in [1, *[0] * (9 if was_idle else 2)]:
+        run.step({FIRST: count}, after_s=0.21)
+    assert last_mark_state(run) == (IDLE if was_idle else AT_END)
+    run.cut_off = {FIRST}
+    for _ in range(9):
+        run.step(after_s=0.21)
+    assert last_mark_state(run) == BEHIND
+    run.cut_off = set()
+    for _ in range(9):
+        run.step(after_s=0.21)
+    assert last_mark_state(run) == IDLE
 
 
 def test_a_task_keeps_up_with_a_partition_that_gets_only_aborted_transactions(start: Start) -> None:

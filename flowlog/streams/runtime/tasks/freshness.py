@@ -117,6 +117,6 @@ class Freshness:
         return self._recency.get(task.id, Recency()).reached_s
 
     def _ends(self, task: Task, topics: Collection[str]) -> dict[str, int]:
-        fetched = [topic for topic in topics if not task.inputs[topic].is_paused]
+        fetched = [topic for topic in topics if task.inputs[topic].is_fetched]
         ends = self._seen_ends([(topic, task.partition) for topic in fetched])
         return {topic: end for (topic, _), end in ends.items()}

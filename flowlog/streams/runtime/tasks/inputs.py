@@ -50,6 +50,7 @@ class InputTopic:
         "_time_of",
         "_times",
         "is_at_end",
+        "is_cut_off",
         "is_loading",
         "is_paused",
         "is_table",
@@ -74,7 +75,9 @@ class InputTopic:
         self.is_loading = is_loading
         self.is_at_end = False
         self.is_paused = False
-        """From a pause until the next fetch. No marks arrive then, and the client's end offset is old."""
+        """From a pause until the next fetch."""
+        self.is_cut_off = False
+        """Whether the client does not reach the leader. The partition may have more, then."""
         self._time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []
@@ -90,6 +93,16 @@ class InputTopic:
     def __len__(self) -> int:
         """The number of buffered messages."""
         return len(self._messages) - self._at
+
+    @property
+    def is_fetched(self) -> bool:
+        """Otherwise no marks arrive, and the client's end offset is old."""
+        return not (self.is_paused or self.is_cut_off)
+
+    @property
+    def has_more(self) -> bool:
+        """Whether there may be messages to fetch."""
+        return self.is_cut_off or not self.is_at_end
 
     def add(self, messages: Sequence[Any]) -> None:
         del self._messages[: self._at], self._times[: self._at]
@@ -265,7 +278,7 @@ class Inputs:
     @property
     def is_drained(self) -> bool:
         """Like `is_idle`, but there may be records that the client cannot deliver yet."""
-        return all(topic.is_at_end and not topic for topic in self.topics)
+        return not any(topic or topic.has_more for topic in self.topics)
 
     @property
     def hidden_s(self) -> float:
@@ -274,7 +287,7 @@ class Inputs:
 
     def unfinished(self) -> list[str]:
         """The topics that have, or may have, unprocessed messages."""
-        return [t.name for t in self.topics if t or not t.is_at_end or t.watermark.is_behind]
+        return [t.name for t in self.topics if t or t.has_more or t.watermark.is_behind]
 
     def take(
         self, limit: int, concurrency: Concurrency | None = None
@@ -288,7 +301,7 @@ class Inputs:
         self.is_held = self.is_settling = False
         if (only := self._only) is not None and not only.is_sorted:
             return (only.name, only.take(only.widen(limit, concurrency))) if only else None
-        if any(not topic and not topic.is_at_end for topic in self.topics):
+        if any(not topic and topic.has_more for topic in self.topics):
             return None
         waiting = [topic for topic in self.topics if topic]
         if not waiting:

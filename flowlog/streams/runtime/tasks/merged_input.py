@@ -290,7 +290,7 @@ class MergedInput(InputTopic):
                 self.progress.assume(writer, processed_ms)
         if self.delay is None:
             return []
-        if self.is_paused:
+        if not self.is_fetched:
             self.delay.note_pause()
         last_offset = max((row[1] for row in self._last.values()), default=-1)
         latest_ms = self._rows[-1][0] if self else -1
@@ -357,7 +357,7 @@ class MergedInput(InputTopic):
 
         Returns the writers that timed out and are no longer waited for.
         """
-        is_held = is_held and not self.is_paused
+        is_held = is_held and self.is_fetched
         if (
             not is_held
             or self._stuck_since_s is None

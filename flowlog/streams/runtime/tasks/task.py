@@ -282,6 +282,15 @@ class Task:
             self.marks.note_hidden_input(topic)
             self._is_dirty |= self.marks.is_waking
 
+    def note_cut_off(self, topic: str, *, is_cut_off: bool) -> None:
+        """Called periodically; see `InputTopic.is_cut_off`."""
+        found = self.inputs[topic]
+        if is_cut_off and not found.is_cut_off:
+            self.marks.note_hidden_input(topic)
+            self.marks.is_recent = False
+            self._is_dirty |= bool(self.marks.sent)  # Its readers have to wait.
+        found.is_cut_off = is_cut_off
+
     def _warn_of_long_transactions(self) -> None:
         for topic in self.inputs.topics:
             lag_s, at = topic.watermark.lag_s, self._end_offsets.get(topic.name, -1)

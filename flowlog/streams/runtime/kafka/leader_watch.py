@@ -1,0 +1,106 @@
+"""Finds the partitions that a worker's consumer is cut off from.
+
+A quiet partition and one whose leader is silent look the same: the client delivers nothing, and keeps
+the end offset of its last fetch. It may take ten seconds to notice, while producers already write to
+a new leader. So a thread asks the leaders for their end offsets, and the two are compared.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Collection, Mapping
+from concurrent.futures import Future
+from functools import partial
+from itertools import cycle
+from math import inf
+from typing import Any, Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.offsets import NO_RESPONSE
+from flowlog.logs import RARELY
+from flowlog.streams.runtime.tasks.task_set import TopicPart
+
+log: Final = logging.getLogger("flowlog.streams.group")
+
+ASK_S: Final = 0.25
+SILENT_S: Final = 0.75
+"""Far less than a cluster takes to replace a silent leader."""
+TIMEOUT_S: Final = 3.0
+RECONNECT_S: Final = 5.0
+WARN_S: Final = 30.0
+_CUT_OFF: Final = (
+    "nothing could be fetched from %s-%d for %d s, so its task waits. If flowlog cluster health finds"
+    " no problem and this worker can reach the brokers, restart it"
+)
+
+
+class LeaderWatch:
+    """Used by the task thread; its own thread starts with the first partition."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._seen_ends: Mapping[TopicPart, int] = {}
+        self._checked_s = -inf
+        self._current_s: dict[TopicPart, float] = {}
+        """When the consumer's end offset was last known to be the leader's."""
+        self._answers: dict[TopicPart, tuple[int, float]] = {}
+        """Each leader's latest end offset, and when it arrived."""
+        self._stop = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def find_cut_off(self, seen_ends: Mapping[TopicPart, int], now_s: float) -> set[TopicPart]:
+        """Called periodically with the consumer's end offsets of the partitions that it fetches."""
+        current_s = {}
+        for part, end in seen_ends.items():
+            known_s = self._current_s.get(part, now_s)
+            if end != self._seen_ends.get(part):  # It was fetched since the last call.
+                known_s = max(known_s, self._checked_s)
+            leaders_end, answered_s = self._answers.get(part, (0, -inf))
+            current_s[part] = max(known_s, answered_s) if leaders_end <= end else known_s
+            if now_s - current_s[part] > WARN_S > now_s - self._checked_s:
+                log.warning(_CUT_OFF, *part, now_s - current_s[part], extra=RARELY)
+        self._seen_ends, self._checked_s, self._current_s = seen_ends, now_s, current_s
+        if seen_ends and self._thread is None:
+            self._thread = threading.Thread(target=self._work, name="flowlog-leaders", daemon=True)
+            self._thread.start()
+        return {part for part, at_s in current_s.items() if now_s - at_s > SILENT_S}
+
+    def close(self) -> None:
+        """End the thread."""
+        self._stop.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _work(self) -> None:
+        from confluent_kafka import TopicCollection
+
+        admin, reconnect_s = self._cluster.new_admin(), inf
+        for retries_late in cycle((True, False)):
+            parts, now_s = set(self._seen_ends), time.monotonic()
+            late = {p for p in parts if self._answers.get(p, (0, -inf))[1] < now_s - 2 * ASK_S}
+            if now_s > reconnect_s:  # See `Cluster.reconnect`.
+                admin, reconnect_s = self._cluster.new_admin(), inf
+            reconnect_s = min(reconnect_s, now_s + RECONNECT_S) if late else inf
+            self._ask(admin, parts - late)
+            if late and retries_late:
+                for part in late:  # One silent leader holds up all answers to a request.
+                    self._ask(admin, [part])
+                topics = TopicCollection(list({topic for topic, _ in late}))
+                admin.describe_topics(topics, request_timeout=TIMEOUT_S)  # for the new leaders
+            if self._stop.wait(ASK_S):
+                return
+
+    def _ask(self, admin: Any, parts: Collection[TopicPart]) -> None:
+        from confluent_kafka import TopicPartition
+        from confluent_kafka.admin import OffsetSpec
+
+        if specs := {TopicPartition(*part): OffsetSpec.latest() for part in parts}:
+            futures = admin.list_offsets(specs, request_timeout=TIMEOUT_S)
+            for key, future in futures.items():
+                future.add_done_callback(partial(self._note_answer, (key.topic, key.partition)))
+
+    def _note_answer(self, part: TopicPart, future: Future[Any]) -> None:
+        if future.exception() is None and future.result().offset != NO_RESPONSE:
+            self._answers[part] = future.result().offset, time.monotonic()
