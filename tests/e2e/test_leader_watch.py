@@ -5,19 +5,21 @@ from __future__ import annotations
 import os
 import signal
 import time
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
+import flowlog as fl
 from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.kafka.leader_watch import SILENT_S, LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.running_worker import producing
+from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -65,3 +67,50 @@ def test_a_partition_is_cut_off_while_its_leader_is_silent_or_has_unseen_records
                 wait_for(set())
             finally:
                 cluster.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_watched", [True, False], ids=["watched", "negative control"])
+def test_a_join_finds_the_row_that_a_new_leader_took(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_watched: bool
+) -> None:
+    """Broker 4 leads only the table, so the worker can go on committing while it is silent."""
+    if not is_watched:
+        monkeypatch.setattr(LeaderWatch, "find_cut_off", lambda *_: set())
+    app = fl.App("app", partitions=1)
+
+    @app.join(app.topic("orders", value=int), app.table("prices", value=int), to="out")
+    def price_of(_order: int, price: int) -> int:
+        return price
+
+    with ClusterProcess(tmp_path / "brokers", count=4) as cluster, ExitStack() as stack:
+        bootstrap, fourth = cluster.brokers[1].bootstrap, cluster.brokers[4]
+        admin = stack.enter_context(closing(ClusterAdmin(ClientSettings(bootstrap=bootstrap))))
+        creator = AdminClient({"bootstrap.servers": bootstrap})
+        replicas = {"orders": [1, 2, 3], "prices": [4, 1, 2]}
+        topics = [NewTopic(name, 1, replica_assignment=[ids]) for name, ids in replicas.items()]
+        for future in creator.create_topics(topics).values():
+            future.result(30)
+
+        def prices() -> PartitionState:
+            return next(p for p in admin.describe().partitions if p.topic == "prices")
+
+        def joined_after(price: bytes) -> object:
+            for topic in "prices", "orders":
+                with producing(bootstrap) as producer:  # A new one knows the new leader.
+                    producer.produce(topic, price, b"key")
+            wait_until(lambda: count() >= int(price), what="joined")
+            return read_committed(bootstrap, "out")[-1].value()
+
+        fourth.stop()
+        stack.enter_context(RunningWorker(app, bootstrap, tmp_path / "state"))
+        count = stack.enter_context(counting_committed(bootstrap, "out", 1))
+        assert joined_after(b"1") == b"1"
+        fourth.start()
+        wait_until(lambda: 4 in prices().in_sync, what="in sync")
+        admin.elect_preferred_leaders([("prices", 0)])
+        assert joined_after(b"2") == b"2"
+        os.kill(fourth.pid, signal.SIGSTOP)
+        stack.callback(fourth.kill)
+        wait_until(lambda: prices().leader != 4, what="a new leader")
+        assert joined_after(b"3") == (b"3" if is_watched else b"2")
