@@ -214,13 +214,13 @@ def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
 
 
 def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:
-    from flowlog.client.groups import list_groups
+    from flowlog.client.groups import names_for_hints
 
     if has_group or inventory.internal_topics:
         return
     from difflib import get_close_matches
 
-    close = get_close_matches(inventory.app, [group.group_id for group in list_groups(cluster)], 1)
+    close = get_close_matches(inventory.app, names_for_hints(cluster), 1)
     raise FlowlogError(
         f"no app {inventory.app!r} has run on this cluster",
         code="APP_NOT_FOUND",

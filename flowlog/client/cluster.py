@@ -8,6 +8,7 @@ at once. It also collects librdkafka's error callbacks, so authentication failur
 from __future__ import annotations
 
 import socket
+import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_RECONNECT_PAUSE_S: Final = 1.0
 _METADATA_SLICE_S: Final = 1.0
 _RETRY_PAUSE_S: Final = 0.05
 _REPORT_AFTER_S: Final = 2.0
@@ -46,8 +48,9 @@ class Cluster:
         self.settings = settings
         self._on_wait = on_wait
         self._admin: Any = None
-        self._replaced: Any = None
-        """The client before `_admin`. Other threads may still wait for its responses."""
+        self._replaced: list[tuple[float, Any]] = []
+        """Earlier clients, and when each was replaced. A destroyed one never completes its futures."""
+        self._replacing = threading.Lock()
         self._brokers: list[str] = []
         """Their addresses, as of the last metadata."""
         self._reported: list[KafkaError] = []
@@ -86,8 +89,12 @@ class Cluster:
 
     def reconnect(self) -> None:
         """Call it after a timeout: a client keeps asking a silent broker, also for metadata."""
-        if self._admin is not None:
-            self._replaced, self._admin = self._admin, self.new_admin()
+        with self._replacing:
+            now_s = time.monotonic()
+            kept = [one for one in self._replaced if now_s - one[0] < 2 * self.timeout_s + 5]
+            if self._admin is not None and not (kept and now_s - kept[-1][0] < _RECONNECT_PAUSE_S):
+                self._replaced = [*kept, (now_s, self._admin)]
+                self._admin = self.new_admin()
 
     def metadata(self) -> Any:
         """confluent-kafka's ClusterMetadata: brokers, topics, partitions, leaders."""

@@ -150,8 +150,16 @@ def _as_group_not_empty(error: ClientError, group_id: str) -> ClientError:
     )
 
 
+def names_for_hints(cluster: Cluster) -> list[str]:
+    """The groups' names, or none if a broker does not respond."""
+    try:
+        return [summary.group_id for summary in list_groups(cluster)]
+    except ClientError:
+        return []
+
+
 def _unknown(cluster: Cluster, group_id: str) -> ClientError:
-    return group_not_found(group_id, (summary.group_id for summary in list_groups(cluster)))
+    return group_not_found(group_id, names_for_hints(cluster))
 
 
 def _member(member: Any) -> GroupMember:

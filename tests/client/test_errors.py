@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import weakref
 from unittest.mock import Mock
 
 import pytest
 from confluent_kafka import KafkaError
 
+from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, client_error, group_not_found, topic_not_found
-from flowlog.client.groups import list_groups
+from flowlog.client.groups import list_groups, names_for_hints
+from flowlog.client.settings import ClientSettings
 
 
 @pytest.mark.parametrize(
@@ -63,3 +66,19 @@ def test_a_list_of_groups_that_lacks_a_broker_is_refused() -> None:
     cluster.wait.return_value = Mock(valid=[Mock()], errors=[KafkaError(KafkaError._TIMED_OUT)])
     with pytest.raises(ClientError, match="groups of all brokers"):
         list_groups(cluster)
+    assert names_for_hints(cluster) == []
+
+
+def test_a_replaced_client_lives_until_its_requests_have_timed_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = Mock()
+    monkeypatch.setattr("flowlog.client.cluster.time", clock)
+    monkeypatch.setattr(Cluster, "new_admin", lambda _: set())
+    cluster = Cluster(ClientSettings(timeout_s=10))
+    cluster._admin = cluster.new_admin()
+    first = weakref.ref(cluster.admin)
+    for now_s, is_alive in (0, True), (2, True), (10, True), (60, False):
+        clock.monotonic.return_value = now_s
+        cluster.reconnect()
+        assert (first() is not None) == is_alive

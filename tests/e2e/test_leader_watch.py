@@ -45,7 +45,7 @@ def test_a_partition_is_cut_off_while_its_leader_is_silent_or_has_unseen_records
         def wait_for(cut_off: set[tuple[str, int]]) -> None:
             def is_reached() -> bool:
                 now_s = time.monotonic()
-                found = watch.find_cut_off(dict(seen_ends), now_s)
+                found = watch.find_cut_off(seen_ends.keys(), seen_ends, now_s)
                 return found == cut_off and now_s > start_s + 2 * SILENT_S
 
             start_s = time.monotonic()

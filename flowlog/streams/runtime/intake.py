@@ -162,8 +162,8 @@ class Intake:
         """Tell the tasks which of their partitions the client cannot fetch."""
         tasks = self._tasks.running.values()
         owners = {(topic, task.partition): task for task in tasks for topic in task.topics}
-        ends = self._reader.seen_ends(owners.keys() - self._paused)
-        cut_off = self._leaders.find_cut_off(ends, now_s)
+        fetched = owners.keys() - self._paused
+        cut_off = self._leaders.find_cut_off(fetched, self._reader.seen_ends(fetched), now_s)
         for part, task in owners.items():
             task.note_cut_off(part[0], is_cut_off=part in cut_off)
 

@@ -864,10 +864,13 @@ class Worker:
         """The number of standbys that this worker keeps."""
         return 0 if self._standbys is None else len(self._standbys.offsets())
 
-    def standby_lag(self) -> int:
-        """The standbys' total lag in changelog records, markers included."""
+    def standby_lag(self) -> int | None:
+        """The standbys' total lag in changelog records, markers included; None if it is unknown."""
         offsets = {} if self._standbys is None else self._standbys.offsets()
-        ends = end_offsets(self._cluster, offsets)
+        try:
+            ends = end_offsets(self._cluster, offsets)
+        except ClientError:
+            return None
         return sum(max(0, ends[part] - offset) for part, offset in offsets.items())
 
     def partition_count(self, sub_topology: SubTopology) -> int:

@@ -759,6 +759,8 @@ def test_what_a_worker_reports_about_standbys(start: Start) -> None:
     run = start(counting(), standbys=True)
     run.mocks.standbys.offsets.return_value = {FIRST: 33, SECOND: 45}
     assert (run.worker.standby_count(), run.worker.standby_lag()) == (2, 7)
+    run.mocks.end_offsets.side_effect = ClientError("no response", code="TIMED_OUT")
+    assert run.worker.standby_lag() is None
 
 
 @pytest.mark.parametrize("event", ["revoked", "lost", "rolled back"])

@@ -50,8 +50,14 @@ class LeaderWatch:
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
 
-    def find_cut_off(self, seen_ends: Mapping[TopicPart, int], now_s: float) -> set[TopicPart]:
-        """Called periodically with the consumer's end offsets of the partitions that it fetches."""
+    def find_cut_off(
+        self, parts: Collection[TopicPart], seen_ends: Mapping[TopicPart, int], now_s: float
+    ) -> set[TopicPart]:
+        """Called periodically with the partitions that the consumer fetches.
+
+        `seen_ends`: its end offsets. It has none before the first fetch, and after a failed one.
+        """
+        seen_ends = {**{p: end for p, end in self._seen_ends.items() if p in parts}, **seen_ends}
         current_s = {}
         for part, end in seen_ends.items():
             known_s = self._current_s.get(part, now_s)
@@ -74,6 +80,14 @@ class LeaderWatch:
             self._thread.join()
 
     def _work(self) -> None:
+        while not self._stop.is_set():
+            try:
+                self._keep_asking()
+            except Exception as error:
+                log.warning("cannot ask the leaders for their end offsets: %s", error, extra=RARELY)
+                self._stop.wait(TIMEOUT_S)
+
+    def _keep_asking(self) -> None:
         from confluent_kafka import TopicCollection
 
         admin, reconnect_s = self._cluster.new_admin(), inf

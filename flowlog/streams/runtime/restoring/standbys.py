@@ -251,7 +251,7 @@ class Standbys:
         for part, key in list(self._by_changelog.items()):
             _, end = consumer.get_watermark_offsets(TopicPartition(*part), cached=True)
             standby = self._standbys.get(key)
-            if standby is not None:
+            if standby is not None and end >= 0:  # A failed fetch has none.
                 standby.end_offset = end
 
     def _apply(self, messages: Sequence[Any]) -> None:
