@@ -81,7 +81,7 @@ class RunningWorker:
                 raise self.error
             try:
                 return reached()
-            except URLError:  # It has just stopped: its error comes next.
+            except (URLError, ConnectionError):  # It restarts, or its error comes next.
                 return False
 
         wait_until(is_reached, what=what)
