@@ -17,6 +17,8 @@ from flowlog.errors import ConfigError
 DEFAULT_BOOTSTRAP: Final = "127.0.0.1:9092"
 DEFAULT_TIMEOUT_S: Final = 10.0
 SESSION_TIMEOUT_MS: Final = 45_000  # librdkafka's default
+FETCH_TIMEOUT_MS: Final = 15_000
+"""Then a consumer looks for a new leader. By default a silent one stalls it for a minute."""
 
 librdkafka_log: Final = logging.getLogger("flowlog.client.librdkafka")
 # Producers and consumers share the user's properties, and would each warn of the other's.
@@ -97,7 +99,7 @@ class ClientSettings:
 
     def librdkafka(self, own: Mapping[str, Any]) -> dict[str, Any]:
         """librdkafka's configuration: `own`, overridden by the user's properties."""
-        defaults = {}
+        defaults = {"socket.timeout.ms": FETCH_TIMEOUT_MS} if "group.id" in own else {}
         poll_ms = self.properties.get("max.poll.interval.ms", "")
         if poll_ms.isdecimal() and self.properties.get("group.protocol") != "consumer":
             # librdkafka refuses a longer session, even if it joins no group.

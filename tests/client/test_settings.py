@@ -39,6 +39,11 @@ def test_the_users_properties_go_over_our_own() -> None:
     assert settings.librdkafka({})["bootstrap.servers"] == "a:1"
 
 
+def test_every_consumer_gives_up_on_a_silent_leader_soon() -> None:
+    assert ClientSettings().librdkafka({"group.id": "g"})["socket.timeout.ms"] <= 20_000
+    assert "socket.timeout.ms" not in ClientSettings().librdkafka({})
+
+
 def test_a_property_keeps_the_equals_signs_of_its_value() -> None:
     assert parse_property("sasl.jaas=a=b") == ("sasl.jaas", "a=b")
 
