@@ -190,7 +190,12 @@ def reset_command(
         return
     if not yes:
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
-    execute_reset(cluster, plan)
+    try:
+        execute_reset(cluster, plan)
+    except FlowlogError as error:
+        error.hint = "the reset may be half done: run it again before you start a worker"
+        error.try_command = ""
+        raise
     chosen.note(f"reset {name}; its next worker begins at {position}")
 
 

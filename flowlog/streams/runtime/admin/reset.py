@@ -1,7 +1,7 @@
 """Resets an app: its next worker recomputes every table, from the start or from a given time.
 
-An interrupted reset is safe: the group's offsets are deleted before the state topics, and a worker
-refuses state that has no offsets.
+A worker refuses state that has no offsets. So the group's offsets are deleted first and the changelogs
+last: after an interrupted reset, the app's tables keep it from starting.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
-from .inventory import Inventory, members_of
+from .inventory import Inventory, kind_of, members_of
 
 log: Final = logging.getLogger("flowlog.streams.reset")
 
@@ -173,9 +173,11 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
     except ClientError as error:
         if error.code != "GROUP_NOT_FOUND":
             raise
-    for topic in plan.topics:
-        delete_topic(cluster, topic)
-    _wait_until_gone(cluster, plan.topics)
+    changelogs = [topic for topic in plan.topics if kind_of(plan.app, topic) == "changelog"]
+    for topics in [topic for topic in plan.topics if topic not in changelogs], changelogs:
+        for topic in topics:
+            delete_topic(cluster, topic)
+        _wait_until_gone(cluster, topics)
     if plan.offsets:
         alter_offsets(cluster, plan.app, plan.offsets, dict.fromkeys(plan.offsets, NOTHING_READ))
 
