@@ -1,4 +1,4 @@
-"""Hands polled messages to their tasks, and pauses the partitions whose buffers are full."""
+"""Hands polled messages to their tasks, and pauses the partitions that have enough buffered."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from flowlog.streams.runtime.versions.guard import VersionGuard
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
 STOCK_S: Final = 3.0
-"""And at least work for so long in all: after a pause, the client may take a second to fetch."""
+"""It buffers at least this many seconds of work, because the client is slow to resume."""
 
 
 class Intake:
@@ -175,6 +175,7 @@ class Intake:
         """
         as_of_s = self._freshness.fetched_s(task)
         parts = [(topic, task.partition) for topic in task.topics]
+        # The guard may pause a partition for a whole rebuild, and its task must still finish.
         parts = [p for p in parts if task.inputs[p[0]].is_fetched or self._guard.held_count(p)]
         for part, end in self._reader.seen_ends(parts).items():
             task.inputs[part[0]].write_times.sample(end, now_s)

@@ -246,7 +246,7 @@ class Worker:
             self._server = None
 
     def _start(self, stop: threading.Event) -> None:
-        """The first run. A wrong address fails at once; a broker that fails meanwhile is no error."""
+        """The first run. A wrong address fails at once; transient errors are retried for a minute."""
         self._cluster.metadata()
         give_up_s = time.monotonic() + START_WAIT_S
         while True:

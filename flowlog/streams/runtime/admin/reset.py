@@ -1,7 +1,7 @@
 """Resets an app: its next worker recomputes every table, from the start or from a given time.
 
 A worker refuses state that has no offsets. So the group's offsets are deleted first and the changelogs
-last: after an interrupted reset, the app's tables keep it from starting.
+last: after an interrupted reset, an app whose tables have rows does not start.
 """
 
 from __future__ import annotations
@@ -174,7 +174,8 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
         if error.code != "GROUP_NOT_FOUND":
             raise
     changelogs = [topic for topic in plan.topics if kind_of(plan.app, topic) == "changelog"]
-    for topics in [topic for topic in plan.topics if topic not in changelogs], changelogs:
+    others = [topic for topic in plan.topics if topic not in changelogs]
+    for topics in (others, changelogs):
         for topic in topics:
             delete_topic(cluster, topic)
         _wait_until_gone(cluster, topics)

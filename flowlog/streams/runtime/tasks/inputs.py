@@ -77,7 +77,7 @@ class InputTopic:
         self.is_paused = False
         """From a pause until the next fetch."""
         self.is_cut_off = False
-        """Whether the client does not reach the leader. The partition may have more, then."""
+        """Whether the client cannot reach the leader, which may have more records."""
         self._time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []
@@ -96,7 +96,7 @@ class InputTopic:
 
     @property
     def is_fetched(self) -> bool:
-        """Otherwise no marks arrive, and the client's end offset is old."""
+        """Whether the client is fetching it. If not, no marks arrive, and its end offset is old."""
         return not (self.is_paused or self.is_cut_off)
 
     @property
