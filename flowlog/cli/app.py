@@ -193,7 +193,7 @@ def reset_command(
     try:
         execute_reset(cluster, plan)
     except FlowlogError as error:
-        error.hint = "the reset may be half done: run it again before you start a worker"
+        error.hint = "run the reset again; once it has begun, no worker starts until it has ended"
         error.try_command = ""
         raise
     chosen.note(f"reset {name}; its next worker begins at {position}")
@@ -221,7 +221,7 @@ def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
 def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:
     from flowlog.client.groups import names_for_hints
 
-    if has_group or inventory.internal_topics:
+    if has_group or inventory.internal_topics or inventory.is_resetting:
         return
     from difflib import get_close_matches
 

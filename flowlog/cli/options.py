@@ -39,7 +39,7 @@ class Options:
         """The cluster that the options name, not connected yet."""
         from flowlog.client.cluster import Cluster
 
-        return Cluster(self.settings(), on_wait=self.note)
+        return Cluster(self.settings(), on_wait=self.note, retries_timeouts=True)
 
     def settings(self) -> Any:
         """How to reach the cluster that the options name."""
@@ -162,7 +162,7 @@ def connection_options() -> list[click.Parameter]:
             type=click.FloatRange(min=0, min_open=True),
             metavar="SECONDS",
             envvar="FLOWLOG_TIMEOUT",
-            help="How long to wait for the brokers (default 10).",
+            help="How long to wait for a response (default 10).",
         ),
     ]
 

@@ -42,10 +42,20 @@ class Cluster:
     """Admin access to a cluster. Cheap to create: it connects on first use."""
 
     def __init__(
-        self, settings: ClientSettings, *, on_wait: Callable[[str], None] | None = None
+        self,
+        settings: ClientSettings,
+        *,
+        on_wait: Callable[[str], None] | None = None,
+        retries_timeouts: bool = False,
     ) -> None:
-        """Does not connect yet; `on_wait` is called once with the reason for a long wait."""
+        """Does not connect yet.
+
+        Args:
+            on_wait: called once with the reason for a long wait.
+            retries_timeouts: for callers without a retry loop of their own; see `retry`.
+        """
         self.settings = settings
+        self._retries_timeouts = retries_timeouts
         self._on_wait = on_wait
         self._admin: Any = None
         self._replaced: list[tuple[float, Any]] = []
@@ -103,7 +113,9 @@ class Cluster:
             return self._fetch_metadata(admin)
         except ClientError:
             self.reconnect()
-            raise
+            if not self._retries_timeouts:
+                raise
+        return self._fetch_metadata(self.admin)
 
     def topic_names(self) -> tuple[str, ...]:
         """Every topic there is, internal ones too, sorted."""
@@ -143,13 +155,18 @@ class Cluster:
         """Call again while it fails with a retriable error, up to the time limit.
 
         A partition has no leader for a moment when it is new, and when its leader changes.
+        A silent broker uses up the whole limit, and has been replaced by then. So with
+        `retries_timeouts`, the limit starts again after the first timeout.
         """
-        deadline = time.monotonic() + self.timeout_s
+        deadline, may_time_out = time.monotonic() + self.timeout_s, self._retries_timeouts
         while True:
             try:
                 return call()
             except ClientError as error:
-                if not error.retriable or time.monotonic() >= deadline:
+                if may_time_out and error.code == TIMED_OUT:
+                    deadline, may_time_out = time.monotonic() + self.timeout_s, False
+                    self._report(f"{error}; trying again")
+                elif not error.retriable or time.monotonic() >= deadline:
                     raise
             time.sleep(_RETRY_PAUSE_S)
 
@@ -170,14 +187,15 @@ class Cluster:
             except KafkaException as error:
                 admin.poll(0)
                 self._raise_reported(error.args[0], final=left_s <= _METADATA_SLICE_S)
-                self._maybe_report(time.monotonic() - started)
+                if time.monotonic() - started >= _REPORT_AFTER_S:
+                    self._report(f"waiting for {self.settings.bootstrap} to respond")
             else:
                 self._brokers = [str(Address(one.host, one.port)) for one in found.brokers.values()]
                 return found
 
-    def _maybe_report(self, waited_s: float) -> None:
-        if self._on_wait is not None and waited_s >= _REPORT_AFTER_S:
-            self._on_wait(f"waiting for {self.settings.bootstrap} to respond")
+    def _report(self, reason: str) -> None:
+        if self._on_wait is not None:
+            self._on_wait(reason)
             self._on_wait = None
 
     def _raise_reported(self, error: KafkaError, *, final: bool) -> None:

@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import ClientError
+from .errors import ClientError, is_transient
 
 _SOURCES: Final[Mapping[int, str]] = {
     0: "unknown",
@@ -47,17 +47,26 @@ class Setting:
 def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[Setting, ...]:
     """The resource's settings, those that differ from the default first, then by name."""
     resource = _resource(kind, name)
-    futures = cluster.admin.describe_configs([resource], request_timeout=cluster.timeout_s)
-    entries = cluster.wait(futures[resource], f"read the settings of {kind.value} {name!r}")
-    settings = [_setting(entry) for entry in entries.values()]
+
+    def fetch() -> Any:
+        futures = cluster.admin.describe_configs([resource], request_timeout=cluster.timeout_s)
+        return cluster.wait(futures[resource], f"read the settings of {kind.value} {name!r}")
+
+    settings = [_setting(entry) for entry in cluster.retry(fetch).values()]
     return tuple(sorted(settings, key=lambda setting: (setting.is_default, setting.name)))
 
 
 def settings_of(cluster: Cluster, topic: str) -> dict[str, str]:
-    """A topic's settings by name; none if they cannot be read, as not everybody may."""
+    """A topic's settings by name; none if the broker refuses, as not everybody may read them.
+
+    Raises:
+        ClientError: no broker responds.
+    """
     try:
         found = describe_settings(cluster, ResourceKind.TOPIC, topic)
-    except ClientError:
+    except ClientError as error:
+        if is_transient(error):
+            raise
         return {}
     return {setting.name: setting.value or "" for setting in found}
 

@@ -23,6 +23,7 @@ TIMED_OUT: Final = "TIMED_OUT"
 TOPIC_NOT_FOUND: Final = "TOPIC_NOT_FOUND"
 GROUP_NOT_FOUND: Final = "GROUP_NOT_FOUND"
 GROUP_NOT_EMPTY: Final = "GROUP_NOT_EMPTY"
+_NO_LEADER: Final = "NOENT"  # librdkafka's code for it in offset lookups
 
 # librdkafka's own names begin with an underscore; the others are the protocol's.
 _CODES: Final[Mapping[str, str]] = {
@@ -120,6 +121,11 @@ class NotServingError(ClientError):
             hint="it may be starting, or waiting for other brokers: see its log",
         )
         self.try_command = ""
+
+
+def is_transient(error: ClientError) -> bool:
+    """Whether the error may be caused by a broker that is down or starting."""
+    return error.retriable or error.code in (CANNOT_CONNECT, TIMED_OUT, _NO_LEADER)
 
 
 def code_of(error: KafkaError) -> str:

@@ -66,9 +66,15 @@ def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
     Raises:
         ClientError: GROUP_NOT_FOUND; also for a dead group.
     """
-    futures = cluster.admin.describe_consumer_groups([group_id], request_timeout=cluster.timeout_s)
+
+    def fetch() -> Any:
+        futures = cluster.admin.describe_consumer_groups(
+            [group_id], request_timeout=cluster.timeout_s
+        )
+        return cluster.wait(futures[group_id], f"describe group {group_id!r}")
+
     try:
-        found = cluster.wait(futures[group_id], f"describe group {group_id!r}")
+        found = cluster.retry(fetch)
     except ClientError as error:
         if error.code == "GROUP_NOT_FOUND":
             raise _unknown(cluster, group_id) from None

@@ -13,6 +13,8 @@ from .records import OutgoingRecord
 
 _QUEUE_POLL_S: Final = 0.1
 _CONNECT_S: Final = 0.5
+_ATTEMPTS: Final = 2
+"""A silent leader uses up one time limit, and has been replaced by then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +30,7 @@ class Delivery:
 class RecordWriter:
     """An idempotent producer to one topic that exists; counts what was delivered and what failed.
 
-    A context manager: leaving it waits for all deliveries, up to the time limit.
+    A context manager: leaving it waits for all deliveries, up to twice the time limit.
     """
 
     def __init__(
@@ -43,7 +45,7 @@ class RecordWriter:
         self.failed_count = 0
         self.first_error: ClientError | None = None
         self._topic = topic
-        self._timeout_s = cluster.timeout_s
+        self._timeout_s = _ATTEMPTS * cluster.timeout_s
         self._on_delivery = on_delivery
         self._producer = _producer(cluster)
         _connect(self._producer, topic)
@@ -133,13 +135,18 @@ def _placement(record: OutgoingRecord) -> dict[str, int]:
 def _producer(cluster: Cluster) -> Any:
     from confluent_kafka import KafkaException, Producer
 
+    timeout_ms = min(max(1000, int(cluster.timeout_s * 1000)), 300_000)  # librdkafka's maximum
     settings = cluster.settings.librdkafka(
         {
             "enable.idempotence": True,
             "linger.ms": 5,
             # Keys go where Java clients and flowlog's own workers put them.
             "partitioner": "murmur2_random",
-            "delivery.timeout.ms": max(1000, int(cluster.timeout_s * 1000)),
+            "socket.timeout.ms": timeout_ms,
+            "delivery.timeout.ms": max(1000, int(_ATTEMPTS * cluster.timeout_s * 1000)),
+            # Nothing else says that the leader which it is still connecting to was replaced.
+            "topic.metadata.refresh.interval.ms": 1000,
+            "metadata.max.age.ms": 900_000,
             "allow.auto.create.topics": False,
         }
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from .cluster import Cluster
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
@@ -73,13 +74,9 @@ def list_topics(cluster: Cluster, *, internal: bool = False) -> tuple[TopicSumma
 
 def describe_topic(cluster: Cluster, name: str) -> TopicDetail:
     """The topic's id, partitions, replicas and offsets; raises TOPIC_NOT_FOUND."""
-    from confluent_kafka import TopicCollection
-
-    cluster.partitions_of(name)
-    futures = cluster.admin.describe_topics(
-        TopicCollection([name]), request_timeout=cluster.timeout_s
-    )
-    description = cluster.wait(futures[name], f"describe topic {name!r}")
+    description = _descriptions(cluster, [name]).get(name)
+    if description is None:
+        raise topic_not_found(name, cluster.topic_names())
     led = [Partition(name, p.id) for p in description.partitions if _node_id(p.leader) is not None]
     ranges = offset_ranges(cluster, led)
     partitions = tuple(
@@ -92,8 +89,7 @@ def describe_topic(cluster: Cluster, name: str) -> TopicDetail:
         )
         for p in sorted(description.partitions, key=lambda p: p.id)
     )
-    topic_id = "" if description.topic_id is None else str(description.topic_id)
-    return TopicDetail(name, topic_id, bool(description.is_internal), partitions)
+    return TopicDetail(name, _id_of(description), bool(description.is_internal), partitions)
 
 
 def topic_ids(cluster: Cluster, names: Iterable[str]) -> dict[str, str]:
@@ -108,25 +104,30 @@ def topic_ids(cluster: Cluster, names: Iterable[str]) -> dict[str, str]:
 
 def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicIdentity]:
     """The identities of the named topics; missing topics are omitted."""
+    found = _descriptions(cluster, list(names))
+    return {name: TopicIdentity(_id_of(one), len(one.partitions)) for name, one in found.items()}
+
+
+def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
+    """confluent-kafka's TopicDescription of each topic that exists."""
     from confluent_kafka import TopicCollection
 
-    wanted = list(names)
-    if not wanted:
-        return {}
-    futures = cluster.admin.describe_topics(
-        TopicCollection(wanted), request_timeout=cluster.timeout_s
-    )
-    found = {}
-    for name, future in futures.items():
-        try:
-            topic = cluster.wait(future, f"describe topic {name!r}")
-        except ClientError as error:
-            if error.code != TOPIC_NOT_FOUND:
-                raise
-            continue
-        topic_id = "" if topic.topic_id is None else str(topic.topic_id)
-        found[name] = TopicIdentity(topic_id, len(topic.partitions))
-    return found
+    def fetch() -> dict[str, Any]:
+        topics, found = TopicCollection(names), {}
+        futures = cluster.admin.describe_topics(topics, request_timeout=cluster.timeout_s)
+        for name, future in futures.items():
+            try:
+                found[name] = cluster.wait(future, f"describe topic {name!r}")
+            except ClientError as error:
+                if error.code != TOPIC_NOT_FOUND:
+                    raise
+        return found
+
+    return cluster.retry(fetch) if names else {}
+
+
+def _id_of(description: Any) -> str:
+    return "" if description.topic_id is None else str(description.topic_id)
 
 
 def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = False) -> None:

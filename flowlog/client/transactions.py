@@ -197,7 +197,7 @@ class TransactionAdmin:
         request = messages.find_coordinator.FindCoordinatorRequest(
             key_type=TRANSACTION_KEY, coordinator_keys=(transactional_id,)
         )
-        address = next(iter(self._addresses.values()))
+        address = self._wire.pick(list(self._addresses.values()))
         row = self._wire.call(address, FIND_COORDINATOR, (4, 6), request).coordinators[0]
         check(row.error_code, f"find the coordinator of {transactional_id!r}")
         return row.node_id, Address(row.host, row.port)

@@ -71,6 +71,8 @@ class WireClient:
             connection = self._connection(address, connect_s=self._settings.timeout_s)
             return connection.call(api_key, connection.version(api_key, versions), request)
         except TimeoutError:
+            if late := self._connections.pop(address, None):
+                late.close()  # Its response would be taken for that of the next request.
             raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
             if address in self._connections and isinstance(error, EOFError | ConnectionError):

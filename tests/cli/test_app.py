@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Protocol
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -16,9 +17,11 @@ from confluent_kafka import Producer
 
 from flowlog.cli.apps import load_app
 from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.admin import reset
 from flowlog.streams.runtime.admin.start_checks import check_start
 from flowlog.streams.runtime.worker import Worker
 from tests.e2e.waiting import wait_until
@@ -216,6 +219,28 @@ def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
     with shop.worker() as module:
         shop.send("orders", 10)
         wait_until(holds(module.totals, "ada", {"total": total}), what="summed again")
+
+
+@pytest.mark.parametrize("failing", ["delete_topic", "alter_offsets"])
+def test_no_worker_starts_after_an_interrupted_reset_and_a_second_one_ends_it(
+    shop: Shop, run: Run, ask: Ask, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    shop.change(SIZES, OWN_TOPIC)
+    with shop.worker() as module:
+        shop.send("orders", 1)
+        wait_until(holds(module.totals, "ada", {"total": 1}), what="summed")
+    command = "-b", shop.bootstrap, "app", "reset", shop.name, "--yes"
+    with monkeypatch.context() as patch:
+        patch.setattr(reset, failing, Mock(side_effect=ClientError("no", code="TIMED_OUT")))
+        assert "run the reset again" in run(*command, "--own-topics", "skip")[2]
+    with pytest.raises(FlowlogError) as caught:
+        shop.run_until_it_stops()
+    assert caught.value.code == "RESET_UNFINISHED"
+    assert "OWN_TOPIC_REREAD" in run(*command)[2]
+    ask(*command[2:], "--own-topics", "skip")
+    with shop.worker() as module:
+        shop.send("orders", 10)
+        wait_until(holds(module.totals, "ada", {"total": 11}), what="summed again")
 
 
 def test_input_that_was_deleted_before_it_was_read_is_reported(

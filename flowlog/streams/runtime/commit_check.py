@@ -9,12 +9,11 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.kafka.group_reader import RETRY_PAUSE_S, GroupReader
 from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.runtime.kafka.sender import GiveUp, KafkaSender
-from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
 

@@ -23,7 +23,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
 from flowlog.errors import FlowlogError
@@ -61,7 +61,7 @@ from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.streams.runtime.queries.owners import Owners
 from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
-from flowlog.streams.runtime.restoring.restorer import Restorer, is_transient
+from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs
@@ -231,9 +231,8 @@ class Worker:
     def _run(self, stop: threading.Event) -> None:
         self._stop = stop
         try:
-            self._start(stop)
-            while not stop.is_set():
-                self._restart(stop)
+            self._cluster.metadata()  # A wrong address fails at once.
+            self._keep_running(stop)
         finally:
             if self._topology.patterns:
                 self._stop_queries()
@@ -245,34 +244,24 @@ class Worker:
             self._server.stop()
             self._server = None
 
-    def _start(self, stop: threading.Event) -> None:
-        """The first run. A wrong address fails at once; transient errors are retried for a minute."""
-        self._cluster.metadata()
+    def _keep_running(self, stop: threading.Event) -> None:
+        """Run the tasks until `stop` is set. Only the first start gives up on transient errors."""
         give_up_s = time.monotonic() + START_WAIT_S
         while True:
             try:
-                return self._run_tasks(stop)
+                self._run_tasks(stop)
             except ClientError as error:
-                is_late = not self._has_started and time.monotonic() > give_up_s
-                if is_late or not is_transient(error):
+                is_early = is_transient(error) and time.monotonic() <= give_up_s
+                if not (may_pass(error) if self._has_started else is_early):
                     raise
                 log.warning("%s: %s; starting again", self._topology.app, error)
-            if stop.wait(RESTART_PAUSE_S) or self._has_started:
-                return None
-
-    def _restart(self, stop: threading.Event) -> None:
-        """Run again, with the commits and the topics matching a pattern that the cluster has now."""
-        self._pace, self._restart_reason = Pace(), None
-        try:
-            self._run_tasks(stop)
-        except ClientError as error:
-            if not may_pass(error):
-                raise
-            log.warning("%s: cannot start again yet: %s", self._topology.app, error)
-            stop.wait(RESTART_PAUSE_S)
+                stop.wait(RESTART_PAUSE_S)
+            if stop.is_set():
+                return
+            self._pace, self._restart_reason = Pace(), None
 
     def _run_tasks(self, stop: threading.Event) -> None:
-        """Join the group and work, until `stop` is set or the worker has to `_restart`."""
+        """Join the group and work, until `stop` is set or the worker has to start again."""
         self._guard.check()
         topology = self._matches.start()
         inventory = check_start(self._cluster, topology)

@@ -47,6 +47,11 @@ def changelog_topic(app: str, store: str) -> str:
     return f"{app}-{store}-changelog"
 
 
+def reset_topic(app: str) -> str:
+    """The topic that exists while the app is being reset."""
+    return f"{app}.resetting"
+
+
 def dlq_topic(app: str) -> str:
     """An app's dead-letter topic, shared by all of its versions."""
     return f"{name_and_version(app)[0]}-dlq"

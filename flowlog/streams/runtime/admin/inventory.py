@@ -21,7 +21,7 @@ from flowlog.streams.runtime.kafka.positions import (
     fingerprint,
     read_commits,
 )
-from flowlog.streams.topology.names import changelog_topic
+from flowlog.streams.topology.names import changelog_topic, reset_topic
 from flowlog.streams.topology.topology import Topology
 
 _KINDS: Final = ("changelog", "repartition")
@@ -48,6 +48,11 @@ class Inventory:
     foreign_offsets: Mapping[Partition, int] = field(default_factory=dict)
     taken_topics: Mapping[str, str] = field(default_factory=dict)
     topic_ids: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def is_resetting(self) -> bool:
+        """Whether a reset has begun and not ended."""
+        return reset_topic(self.app) in self.partition_counts
 
     @property
     def tables(self) -> set[str]:

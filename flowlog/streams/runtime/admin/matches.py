@@ -16,13 +16,12 @@ from typing import Final
 import msgspec
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.topics import describe_topics
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
-from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.topology.patterns import Changes, pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import Matches, Topology
 

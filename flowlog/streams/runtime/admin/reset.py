@@ -1,7 +1,8 @@
 """Resets an app: its next worker recomputes every table, from the start or from a given time.
 
-A worker refuses state that has no offsets. So the group's offsets are deleted first and the changelogs
-last: after an interrupted reset, an app whose tables have rows does not start.
+A reset has several steps, and any of them may fail. The topic `APP.resetting` exists from the first to
+the last, and no worker starts meanwhile. It lists the topics that the app both writes and reads,
+which a second attempt could not find out from the deleted commits.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
+import msgspec
+
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import ClientError
@@ -23,11 +26,13 @@ from flowlog.client.topics import delete_topic
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import NOTHING_READ
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
+from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.topology.names import reset_topic
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
-from .inventory import Inventory, kind_of, members_of
+from .inventory import Inventory, members_of
 
 log: Final = logging.getLogger("flowlog.streams.reset")
 
@@ -41,7 +46,8 @@ class ResetPlan:
     offsets: where the next worker begins instead of at the start.
     state: local store folders to delete. Workers on other machines discard their stores when they
         find the changelogs gone.
-    skipped: the sources that are read from their end, because the app writes their records again.
+    rewritten: the sources whose records the app writes again.
+    skipped: those of them that are read from their end.
     """
 
     app: str
@@ -50,6 +56,7 @@ class ResetPlan:
     offsets: Mapping[Partition, int]
     state: tuple[Path, ...]
     producers: tuple[str, ...]
+    rewritten: tuple[str, ...] = ()
     skipped: tuple[str, ...] = ()
 
     @property
@@ -76,7 +83,8 @@ def plan_reset(
     """
     refuse_running(cluster, inventory)
     own = {*inventory.internal_topics, *inventory.abandoned_topics}
-    committed = {topic for topic, _ in inventory.positions}
+    own_inputs = _own_inputs(cluster, inventory, topology)
+    committed = {topic for topic, _ in inventory.positions} | own_inputs
     if topology is not None:
         committed |= set(topology.source_topics())
     sources = sorted((committed & inventory.partition_counts.keys()) - own)
@@ -86,7 +94,7 @@ def plan_reset(
         wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
         offsets = resolve(cluster, begin, wanted)
     app = inventory.app
-    rewritten = sorted(_own_inputs(inventory, topology).intersection(sources))
+    rewritten = sorted(own_inputs.intersection(sources))
     if rewritten and own_topics is None and begin.anchor is not Anchor.END:
         raise StateError(
             f"{app} writes {', '.join(rewritten)} again after a reset, and also reads it: the"
@@ -105,13 +113,17 @@ def plan_reset(
         offsets,
         state_folders(state_dir, app),
         tuple(sorted({one.producer for one in inventory.positions.values()} - {""})),
+        tuple(rewritten),
         tuple(skipped),
     )
 
 
-def _own_inputs(inventory: Inventory, topology: Topology | None) -> set[str]:
+def _own_inputs(cluster: Cluster, inventory: Inventory, topology: Topology | None) -> set[str]:
     """The topics that the app writes and reads as streams. A table's rows are only overwritten."""
     committed = {topic for one in inventory.positions.values() for topic in one.own_inputs}
+    if inventory.is_resetting:
+        for record in read_log(cluster, reset_topic(inventory.app)):
+            committed |= msgspec.json.decode(record.value or b"[]", type=set[str])
     if topology is None:
         return committed
     return (committed | topology.own_inputs()) & topology.stream_topics()
@@ -164,6 +176,16 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
     Raises:
         ClientError: the cluster refuses; running the reset again resumes it.
     """
+    marker = reset_topic(plan.app)
+    append_to_log(cluster, marker, msgspec.json.encode(plan.rewritten))
+    delete_resources(cluster, plan)
+    if plan.offsets:
+        alter_offsets(cluster, plan.app, plan.offsets, dict.fromkeys(plan.offsets, NOTHING_READ))
+    _delete_topics(cluster, [marker])
+
+
+def delete_resources(cluster: Cluster, plan: ResetPlan) -> None:
+    """Delete the app's local stores, its group and the plan's topics. Raises `ClientError`."""
     for folder in plan.state:
         delete_stores(folder)
     for producer in plan.producers:  # fence killed workers, which may still be alive
@@ -173,18 +195,13 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
     except ClientError as error:
         if error.code != "GROUP_NOT_FOUND":
             raise
-    changelogs = [topic for topic in plan.topics if kind_of(plan.app, topic) == "changelog"]
-    others = [topic for topic in plan.topics if topic not in changelogs]
-    for topics in (others, changelogs):
-        for topic in topics:
-            delete_topic(cluster, topic)
-        _wait_until_gone(cluster, topics)
-    if plan.offsets:
-        alter_offsets(cluster, plan.app, plan.offsets, dict.fromkeys(plan.offsets, NOTHING_READ))
+    _delete_topics(cluster, plan.topics)
 
 
-def _wait_until_gone(cluster: Cluster, topics: Sequence[str]) -> None:
-    """Wait for the deletions, so that a worker started right away does not see the old topics."""
+def _delete_topics(cluster: Cluster, topics: Sequence[str]) -> None:
+    """Waits until they are gone, so that a worker started right away does not see them."""
+    for topic in topics:
+        delete_topic(cluster, topic)
     deadline_s = time.monotonic() + cluster.timeout_s
     while left := set(topics).intersection(cluster.topic_names()):
         if time.monotonic() > deadline_s:

@@ -206,6 +206,13 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
 
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
     """The errors that would keep a worker from starting, each with a remedy."""
+    if inventory.is_resetting:
+        yield StateError(
+            f"a reset of {topology.app} is running or was interrupted",
+            code="RESET_UNFINISHED",
+            hint="wait for it to end, or run it again with the same options",
+        )
+        return
     for topic, owner in sorted(inventory.taken_topics.items())[:1]:
         yield TopologyError(
             f"{topology.app} needs the topic {topic}, which belongs to the app {owner}",

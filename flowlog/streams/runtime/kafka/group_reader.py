@@ -16,10 +16,9 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
 
-from flowlog.client.errors import ClientError, client_error
+from flowlog.client.errors import ClientError, client_error, is_transient
 from flowlog.client.settings import ClientSettings, librdkafka_log
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
 
 from .group_protocol import GroupProtocol

@@ -9,13 +9,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.runtime.tasks.key_spelling import SpellingCheck
 from flowlog.streams.topology.nodes import GlobalTableNode
 

@@ -12,7 +12,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError
+from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.state.store import Store
@@ -30,7 +30,6 @@ THROTTLED_SLEEP_RATIO: Final = 4.0  # a restore's ratio of sleep to work while t
 IN_ORDER: Final = 0.9
 MANY_RECORDS: Final = 50_000  # bulk load threshold; a bulk load reopens the store twice
 _RETRY_PAUSE_S: Final = 0.2
-_NO_LEADER: Final = "NOENT"  # librdkafka's code for it in offset lookups
 RESTORE_SETTINGS: Final = {
     "enable.auto.commit": False,
     "auto.offset.reset": "earliest",
@@ -41,11 +40,6 @@ RESTORE_SETTINGS: Final = {
     "fetch.wait.max.ms": 50,
     "fetch.queue.backoff.ms": 5,
 }
-
-
-def is_transient(error: ClientError) -> bool:
-    """Whether the error may be transient, caused by a broker that is down or starting."""
-    return error.retriable or error.code in (CANNOT_CONNECT, TIMED_OUT, _NO_LEADER)
 
 
 @dataclass(frozen=True, slots=True)

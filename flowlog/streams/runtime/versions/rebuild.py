@@ -14,19 +14,18 @@ from uuid import uuid4
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
-from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
+from flowlog.client.errors import GROUP_NOT_FOUND, ClientError, is_transient
 from flowlog.client.groups import describe_group
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
-from flowlog.streams.runtime.admin.reset import ResetPlan, execute_reset, state_folders
+from flowlog.streams.runtime.admin.reset import ResetPlan, delete_resources, state_folders
 from flowlog.streams.runtime.admin.start_checks import lost_facts
 from flowlog.streams.runtime.kafka.positions import (
     TaskPosition,
     committed_positions,
     decode_position,
 )
-from flowlog.streams.runtime.restoring.restorer import is_transient
 from flowlog.streams.topology.names import application_id, changelog_topic, name_and_version
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
@@ -485,7 +484,7 @@ class Rebuild:
             time.sleep(POLL_INTERVAL_S)
         inventory = take_inventory(self._cluster, app)
         known = inventory.partition_counts.keys()
-        execute_reset(
+        delete_resources(
             self._cluster,
             ResetPlan(
                 app,
