@@ -142,6 +142,7 @@ def reset_command(
     Its workers must have stopped. Its offsets, changelogs and repartition topics are deleted. Topics
     that it writes output to are kept, and its results are written to them again.
     """
+    from flowlog.client.errors import ClientError
     from flowlog.client.positions import Anchor, parse_position
     from flowlog.clock import SystemClock
     from flowlog.streams.runtime.admin.inventory import take_inventory
@@ -192,8 +193,10 @@ def reset_command(
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
     try:
         execute_reset(cluster, plan)
-    except FlowlogError as error:
-        error.hint = "run the reset again; once it has begun, no worker starts until it has ended"
+    except ClientError as error:
+        error.hint = (
+            "run the reset again with the same options; until then workers may refuse to start"
+        )
         error.try_command = ""
         raise
     chosen.note(f"reset {name}; its next worker begins at {position}")
@@ -302,13 +305,20 @@ def _topic_rows(inventory: Inventory, topology: Topology | None) -> list[dict[st
 def _problem_rows(
     cluster: Any, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
-    """The errors that would keep a worker from starting; needs the app's code."""
-    from flowlog.streams.runtime.admin.start_checks import moved_offsets, problems, stranded_records
+    """The errors that would keep a worker from starting; most need the app's code."""
+    from flowlog.streams.runtime.admin.start_checks import (
+        moved_offsets,
+        problems,
+        stranded_records,
+        unfinished_reset,
+    )
 
-    if topology is None:
-        return []
-    found = [*problems(topology, inventory), *moved_offsets(cluster, topology, inventory)]
-    found += stranded_records(cluster, topology, inventory)
+    found: list[FlowlogError] = []
+    if inventory.is_resetting:
+        found.append(unfinished_reset(inventory.app))
+    elif topology is not None:
+        found += [*problems(topology, inventory), *moved_offsets(cluster, topology, inventory)]
+        found += stranded_records(cluster, topology, inventory)
     return [
         {
             "code": error.code,

@@ -162,7 +162,7 @@ def connection_options() -> list[click.Parameter]:
             type=click.FloatRange(min=0, min_open=True),
             metavar="SECONDS",
             envvar="FLOWLOG_TIMEOUT",
-            help="How long to wait for a response (default 10).",
+            help="How long to wait for a response (default 10). Reads and produce try twice.",
         ),
     ]
 

@@ -155,8 +155,8 @@ class Cluster:
         """Call again while it fails with a retriable error, up to the time limit.
 
         A partition has no leader for a moment when it is new, and when its leader changes.
-        A silent broker uses up the whole limit, and has been replaced by then. So with
-        `retries_timeouts`, the limit starts again after the first timeout.
+        A silent broker uses up the whole limit. With `retries_timeouts`, the limit starts again
+        after the first timeout, so that its successor is asked.
         """
         deadline, may_time_out = time.monotonic() + self.timeout_s, self._retries_timeouts
         while True:

@@ -57,7 +57,7 @@ def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[
 
 
 def settings_of(cluster: Cluster, topic: str) -> dict[str, str]:
-    """A topic's settings by name; none if the broker refuses, as not everybody may read them.
+    """A topic's settings by name; empty if the topic is missing or may not be described.
 
     Raises:
         ClientError: no broker responds.

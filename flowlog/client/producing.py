@@ -14,7 +14,7 @@ from .records import OutgoingRecord
 _QUEUE_POLL_S: Final = 0.1
 _CONNECT_S: Final = 0.5
 _ATTEMPTS: Final = 2
-"""A silent leader uses up one time limit, and has been replaced by then."""
+"""A silent leader uses up one time limit. The second attempt goes to its successor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class RecordWriter:
         self.failed_count = 0
         self.first_error: ClientError | None = None
         self._topic = topic
-        self._timeout_s = _ATTEMPTS * cluster.timeout_s
+        self._timeout_s = _ATTEMPTS * cluster.timeout_s + 2  # The delivery timeout comes first.
         self._on_delivery = on_delivery
         self._producer = _producer(cluster)
         _connect(self._producer, topic)

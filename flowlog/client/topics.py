@@ -150,6 +150,17 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
     cluster.wait(futures[topic.name], f"create topic {topic.name!r}")
 
 
+def wait_for_topic(cluster: Cluster, name: str) -> None:
+    """Wait until a new topic is in the metadata; raises TOPIC_NOT_FOUND after the time limit."""
+
+    def find() -> None:
+        if name not in cluster.topic_names():
+            message = f"topic {name!r} was created but does not appear"
+            raise ClientError(message, code=TOPIC_NOT_FOUND, retriable=True)
+
+    cluster.retry(find)
+
+
 def add_partitions(
     cluster: Cluster, name: str, *, total_count: int, validate_only: bool = False
 ) -> None:

@@ -6,7 +6,7 @@ import json
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Protocol
 from unittest.mock import Mock
@@ -236,11 +236,35 @@ def test_no_worker_starts_after_an_interrupted_reset_and_a_second_one_ends_it(
     with pytest.raises(FlowlogError) as caught:
         shop.run_until_it_stops()
     assert caught.value.code == "RESET_UNFINISHED"
+    assert "RESET_UNFINISHED" in ask("app", "describe", shop.name)
     assert "OWN_TOPIC_REREAD" in run(*command)[2]
     ask(*command[2:], "--own-topics", "skip")
     with shop.worker() as module:
         shop.send("orders", 10)
         wait_until(holds(module.totals, "ada", {"total": 11}), what="summed again")
+
+
+def test_a_new_version_does_not_take_over_from_a_half_reset_one(
+    ran: Shop, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        reset, "delete_topic", Mock(side_effect=ClientError("no", code="TIMED_OUT"))
+    )
+    assert run("-b", ran.bootstrap, "app", "reset", ran.name, "--yes")[0] != 0
+    ran.change("partitions=2", "partitions=2, version=2")
+    with pytest.raises(FlowlogError) as caught:
+        ran.run_until_it_stops()
+    assert caught.value.code == "RESET_UNFINISHED"
+
+
+def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_out(
+    ran: Shop, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as stack:
+        monkeypatch.setattr("flowlog.cli.app.confirm", lambda *_: stack.enter_context(ran.worker()))
+        assert "APP_RUNS" in run("-b", ran.bootstrap, "app", "reset", ran.name)[2]
+    with ran.worker() as module:
+        wait_until(holds(module.spent, "ada", 210), what="as before")
 
 
 def test_input_that_was_deleted_before_it_was_read_is_reported(

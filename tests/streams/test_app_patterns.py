@@ -48,7 +48,7 @@ def test_kafkas_topics_and_those_that_the_app_writes_or_owns_do_not_match() -> N
     topology = app.topology()
     own = [topic.name for topic in topology.internal_topics]
     own += ["out", "late", "bad", "app-dlq", "app-old-changelog", "app.versions", "app.v2.matches"]
-    names = [*own, "__consumer_offsets", "app-clicks", "other-n-changelog"]
+    names = [*own, "__consumer_offsets", "other.flowlog-reset", "app-clicks", "other-n-changelog"]
     assert [name for name in names if pattern_of(topology, name)] == names[-2:]
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 
+RESET_SUFFIX: Final = ".flowlog-reset"
 _LEGAL: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _VERSIONED: Final = re.compile(r"(?P<name>.+)\.v(?P<version>[1-9][0-9]*)")
 
@@ -49,7 +50,7 @@ def changelog_topic(app: str, store: str) -> str:
 
 def reset_topic(app: str) -> str:
     """The topic that exists while the app is being reset."""
-    return f"{app}.resetting"
+    return app + RESET_SUFFIX
 
 
 def dlq_topic(app: str) -> str:

@@ -18,7 +18,7 @@ from typing import Any
 
 from flowlog.streams.errors import TopologyError
 
-from .names import name_and_version
+from .names import RESET_SUFFIX, name_and_version
 from .nodes import FoldNode, Node, SinkNode, SourceNode, StreamJoinNode
 from .rekeying import leads_to_state
 from .topics import Topic, TopicPattern
@@ -59,13 +59,14 @@ def check_patterns(
 
 
 def pattern_of(topology: Topology, topic: str) -> TopicPattern | None:
-    """The pattern through which the app reads a topic; None for its own topics and Kafka's.
+    """The pattern through which the app reads a topic; None for its own and internal topics.
 
     Raises:
         TopologyError: two patterns match.
     """
     found = [pattern for pattern in topology.patterns if pattern.regex.fullmatch(topic)]
-    if not found or topic.startswith("__") or _is_own(topology, topic):
+    is_internal = topic.startswith("__") or topic.endswith(RESET_SUFFIX)
+    if not found or is_internal or _is_own(topology, topic):
         return None
     if len(found) > 1:
         raise TopologyError(
@@ -79,7 +80,7 @@ def pattern_of(topology: Topology, topic: str) -> TopicPattern | None:
 def _is_own(topology: Topology, topic: str) -> bool:
     """Whether the app writes the topic, or any version of it may have made the topic for itself."""
     app = re.escape(name_and_version(topology.app)[0])
-    own = rf"{app}(\.v\d+)?(-.+-changelog|-.+-repartition|-dlq|\.versions|\.matches|\.resetting)"
+    own = rf"{app}(\.v\d+)?(-.+-changelog|-.+-repartition|-dlq|\.versions|\.matches)"
     return (
         re.fullmatch(own, topic) is not None
         or topic in topology.dead_letter_topics

@@ -55,6 +55,11 @@ class Inventory:
         return reset_topic(self.app) in self.partition_counts
 
     @property
+    def producers(self) -> tuple[str, ...]:
+        """The transactional ids of the workers that did not release their tasks."""
+        return tuple(sorted({one.producer for one in self.positions.values()} - {""}))
+
+    @property
     def tables(self) -> set[str]:
         """The tables that the commits name."""
         return {name for position in self.positions.values() for name in position.stores}

@@ -1,8 +1,7 @@
 """Resets an app: its next worker recomputes every table, from the start or from a given time.
 
-A reset has several steps, and any of them may fail. The topic `APP.resetting` exists from the first to
-the last, and no worker starts meanwhile. It lists the topics that the app both writes and reads,
-which a second attempt could not find out from the deleted commits.
+A reset has several steps, and any of them may fail. The topic `APP.flowlog-reset` exists from the first
+to the last, and no worker starts meanwhile. It holds what a second attempt needs from the deleted commits.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from flowlog.streams.topology.names import reset_topic
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
-from .inventory import Inventory, members_of
+from .inventory import Inventory, kind_of, members_of, take_inventory
 
 log: Final = logging.getLogger("flowlog.streams.reset")
 
@@ -65,6 +64,13 @@ class ResetPlan:
         return not (self.topics or self.sources or self.state)
 
 
+class _Attempt(msgspec.Struct, frozen=True):
+    """A record of the reset topic; the fields are those of `ResetPlan`."""
+
+    topics: tuple[str, ...]
+    rewritten: tuple[str, ...]
+
+
 def plan_reset(
     cluster: Cluster,
     inventory: Inventory,
@@ -82,8 +88,10 @@ def plan_reset(
         StateError: workers of the app are running, or `own_topics` is needed.
     """
     refuse_running(cluster, inventory)
-    own = {*inventory.internal_topics, *inventory.abandoned_topics}
-    own_inputs = _own_inputs(cluster, inventory, topology)
+    attempts = _earlier_attempts(cluster, inventory)
+    left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
+    own = {*inventory.internal_topics, *inventory.abandoned_topics, *left}
+    own_inputs = _own_inputs(inventory, attempts, topology)
     committed = {topic for topic, _ in inventory.positions} | own_inputs
     if topology is not None:
         committed |= set(topology.source_topics())
@@ -108,22 +116,27 @@ def plan_reset(
         offsets = {**offsets, **end_offsets(cluster, partitions_of(cluster, topic))}
     return ResetPlan(
         app,
-        (*inventory.internal_topics, *inventory.abandoned_topics),
+        tuple(sorted(own)),
         tuple(sources),
         offsets,
         state_folders(state_dir, app),
-        tuple(sorted({one.producer for one in inventory.positions.values()} - {""})),
+        inventory.producers,
         tuple(rewritten),
         tuple(skipped),
     )
 
 
-def _own_inputs(cluster: Cluster, inventory: Inventory, topology: Topology | None) -> set[str]:
+def _earlier_attempts(cluster: Cluster, inventory: Inventory) -> list[_Attempt]:
+    records = read_log(cluster, reset_topic(inventory.app)) if inventory.is_resetting else []
+    return [msgspec.json.decode(record.value or b"", type=_Attempt) for record in records]
+
+
+def _own_inputs(
+    inventory: Inventory, attempts: Sequence[_Attempt], topology: Topology | None
+) -> set[str]:
     """The topics that the app writes and reads as streams. A table's rows are only overwritten."""
     committed = {topic for one in inventory.positions.values() for topic in one.own_inputs}
-    if inventory.is_resetting:
-        for record in read_log(cluster, reset_topic(inventory.app)):
-            committed |= msgspec.json.decode(record.value or b"[]", type=set[str])
+    committed |= {topic for attempt in attempts for topic in attempt.rewritten}
     if topology is None:
         return committed
     return (committed | topology.own_inputs()) & topology.stream_topics()
@@ -175,27 +188,34 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
 
     Raises:
         ClientError: the cluster refuses; running the reset again resumes it.
+        StateError: a worker has started since the plan was made; the app can go on as it is.
     """
+    refuse_running(cluster, take_inventory(cluster, plan.app))
+    for folder in plan.state:  # before the topic is made: another process may hold them
+        delete_stores(folder)
     marker = reset_topic(plan.app)
-    append_to_log(cluster, marker, msgspec.json.encode(plan.rewritten))
-    delete_resources(cluster, plan)
+    append_to_log(cluster, marker, msgspec.json.encode(_Attempt(plan.topics, plan.rewritten)))
+    delete_resources(cluster, plan.app, topics=plan.topics, producers=plan.producers)
     if plan.offsets:
         alter_offsets(cluster, plan.app, plan.offsets, dict.fromkeys(plan.offsets, NOTHING_READ))
     _delete_topics(cluster, [marker])
 
 
-def delete_resources(cluster: Cluster, plan: ResetPlan) -> None:
-    """Delete the app's local stores, its group and the plan's topics. Raises `ClientError`."""
-    for folder in plan.state:
-        delete_stores(folder)
-    for producer in plan.producers:  # fence killed workers, which may still be alive
+def delete_resources(
+    cluster: Cluster, app: str, *, topics: Collection[str], producers: Collection[str]
+) -> None:
+    """Delete the app's group and these topics. Raises `ClientError`.
+
+    Changelogs go last: if this is interrupted, a worker refuses state that has no offsets.
+    """
+    for producer in producers:  # fence killed workers, which may still be alive
         end_transaction_of(cluster.settings, producer)
     try:
-        delete_group(cluster, plan.app)
+        delete_group(cluster, app)
     except ClientError as error:
         if error.code != "GROUP_NOT_FOUND":
             raise
-    _delete_topics(cluster, plan.topics)
+    _delete_topics(cluster, sorted(topics, key=lambda topic: kind_of(app, topic) == "changelog"))
 
 
 def _delete_topics(cluster: Cluster, topics: Sequence[str]) -> None:

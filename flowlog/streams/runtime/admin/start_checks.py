@@ -28,7 +28,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.tasks.start_position import steps_moved_ahead
-from flowlog.streams.topology.names import changelog_topic
+from flowlog.streams.topology.names import changelog_topic, reset_topic
 from flowlog.streams.topology.nodes import (
     FoldNode,
     StateMapNode,
@@ -50,6 +50,9 @@ from .inventory import Inventory, kind_of, members_of, take_inventory
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
+RESET_RECHECK_S: Final = 1.0
+"""A broker may not know yet that a reset has finished."""
+
 
 def check_start(cluster: Cluster, topology: Topology) -> Inventory:
     """Compare the app with what it has on the cluster; topics that nothing uses are logged.
@@ -58,6 +61,9 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
         StateError, TopologyError: the first of `problems`, or records would count twice.
     """
     inventory = take_inventory(cluster, topology.app, topology)
+    if inventory.is_resetting:
+        time.sleep(RESET_RECHECK_S)
+        inventory = take_inventory(cluster, topology.app, topology)
     for problem in problems(topology, inventory):
         raise problem
     for problem in _foreign_offsets(cluster, topology, inventory):
@@ -207,11 +213,7 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
 def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]:
     """The errors that would keep a worker from starting, each with a remedy."""
     if inventory.is_resetting:
-        yield StateError(
-            f"a reset of {topology.app} is running or was interrupted",
-            code="RESET_UNFINISHED",
-            hint="wait for it to end, or run it again with the same options",
-        )
+        yield unfinished_reset(topology.app)
         return
     for topic, owner in sorted(inventory.taken_topics.items())[:1]:
         yield TopologyError(
@@ -233,6 +235,15 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
             check_partition_counts(topology, counts)
         except TopologyError as error:
             yield error
+
+
+def unfinished_reset(app: str) -> StateError:
+    """The error for a worker that finds the reset topic."""
+    return StateError(
+        f"a reset of {app} is running or was interrupted: the topic {reset_topic(app)} exists",
+        code="RESET_UNFINISHED",
+        hint="wait for it to finish, or run flowlog app reset again with the same options",
+    )
 
 
 def check_partition_counts(topology: Topology, counts: Mapping[str, int]) -> dict[str, int]:

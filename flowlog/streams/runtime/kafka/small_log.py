@@ -11,7 +11,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.topics import NewTopic, create_topic, wait_for_topic
 
 _SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 
@@ -22,6 +22,10 @@ def read_log(cluster: Cluster, topic: str, offset: int = 0) -> list[ReceivedReco
     Raises:
         ClientError: the cluster does not respond.
     """
+    return cluster.retry(lambda: _read_to_end(cluster, topic, offset))
+
+
+def _read_to_end(cluster: Cluster, topic: str, offset: int) -> list[ReceivedRecord]:
     records: list[ReceivedRecord] = []
     deadline_s = time.monotonic() + cluster.timeout_s
     with RecordReader(cluster, group=None, committed_only=True) as reader:
@@ -46,7 +50,7 @@ def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
         except ClientError as error:
             if error.code != "TOPIC_ALREADY_EXISTS":
                 raise
-        cluster.retry(lambda: cluster.partitions_of(topic))
+        wait_for_topic(cluster, topic)
     with RecordWriter(cluster, topic) as writer:
         writer.write(OutgoingRecord(None, value, partition=0))
     if writer.first_error is not None:

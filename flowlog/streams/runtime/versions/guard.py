@@ -18,6 +18,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.admin.start_checks import unfinished_reset
 from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.positions import committed_positions, decode_position
 from flowlog.streams.runtime.kafka.sender import CommitRefusedError
@@ -25,7 +26,7 @@ from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sende
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TopicPart
 from flowlog.streams.state.entry import ChangelogRow
-from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
 from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 
@@ -154,6 +155,8 @@ class VersionGuard:
         if versions.live < self._version != versions.next:
             live = application_id(self._app, versions.live)
             if not committed_positions(self._cluster, live):  # it has never run, or was reset
+                if reset_topic(live) in self._cluster.topic_names():
+                    raise unfinished_reset(live)
                 self._log.append(versions.settled(live=self._version))
         self._update_role()
         if not self._role.is_live and not self._cluster.settings.reads_from_start:

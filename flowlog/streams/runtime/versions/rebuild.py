@@ -19,14 +19,20 @@ from flowlog.client.groups import describe_group
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
-from flowlog.streams.runtime.admin.reset import ResetPlan, delete_resources, state_folders
+from flowlog.streams.runtime.admin.reset import delete_resources, state_folders
 from flowlog.streams.runtime.admin.start_checks import lost_facts
 from flowlog.streams.runtime.kafka.positions import (
     TaskPosition,
     committed_positions,
     decode_position,
 )
-from flowlog.streams.topology.names import application_id, changelog_topic, name_and_version
+from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.topology.names import (
+    application_id,
+    changelog_topic,
+    name_and_version,
+    reset_topic,
+)
 from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.wiring import CLOSES_AFTER, HOLDS_FOR
@@ -369,7 +375,7 @@ class Rebuild:
 
     def _connect_again(self) -> None:
         """An admin client that has lost a group's coordinator does not find it again."""
-        self._cluster = Cluster(self._cluster.settings)
+        self._cluster = Cluster(self._cluster.settings, retries_timeouts=True)
         self._log = VersionLog(self._cluster, self.app)
 
     def _take_step(
@@ -484,17 +490,10 @@ class Rebuild:
             time.sleep(POLL_INTERVAL_S)
         inventory = take_inventory(self._cluster, app)
         known = inventory.partition_counts.keys()
-        delete_resources(
-            self._cluster,
-            ResetPlan(
-                app,
-                inventory.internal_topics if topics is None else tuple(sorted(known & set(topics))),
-                (),
-                {},
-                state_folders(self._state_dir, app),
-                tuple(sorted({one.producer for one in inventory.positions.values()} - {""})),
-            ),
-        )
+        wanted = {*(inventory.internal_topics if topics is None else topics), reset_topic(app)}
+        for folder in state_folders(self._state_dir, app):
+            delete_stores(folder)
+        delete_resources(self._cluster, app, topics=known & wanted, producers=inventory.producers)
 
     def _superseded_error(self) -> StateError:
         return StateError(
