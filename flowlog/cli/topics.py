@@ -35,24 +35,27 @@ GROUP_COLUMNS = (Column("group"), Column("state"), Column("lag", "count"))
 def describe_with_readers(
     cluster: Any, topic: str, *, all_settings: bool, groups: bool
 ) -> dict[str, Any]:
-    """A topic's full description, with stable field names; raises TOPIC_NOT_FOUND."""
+    """A topic's full description, with stable field names; raises TOPIC_NOT_FOUND.
+
+    `records` and `groups` are None if they are unknown, because a partition has no leader.
+    """
     from flowlog.client.configs import ResourceKind, describe_settings
     from flowlog.client.topics import describe_topic
 
     detail = describe_topic(cluster, topic)
     partitions = [_partition_row(partition) for partition in detail.partitions]
     settings = describe_settings(cluster, ResourceKind.TOPIC, topic)
-    is_online = all(one.leader is not None for one in detail.partitions)  # Lag needs end offsets.
+    is_online = all(one.leader is not None for one in detail.partitions)
     return {
         "topic": topic,
         "topic_id": detail.topic_id,
         "is_internal": detail.is_internal,
         "partition_count": len(partitions),
         "replication_factor": max((len(p.replicas) for p in detail.partitions), default=0),
-        "records": sum(row["records"] or 0 for row in partitions),
+        "records": sum(row["records"] for row in partitions) if is_online else None,
         "settings": [setting_row(s) for s in settings if all_settings or not s.is_default],
         "partitions": partitions,
-        "groups": _reader_rows(cluster, topic) if groups and is_online else [],
+        "groups": (_reader_rows(cluster, topic) if is_online else None) if groups else [],
     }
 
 
@@ -72,13 +75,13 @@ def topic_sections(chosen: Options, document: Row) -> list[str]:
 
 def topic_summary(document: Row) -> list[str]:
     """The document in a line, for people."""
-    copies = document["replication_factor"]
+    copies, records = document["replication_factor"], document["records"]
     return [
         f"topic {document['topic']}",
         f"id {document['topic_id'] or '-'}",
         plural(document["partition_count"], "partition"),
         plural(copies, "replica"),
-        f"at most {plural(document['records'], 'record')}",
+        "records unknown" if records is None else f"at most {plural(records, 'record')}",
     ]
 
 
@@ -105,13 +108,17 @@ def setting_row(setting: Any) -> dict[str, Any]:
     }
 
 
-def _reader_rows(cluster: Any, topic: str) -> list[dict[str, Any]]:
+def _reader_rows(cluster: Any, topic: str) -> list[dict[str, Any]] | None:
+    from flowlog.client.errors import NO_COORDINATOR, ClientError
     from flowlog.client.group_offsets import topic_readers
 
-    return [
-        {"group": reader.group_id, "state": reader.state, "lag": reader.lag}
-        for reader in topic_readers(cluster, topic)
-    ]
+    try:
+        readers = topic_readers(cluster, topic)
+    except ClientError as error:
+        if error.code != NO_COORDINATOR:
+            raise
+        return None
+    return [{"group": one.group_id, "state": one.state, "lag": one.lag} for one in readers]
 
 
 LIST_COLUMNS = (
@@ -163,6 +170,11 @@ def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
     described = describe_with_readers(cluster, topic, all_settings=all_settings, groups=groups)
     sections = topic_sections(chosen, described)
     emit_document(chosen, described, sections, summary=topic_summary(described))
+    if described["groups"] is None:
+        health = chosen.completed("flowlog cluster health")
+        chosen.note(
+            f"warning: the groups are unknown while partitions have no leader; see {health}"
+        )
 
 
 @command.command("create")

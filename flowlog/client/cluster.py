@@ -19,6 +19,7 @@ from flowlog.errors import ConfigError
 from .errors import (
     AUTH_FAILED,
     CANNOT_CONNECT,
+    NO_COORDINATOR,
     TIMED_OUT,
     ClientError,
     client_error,
@@ -132,8 +133,10 @@ class Cluster:
             raise topic_not_found(topic, topics)
         return tuple(sorted(topics[topic].partitions))
 
-    def wait(self, future: Future[T], action: str) -> T:
+    def wait(self, future: Future[T], action: str, *, margin_s: float = 5.0) -> T:
         """The future's result; `action` completes "cannot ..." in the error.
+
+        librdkafka times a request out; the margin only guards against a lost response.
 
         Raises:
             ClientError: the request failed or did not finish within the time limit.
@@ -141,8 +144,7 @@ class Cluster:
         from confluent_kafka import KafkaException
 
         try:
-            # librdkafka times the request out; the margin only guards against a lost response.
-            return future.result(self.timeout_s + 5)
+            return future.result(self.timeout_s + margin_s)
         except KafkaException as error:
             failure = client_error(error.args[0], action)
         except TimeoutError:
@@ -169,6 +171,33 @@ class Cluster:
                 elif not error.retriable or time.monotonic() >= deadline:
                     raise
             time.sleep(_RETRY_PAUSE_S)
+
+    def ask_coordinators(self, topic: str, call: Callable[[], T]) -> T:
+        """Like `retry`, for a call that collects from every broker what it coordinates.
+
+        No broker reports what is missing while a partition of the internal `topic` is offline
+        or changes its leader. So the leaders are checked before and after the call.
+        """
+
+        def attempt() -> T:
+            leaders = self._coordinators(topic)
+            try:
+                found = call()
+            except ClientError as error:
+                error.retriable |= error.code == CANNOT_CONNECT  # It will be fenced.
+                raise
+            if self._coordinators(topic) != leaders:
+                raise _incomplete(f"the leaders of {topic} keep changing")
+            return found
+
+        return self.retry(attempt)
+
+    def _coordinators(self, topic: str) -> dict[int, int]:
+        known = self.metadata().topics.get(topic)
+        leaders = {n: one.leader for n, one in known.partitions.items()} if known else {}
+        if offline := [number for number, leader in leaders.items() if leader < 0]:
+            raise _incomplete(f"{topic}-{min(offline)} has no leader")
+        return leaders
 
     def _connect(self) -> None:
         probe(self.settings.addresses(), self.timeout_s)
@@ -207,6 +236,15 @@ class Cluster:
             raise ClientError(
                 f"cannot connect to {self.settings.bootstrap}: {reason}", code=CANNOT_CONNECT
             )
+
+
+def _incomplete(reason: str) -> ClientError:
+    return ClientError(
+        f"the list would be incomplete: {reason}",
+        code=NO_COORDINATOR,
+        try_command="flowlog cluster health",
+        retriable=True,
+    )
 
 
 def config_error(error: Exception) -> ConfigError:

@@ -23,6 +23,7 @@ TIMED_OUT: Final = "TIMED_OUT"
 TOPIC_NOT_FOUND: Final = "TOPIC_NOT_FOUND"
 GROUP_NOT_FOUND: Final = "GROUP_NOT_FOUND"
 GROUP_NOT_EMPTY: Final = "GROUP_NOT_EMPTY"
+NO_COORDINATOR: Final = "COORDINATOR_NOT_AVAILABLE"
 _NO_LEADER: Final = "NOENT"  # librdkafka's code for it in offset lookups
 
 # librdkafka's own names begin with an underscore; the others are the protocol's.

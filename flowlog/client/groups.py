@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from .cluster import Cluster
 from .committed import committed_entries
 from .errors import ClientError, client_error, group_not_found
 from .offsets import Partition
+
+_NEVER_S: Final = 3600
+"""librdkafka aborts the process if a coordinator comes back after it has timed out a request for it
+(confluentinc/librdkafka#4605). So `Cluster.wait` keeps the time limit instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +59,7 @@ def list_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
             raise client_error(listed.errors[0], "list the groups of all brokers")
         return listed.valid
 
-    found = cluster.retry(fetch)
+    found = cluster.ask_coordinators("__consumer_offsets", fetch)
     summaries = [GroupSummary(g.group_id, _word(g.state), _word(g.type)) for g in found]
     return tuple(sorted(summaries, key=lambda summary: summary.group_id))
 
@@ -68,10 +72,8 @@ def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
     """
 
     def fetch() -> Any:
-        futures = cluster.admin.describe_consumer_groups(
-            [group_id], request_timeout=cluster.timeout_s
-        )
-        return cluster.wait(futures[group_id], f"describe group {group_id!r}")
+        futures = cluster.admin.describe_consumer_groups([group_id], request_timeout=_NEVER_S)
+        return cluster.wait(futures[group_id], f"describe group {group_id!r}", margin_s=0)
 
     try:
         found = cluster.retry(fetch)

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, topic_not_found
 from flowlog.client.settings import Address
 from flowlog.wire import messages
@@ -73,17 +74,25 @@ NO_OFFSET: Final = -1
 class TransactionAdmin:
     """Sends transaction admin requests to a cluster; its calls raise `ClientError`."""
 
-    def __init__(self, cluster: Any) -> None:
-        """`cluster` is a `flowlog.client.cluster.Cluster`."""
+    def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._wire = WireClient(cluster.settings)
-        self._metadata = cluster.metadata()
+        self._refresh()
+
+    def _refresh(self) -> None:
+        self._metadata = self._cluster.metadata()
         self._addresses: Mapping[int, Address] = {
             node.id: Address(node.host, node.port) for node in self._metadata.brokers.values()
         }
 
-    def list_transactions(self, filters: Filters) -> Iterator[Listing]:
+    def list_transactions(self, filters: Filters) -> list[Listing]:
         """The transactional ids of every coordinator."""
+        return self._cluster.ask_coordinators(
+            "__transaction_state", lambda: list(self._listings(filters))
+        )
+
+    def _listings(self, filters: Filters) -> Iterator[Listing]:
+        self._refresh()
         lowest = 0
         if filters.longer_than_ms is not None:
             lowest = DURATION_FILTER_SINCE
@@ -191,7 +200,7 @@ class TransactionAdmin:
 
     def _coordinator(self, transactional_id: str) -> tuple[int, Address]:
         """Find the coordinator, with retries: the first request creates the internal topic."""
-        return self._cluster.retry(lambda: self._find_coordinator(transactional_id))  # type: ignore[no-any-return]
+        return self._cluster.retry(lambda: self._find_coordinator(transactional_id))
 
     def _find_coordinator(self, transactional_id: str) -> tuple[int, Address]:
         request = messages.find_coordinator.FindCoordinatorRequest(

@@ -71,11 +71,10 @@ class WireClient:
             connection = self._connection(address, connect_s=self._settings.timeout_s)
             return connection.call(api_key, connection.version(api_key, versions), request)
         except TimeoutError:
-            if late := self._connections.pop(address, None):
-                late.close()  # Its response would be taken for that of the next request.
+            self._drop(address)  # A late response would be taken for that of the next request.
             raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
-            if address in self._connections and isinstance(error, EOFError | ConnectionError):
+            if self._drop(address) and isinstance(error, EOFError | ConnectionError):
                 raise NotServingError(str(address)) from None
             raise ClientError(f"cannot talk to {address}: {error}", code=CANNOT_CONNECT) from None
 
@@ -91,6 +90,12 @@ class WireClient:
         for connection in self._connections.values():
             connection.close()
         self._connections.clear()
+
+    def _drop(self, address: Address) -> bool:
+        """Close the connection; False if there is none."""
+        if connection := self._connections.pop(address, None):
+            connection.close()
+        return connection is not None
 
     def _connection(self, address: Address, *, connect_s: float) -> _Connection:
         if address not in self._connections:

@@ -62,7 +62,7 @@ def test_a_group_whose_coordinator_moves_is_asked_again() -> None:
 
 
 def test_a_list_of_groups_that_lacks_a_broker_is_refused() -> None:
-    cluster = Mock(retry=lambda call: call())
+    cluster = Mock(ask_coordinators=lambda _, call: call())
     cluster.wait.return_value = Mock(valid=[Mock()], errors=[KafkaError(KafkaError._TIMED_OUT)])
     with pytest.raises(ClientError, match="groups of all brokers"):
         list_groups(cluster)
