@@ -6,6 +6,7 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -142,9 +143,9 @@ def reset_command(
     Its workers must have stopped. Its offsets, changelogs and repartition topics are deleted. Topics
     that it writes output to are kept, and its results are written to them again.
     """
-    from flowlog.client.errors import ClientError
     from flowlog.client.positions import Anchor, parse_position
     from flowlog.clock import SystemClock
+    from flowlog.streams.errors import StateError
     from flowlog.streams.runtime.admin.inventory import take_inventory
     from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
 
@@ -159,15 +160,16 @@ def reset_command(
     chosen = options.current()
     cluster = chosen.cluster()
     name, topology = _resolve_app(cluster, app)
-    inventory = take_inventory(cluster, name, topology)
-    plan = plan_reset(
+    plan_for = partial(
+        plan_reset,
         cluster,
-        inventory,
-        begin,
+        begin=begin,
         topology=topology,
         state_dir=Path(state_dir),
         own_topics=own_topics,
     )
+    inventory = take_inventory(cluster, name, topology)
+    plan = plan_for(inventory)
     if plan.is_empty:
         _refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
@@ -191,9 +193,12 @@ def reset_command(
         return
     if not yes:
         confirm(name, f"resetting {name} deletes its tables, which are then recomputed")
+        plan = plan_for(take_inventory(cluster, name, topology))  # A worker may have run meanwhile.
     try:
         execute_reset(cluster, plan)
-    except ClientError as error:
+    except StateError:
+        raise
+    except FlowlogError as error:
         error.hint = (
             "run the reset again with the same options; until then workers may refuse to start"
         )

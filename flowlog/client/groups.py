@@ -50,18 +50,18 @@ class GroupDetail:
 
 def list_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
     """All groups that the coordinators know, by name."""
-
-    def fetch() -> Any:
-        future = cluster.admin.list_consumer_groups(request_timeout=cluster.timeout_s)
-        listed = cluster.wait(future, "list groups")
-        if listed.errors:  # The groups of that broker would be missing.
-            cluster.reconnect()
-            raise client_error(listed.errors[0], "list the groups of all brokers")
-        return listed.valid
-
-    found = cluster.ask_coordinators("__consumer_offsets", fetch)
+    found = cluster.ask_coordinators("__consumer_offsets", lambda: _listed(cluster))
     summaries = [GroupSummary(g.group_id, _word(g.state), _word(g.type)) for g in found]
     return tuple(sorted(summaries, key=lambda summary: summary.group_id))
+
+
+def _listed(cluster: Cluster) -> Any:
+    future = cluster.admin.list_consumer_groups(request_timeout=cluster.timeout_s)
+    listed = cluster.wait(future, "list groups")
+    if listed.errors:  # The groups of that broker would be missing.
+        cluster.reconnect()
+        raise client_error(listed.errors[0], "list the groups of all brokers")
+    return listed.valid
 
 
 def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
@@ -125,10 +125,10 @@ def alter_offsets(
     ]
     action = f"reset the offsets of group {group_id!r}"
     futures = cluster.admin.alter_consumer_group_offsets(
-        [ConsumerGroupTopicPartitions(group_id, entries)], request_timeout=cluster.timeout_s
+        [ConsumerGroupTopicPartitions(group_id, entries)], request_timeout=_NEVER_S
     )
     try:
-        response = cluster.wait(futures[group_id], action)
+        response = cluster.wait(futures[group_id], action, margin_s=0)
     except ClientError as error:
         raise _as_group_not_empty(error, group_id) from None
     for entry in response.topic_partitions:
@@ -138,9 +138,9 @@ def alter_offsets(
 
 def delete_group(cluster: Cluster, group_id: str) -> None:
     """Delete the group and its committed offsets; it must have no members."""
-    futures = cluster.admin.delete_consumer_groups([group_id], request_timeout=cluster.timeout_s)
+    futures = cluster.admin.delete_consumer_groups([group_id], request_timeout=_NEVER_S)
     try:
-        cluster.wait(futures[group_id], f"delete group {group_id!r}")
+        cluster.wait(futures[group_id], f"delete group {group_id!r}", margin_s=0)
     except ClientError as error:
         if error.code == "GROUP_NOT_FOUND":
             raise _unknown(cluster, group_id) from None
@@ -159,9 +159,9 @@ def _as_group_not_empty(error: ClientError, group_id: str) -> ClientError:
 
 
 def names_for_hints(cluster: Cluster) -> list[str]:
-    """The groups' names, or none if a broker does not respond."""
+    """The groups' names. One attempt, so some or all may be missing."""
     try:
-        return [summary.group_id for summary in list_groups(cluster)]
+        return sorted(group.group_id for group in _listed(cluster))
     except ClientError:
         return []
 

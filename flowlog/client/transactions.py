@@ -88,10 +88,11 @@ class TransactionAdmin:
     def list_transactions(self, filters: Filters) -> list[Listing]:
         """The transactional ids of every coordinator."""
         return self._cluster.ask_coordinators(
-            "__transaction_state", lambda: list(self._listings(filters))
+            "__transaction_state", lambda: list(self.list_online(filters))
         )
 
-    def _listings(self, filters: Filters) -> Iterator[Listing]:
+    def list_online(self, filters: Filters) -> Iterator[Listing]:
+        """Like `list_transactions`, but without those whose coordinator is offline or moving."""
         self._refresh()
         lowest = 0
         if filters.longer_than_ms is not None:

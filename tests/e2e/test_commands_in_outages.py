@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -73,7 +73,23 @@ def test_lists_and_totals_are_not_silently_short_while_partitions_are_offline(
         admin = AdminClient({"bootstrap.servers": bootstrap})
         admin.create_topics([NewTopic("in", 1)])["in"].result(30)
         Producer({"bootstrap.servers": bootstrap, "transactional.id": "own"}).init_transactions(30)
-        alter_offsets(Cluster(ClientSettings(bootstrap=bootstrap)), "own", {Partition("in", 0): 0})
+        cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+
+        def commits() -> bool:
+            with suppress(ClientError):
+                alter_offsets(cluster, "own", {Partition("in", 0): 0})
+                return True
+            return False
+
+        def describes_offline() -> bool:
+            text = run("topics", "describe", "in")
+            if '"leader": null' not in text:
+                return False
+            described, _ = json.JSONDecoder().raw_decode(text)
+            assert (described["records"], described["groups"]) == (None, None)
+            return True
+
+        wait_until(commits, what="committed")
         for kind in "groups", "txn":
             wait_until(lambda kind=kind: '"own"' in run(kind, "list"), what="listed")  # type: ignore[misc]
         brokers.kill()
@@ -81,9 +97,7 @@ def test_lists_and_totals_are_not_silently_short_while_partitions_are_offline(
             list(pool.map(lambda node: brokers.brokers[node].start(), (1, 2)))
         for kind in "groups", "txn":
             wait_until(lambda kind=kind: "incomplete" in run(kind, "list"), what="refused")  # type: ignore[misc]
-        wait_until(lambda: '"leader": null' in run("topics", "describe", "in"), what="offline")
-        described, _ = json.JSONDecoder().raw_decode(run("topics", "describe", "in"))
-        assert (described["records"], described["groups"]) == (None, None)
+        wait_until(describes_offline, what="offline")
         brokers.kill()
 
 
@@ -92,7 +106,8 @@ import sys
 from contextlib import suppress
 from flowlog.client import cluster, errors, groups, settings
 own = cluster.Cluster(settings.ClientSettings(bootstrap=sys.argv[1], timeout_s=1))
-own.metadata()
+with suppress(errors.ClientError):
+    own.metadata()
 if sys.argv[3] == "False":
     groups._NEVER_S = 1
 print(flush=True)
@@ -137,6 +152,8 @@ def test_a_process_survives_a_coordinator_that_comes_back_after_a_timeout(
         wait_for_all()
         os.kill(brokers.brokers[1].pid, signal.SIGCONT)
         for client in clients:
-            client.communicate()
-        assert any(client.returncode for client in clients) != is_guarded
+            client.communicate(timeout=60)
+        assert {client.returncode for client in clients} - {0} == (
+            set() if is_guarded else {-signal.SIGABRT}
+        )
         brokers.kill()

@@ -31,7 +31,7 @@ from flowlog.streams.topology.names import reset_topic
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
-from .inventory import Inventory, kind_of, members_of, take_inventory
+from .inventory import Inventory, kind_of, members_of
 
 log: Final = logging.getLogger("flowlog.streams.reset")
 
@@ -188,9 +188,8 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
 
     Raises:
         ClientError: the cluster refuses; running the reset again resumes it.
-        StateError: a worker has started since the plan was made; the app can go on as it is.
+        StateError: another process holds a local store; the app can go on as it is.
     """
-    refuse_running(cluster, take_inventory(cluster, plan.app))
     for folder in plan.state:  # before the topic is made: another process may hold them
         delete_stores(folder)
     marker = reset_topic(plan.app)

@@ -30,7 +30,7 @@ def end_abandoned_commits(cluster: Cluster, app: str) -> None:
 
     try:
         with closing(TransactionAdmin(cluster)) as admin:
-            old = admin.list_transactions(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
+            old = admin.list_online(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
             for name in [one.transactional_id for one in old]:
                 if re.fullmatch(re.escape(app) + PRODUCER_SUFFIX, name) and any(
                     topic == _OFFSETS_TOPIC for topic, _ in admin.describe(name).partitions
