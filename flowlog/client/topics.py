@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from .cluster import Cluster
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from .offsets import OffsetRange, Partition, offset_ranges
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,15 +152,17 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
     cluster.wait(futures[topic.name], f"create topic {topic.name!r}")
 
 
-def wait_for_topic(cluster: Cluster, name: str) -> None:
-    """Wait until a new topic is in the metadata; raises TOPIC_NOT_FOUND after the time limit."""
+def with_new_topic(cluster: Cluster, call: Callable[[], T]) -> T:
+    """Like `Cluster.retry`, also after TOPIC_NOT_FOUND: some brokers may not know the topic yet."""
 
-    def find() -> None:
-        if name not in cluster.topic_names():
-            message = f"topic {name!r} was created but does not appear"
-            raise ClientError(message, code=TOPIC_NOT_FOUND, retriable=True)
+    def attempt() -> T:
+        try:
+            return call()
+        except ClientError as error:
+            error.retriable |= error.code == TOPIC_NOT_FOUND
+            raise
 
-    cluster.retry(find)
+    return cluster.retry(attempt)
 
 
 def add_partitions(

@@ -12,6 +12,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, client_error, group_not_found, topic_not_found
 from flowlog.client.groups import list_groups, names_for_hints
 from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import with_new_topic
 
 
 @pytest.mark.parametrize(
@@ -82,3 +83,8 @@ def test_a_replaced_client_lives_until_its_requests_have_timed_out(
         clock.monotonic.return_value = now_s
         cluster.reconnect()
         assert (first() is not None) == is_alive
+
+
+def test_a_new_topic_is_waited_for_if_a_broker_does_not_know_it_yet() -> None:
+    call = Mock(side_effect=[topic_not_found("new", []), "found"])
+    assert with_new_topic(Cluster(ClientSettings()), call) == "found"

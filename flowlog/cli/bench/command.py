@@ -282,7 +282,7 @@ def _payloads(
 
 def _cluster_with(chosen: options.Options, topic: str, partitions: int | None) -> Any:
     """The cluster; if `partitions` is given, a missing topic is created first."""
-    from flowlog.client.topics import NewTopic, create_topic, wait_for_topic
+    from flowlog.client.topics import NewTopic, create_topic, with_new_topic
 
     cluster = chosen.cluster()
     if partitions is None:
@@ -293,5 +293,5 @@ def _cluster_with(chosen: options.Options, topic: str, partitions: int | None) -
         if error.code != "TOPIC_ALREADY_EXISTS":
             raise
     else:
-        wait_for_topic(cluster, topic)
+        with_new_topic(cluster, lambda: cluster.partitions_of(topic))
     return cluster

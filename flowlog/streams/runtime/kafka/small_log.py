@@ -11,7 +11,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
-from flowlog.client.topics import NewTopic, create_topic, wait_for_topic
+from flowlog.client.topics import NewTopic, create_topic, with_new_topic
 
 _SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 
@@ -50,8 +50,7 @@ def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
         except ClientError as error:
             if error.code != "TOPIC_ALREADY_EXISTS":
                 raise
-        wait_for_topic(cluster, topic)
-    with RecordWriter(cluster, topic) as writer:
+    with with_new_topic(cluster, lambda: RecordWriter(cluster, topic)) as writer:
         writer.write(OutgoingRecord(None, value, partition=0))
     if writer.first_error is not None:
         raise writer.first_error
