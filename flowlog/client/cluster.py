@@ -184,7 +184,7 @@ class Cluster:
             try:
                 found = call()
             except ClientError as error:
-                error.retriable |= error.code == CANNOT_CONNECT  # It will be fenced.
+                error.retriable |= error.code == CANNOT_CONNECT  # The broker will soon be fenced.
                 raise
             if self._coordinators(topic) != leaders:
                 raise _incomplete(f"the leaders of {topic} keep changing")

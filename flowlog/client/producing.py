@@ -144,7 +144,7 @@ def _producer(cluster: Cluster) -> Any:
             "partitioner": "murmur2_random",
             "socket.timeout.ms": timeout_ms,
             "delivery.timeout.ms": max(1000, int(_ATTEMPTS * cluster.timeout_s * 1000)),
-            # Nothing else says that the leader which it is still connecting to was replaced.
+            # While it connects to a silent leader, only a refresh finds the new one.
             "topic.metadata.refresh.interval.ms": 1000,
             "metadata.max.age.ms": 900_000,
             "allow.auto.create.topics": False,

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import with_new_topic
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
@@ -37,7 +39,7 @@ def test_reads_and_writes_go_on_with_the_new_leader(tmp_path: Path) -> None:
         admin.create_topics([NewTopic("in", 1, replica_assignment=[[1, 2, 3]])])["in"].result(30)
         patient, impatient = Cluster(settings, retries_timeouts=True), Cluster(settings)
         for cluster in patient, impatient:
-            wait_until(lambda one=cluster: "in" in one.topic_names(), what="created")  # type: ignore[misc]
+            with_new_topic(cluster, partial(cluster.partitions_of, "in"))
             end_offsets(cluster, [Partition("in", 0)])
         writer = RecordWriter(patient, "in")
         writer.write(OutgoingRecord(None, b"before"))
@@ -90,13 +92,13 @@ def test_lists_and_totals_are_not_silently_short_while_partitions_are_offline(
             return True
 
         wait_until(commits, what="committed")
-        for kind in "groups", "txn":
-            wait_until(lambda kind=kind: '"own"' in run(kind, "list"), what="listed")  # type: ignore[misc]
+        wait_until(lambda: '"own"' in run("groups", "list"), what="the group listed")
+        wait_until(lambda: '"own"' in run("txn", "list"), what="the transaction listed")
         brokers.kill()
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda node: brokers.brokers[node].start(), (1, 2)))
-        for kind in "groups", "txn":
-            wait_until(lambda kind=kind: "incomplete" in run(kind, "list"), what="refused")  # type: ignore[misc]
+        wait_until(lambda: "incomplete" in run("groups", "list"), what="groups refused")
+        wait_until(lambda: "incomplete" in run("txn", "list"), what="transactions refused")
         wait_until(describes_offline, what="offline")
         brokers.kill()
 

@@ -190,7 +190,7 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
         ClientError: the cluster refuses; running the reset again resumes it.
         StateError: another process holds a local store; the app can go on as it is.
     """
-    for folder in plan.state:  # before the topic is made: another process may hold them
+    for folder in plan.state:  # First, so that a store in use does not leave the app locked.
         delete_stores(folder)
     marker = reset_topic(plan.app)
     append_to_log(cluster, marker, msgspec.json.encode(_Attempt(plan.topics, plan.rewritten)))

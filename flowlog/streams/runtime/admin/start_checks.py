@@ -51,7 +51,6 @@ from .inventory import Inventory, kind_of, members_of, take_inventory
 log: Final = logging.getLogger("flowlog.streams.start")
 
 RESET_RECHECK_S: Final = 1.0
-"""A broker may not know yet that a reset has finished."""
 
 
 def check_start(cluster: Cluster, topology: Topology) -> Inventory:
@@ -62,7 +61,7 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
     """
     inventory = take_inventory(cluster, topology.app, topology)
     if inventory.is_resetting:
-        time.sleep(RESET_RECHECK_S)
+        time.sleep(RESET_RECHECK_S)  # This broker may not know yet that the reset has finished.
         inventory = take_inventory(cluster, topology.app, topology)
     for problem in problems(topology, inventory):
         raise problem
