@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock, patch
@@ -18,7 +19,6 @@ from flowlog.broker.controller.image import PartitionImage
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.replication.replicas import Replicas
 from flowlog.broker.small_produces import SmallProduces, Written
-from flowlog.broker.storage.files.os_file_system import OsFile
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import codec, messages
@@ -102,6 +102,13 @@ class Scene:
             socket.connection.data_received(piece)
         return socket
 
+    @contextmanager
+    def segment_file(self) -> Iterator[Mock]:
+        """A spy on the partition's file only: the broker writes others at times of its own."""
+        pooled = self.partition.log.segments.active.log
+        with patch.object(pooled, "descriptor", Mock(wraps=pooled.descriptor)) as file:
+            yield file
+
     def add_follower(self) -> None:
         image = PartitionImage(0, (1, FOLLOWER), (1, FOLLOWER), 1, 0, 0)
         self.partition.replicas = Replicas(1, image, 1, 0)
@@ -129,16 +136,17 @@ async def test_requests_of_one_pass_share_a_write_and_fail_independently(scene: 
     first = build_batch(
         [Record(None, b"v", (), 1)], producer_id=5, producer_epoch=0, base_sequence=0
     )
-    with patch.object(OsFile, "pwrite", autospec=True, side_effect=OsFile.pwrite) as pwrite:
+    with scene.segment_file() as file:
         sockets = [scene.send(request(b)) for b in (BATCH, BATCH[:-1] + b"?", first, first, BATCH)]
         await settle()
     corrupt = (0, ErrorCode.corrupt_message, -1)
     assert [s.answers for s in sockets] == [[ok(1)], [corrupt], [ok(2)], [ok(2)], [ok(3)]]
-    assert (pwrite.call_count, scene.partition.high_watermark) == (1, 4)
+    assert (file.pwrite.call_count, scene.partition.high_watermark) == (1, 4)
 
 
 async def test_nothing_is_acknowledged_if_the_write_fails(scene: Scene) -> None:
-    with patch.object(OsFile, "pwrite", side_effect=OSError(errno.ENOSPC, "full")):
+    with scene.segment_file() as file:
+        file.pwrite.side_effect = OSError(errno.ENOSPC, "full")
         sockets = [scene.send(request()) for _ in range(2)]
         await settle()
     assert [s.answers for s in sockets] == [[(0, ErrorCode.kafka_storage_error, -1)]] * 2
@@ -157,7 +165,8 @@ async def test_a_topic_that_flushes_is_not_acknowledged_from_memory(scene: Scene
 async def test_nothing_is_acknowledged_if_the_flush_fails(scene: Scene) -> None:
     log = scene.partition.log
     log.config = replace(log.config, flush_messages=1)
-    with patch.object(OsFile, "sync", side_effect=OSError(errno.EIO, "broken")):
+    with scene.segment_file() as file:
+        file.sync.side_effect = OSError(errno.EIO, "broken")
         sockets = [scene.send(request()) for _ in range(2)]
         while not sockets[0].answers:
             await settle()
