@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from flowlog.errors import ConfigError
+from flowlog.errors import ConfigError, FlowlogError
 
 from . import options
 from .commands import Command
@@ -41,6 +41,10 @@ class Tail:
         self._started = time.monotonic()
         self._record_count = 0
         self._size_bytes = 0
+        self._last_offsets: dict[Partition, int] = {}
+        """Of the last record read from each partition."""
+        self._next_offsets: dict[Partition, int] = {}
+        """How far the partitions were read since the output was last flushed, markers included."""
 
     def run(
         self, reader: RecordReader, ends: dict[Partition, int] | None, *, by_time: bool = False
@@ -53,19 +57,26 @@ class Tail:
 
         open_ends = None if ends is None else dict(ends)
         order = TimeOrder(ends) if by_time and ends is not None and len(ends) > 1 else None
-        while open_ends is None or open_ends:
+        while self._left != 0 and (open_ends is None or open_ends):
             records = self._poll(reader, open_ends)
             if order is not None and open_ends is not None:
                 records = _merged(records, order, reader, open_ends)
-            for record in records:
-                if not self._wanted(record):
-                    continue
-                self._show.record(record)
-                if self._left is not None:
-                    self._left -= 1
-                    if self._left == 0:
-                        return
-            self._show.flush()
+            self._print(records)
+            if self._next_offsets:
+                reader.store(self._next_offsets)
+                self._next_offsets = {}
+            elif open_ends:
+                _close_what_others_read(reader, open_ends)
+
+    def _print(self, records: Iterator[ReceivedRecord]) -> None:
+        """Print and flush. Takes no record from the iterator beyond the count."""
+        for record in filter(self._wanted, records):
+            self._show.record(record)
+            if self._left is not None:
+                self._left -= 1
+                if self._left == 0:
+                    break
+        self._show.flush()
 
     def _poll(
         self, reader: RecordReader, open_ends: dict[Partition, int] | None
@@ -75,7 +86,11 @@ class Tail:
 
         for item in reader.poll(_POLL_S):
             if isinstance(item, Partition):
-                _close_if_reached(reader, open_ends, item)
+                # The last offsets may be transaction markers, which are not delivered.
+                if open_ends is None or item in open_ends:
+                    self._next_offsets[item] = reader.reached_ends[item]
+                if open_ends is not None:
+                    _close(reader, open_ends, item)
                 continue
             partition = Partition(item.topic, item.partition)
             if open_ends is not None:
@@ -85,9 +100,15 @@ class Tail:
                     continue
             self._record_count += 1
             self._size_bytes += item.size_bytes
+            self._last_offsets[partition] = item.offset
+            self._next_offsets[partition] = item.offset + 1
             yield item
             if open_ends is not None and item.offset + 1 >= open_ends[partition]:
                 _close(reader, open_ends, partition)
+
+    def is_committed(self, reader: RecordReader) -> bool:
+        """Whether the reader's group is known to be past all records that were read."""
+        return all(reader.confirmed.get(p, 0) > last for p, last in self._last_offsets.items())
 
     def finish(self) -> None:
         """End the output."""
@@ -126,14 +147,11 @@ def _close(reader: RecordReader, open_ends: dict[Partition, int], partition: Par
         reader.stop_partition(partition)
 
 
-def _close_if_reached(
-    reader: RecordReader, open_ends: dict[Partition, int] | None, partition: Partition
-) -> None:
-    """Handle partition EOF: the last offsets before the requested end may be control records."""
-    if open_ends is None or partition not in open_ends:
-        return
-    if reader.positions([partition])[partition] >= 0:
-        _close(reader, open_ends, partition)
+def _close_what_others_read(reader: RecordReader, open_ends: dict[Partition, int]) -> None:
+    """Other members of the group may have the remaining partitions."""
+    for partition, offset in reader.committed(open_ends).items():
+        if offset >= open_ends[partition]:
+            del open_ends[partition]
 
 
 @click.command("consume", cls=Command)
@@ -154,7 +172,7 @@ def _close_if_reached(
 @click.option(
     "-e", "--exit-at-end", is_flag=True, help="Read from the start and stop at the current end."
 )
-@click.option("-g", "--group", help="Read as a member of this group and commit.")
+@click.option("-g", "--group", help="Read as a member of this group; commit what is printed or filtered out.")
 @click.option(
     "-p",
     "--partition",
@@ -220,6 +238,12 @@ def command(
         return ExitCode.INTERRUPTED
     finally:
         tail.finish()
+    if group is not None and not tail.is_committed(reader):
+        raise FlowlogError(
+            f"the last commit of group {group!r} was not confirmed",
+            code="COMMIT_FAILED",
+            hint="nothing is lost, but the group's next reader may print some records again",
+        )
     return ExitCode.OK
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from .cluster import Cluster, config_error
@@ -11,17 +12,25 @@ from .offsets import Partition
 from .records import ReceivedRecord
 
 _BATCH: Final = 500
+_COMMITTED_WAIT_S: Final = 1.0
 _TRANSIENT: Final = frozenset({"_TRANSPORT", "_ALL_BROKERS_DOWN", "_RESOLVE", "_TIMED_OUT"})
 
 
 class RecordReader:
     """A consumer that yields records and end-of-partition events.
 
-    A context manager. With a group, offsets are committed when it closes and every 5 seconds.
+    A context manager. With a group, the offsets given to `store` are committed every 5 seconds,
+    in rebalances and when it closes.
     """
 
     def __init__(self, cluster: Cluster, *, group: str | None, committed_only: bool) -> None:
-        self._consumer = _consumer(cluster, group=group, committed_only=committed_only)
+        self.reached_ends: dict[Partition, int] = {}
+        """Where each partition ended when `poll` last yielded it."""
+        self.confirmed: dict[Partition, int] = {}
+        """This reader's commits that the coordinator has confirmed."""
+        self._consumer = _consumer(
+            cluster, group=group, committed_only=committed_only, on_commit=self._note_commit
+        )
         self._group = group
         self._too_large_at: dict[tuple[str, int], int] = {}
 
@@ -68,7 +77,9 @@ class RecordReader:
             if error is None:
                 yield ReceivedRecord.of(message)
             elif error.name() == "_PARTITION_EOF":
-                yield Partition(message.topic(), message.partition())
+                partition = Partition(message.topic(), message.partition())
+                self.reached_ends[partition] = message.offset()
+                yield partition
             elif error.fatal() or not (
                 error.name() in _TRANSIENT or self._is_spurious_error(message)
             ):
@@ -87,17 +98,37 @@ class RecordReader:
         last_offset, self._too_large_at[partition] = self._too_large_at.get(partition), offset
         return offset != last_offset
 
-    def positions(self, partitions: Sequence[Partition]) -> dict[Partition, int]:
-        """The next offset of each partition; control records are counted as passed."""
-        from confluent_kafka import TopicPartition
+    def store(self, next_offsets: Mapping[Partition, int]) -> None:
+        """Let the group's next commit pass the records below these offsets."""
+        from confluent_kafka import KafkaException, TopicPartition
 
+        if self._group is None:
+            return
+        for partition, offset in next_offsets.items():
+            entry = TopicPartition(partition.topic, partition.number, offset)
+            with suppress(KafkaException):  # It has a new owner, who reads these records again.
+                self._consumer.store_offsets(offsets=[entry])
+
+    def _note_commit(self, error: Any, entries: Sequence[Any]) -> None:
+        for entry in entries:
+            if not (error or entry.error) and entry.offset >= 0:
+                self.confirmed[Partition(entry.topic, entry.partition)] = entry.offset
+
+    def committed(self, partitions: Collection[Partition]) -> dict[Partition, int]:
+        """The offsets that any member of the group has committed, as far as they are known."""
+        from confluent_kafka import KafkaException, TopicPartition
+
+        if self._group is None:
+            return {}
         requested = [TopicPartition(p.topic, p.number) for p in partitions]
-        return {
-            Partition(t.topic, t.partition): t.offset for t in self._consumer.position(requested)
-        }
+        try:
+            found = self._consumer.committed(requested, timeout=_COMMITTED_WAIT_S)
+        except KafkaException:
+            return {}
+        return {Partition(t.topic, t.partition): t.offset for t in found if t.offset >= 0}
 
 
-def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool) -> Any:
+def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool, on_commit: Callable[..., None]) -> Any:
     from confluent_kafka import Consumer, KafkaException
 
     cluster.admin  # noqa: B018 - connect first: a consumer would retry forever, silently
@@ -105,6 +136,8 @@ def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool) -> A
         {
             "group.id": group or "flowlog-cli",
             "enable.auto.commit": group is not None,
+            "enable.auto.offset.store": False,  # It would pass records that were only fetched.
+            "on_commit": on_commit,
             "auto.offset.reset": "earliest",
             "enable.partition.eof": True,
             "isolation.level": "read_committed" if committed_only else "read_uncommitted",

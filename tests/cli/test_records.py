@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import signal
 import subprocess
@@ -9,12 +10,21 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
+from unittest.mock import patch
 from uuid import uuid4
 
 import confluent_kafka
 import pytest
 
+from flowlog.cli import consume
+from flowlog.cli.record_text import RecordPrinter
 from flowlog.client import time_order
+from flowlog.client.cluster import Cluster
+from flowlog.client.consuming import RecordReader
+from flowlog.client.groups import alter_offsets, committed_offsets
+from flowlog.client.offsets import Partition
+from flowlog.client.settings import ClientSettings
+from flowlog.testing.broker_process import BrokerProcess
 from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
 from tests.records.malformed import MANY_CUT_SHORT
@@ -171,6 +181,74 @@ def test_a_group_goes_on_where_it_stood(ask: Ask, topic: str) -> None:
     ask("produce", topic, stdin="c\n")
     assert ask("consume", topic, "-g", group, "-n", "1") == "c\n"
     assert ask("consume", topic, "-g", group, "-e") == ""
+
+
+def test_a_group_commits_only_what_it_printed(ask: Ask, topic: str) -> None:
+    ask("produce", topic, stdin="a\nb\nc\nd\n")
+    assert ask("consume", topic, "-g", topic, "-n", "1") == "a\n"
+    assert ask("consume", topic, "-g", topic, "-e") == "b\nc\nd\n"
+
+
+def test_a_group_does_not_skip_records_that_arrive_after_it_found_the_end(
+    ask: Ask, topic: str
+) -> None:
+    ask("produce", topic, stdin="a\nb\nc\n")
+    with patch.object(consume, "_group_ends", return_value={Partition(topic, 0): 1}):
+        assert ask("consume", topic, "-g", topic, "-e") == "a\n"
+    assert ask("consume", topic, "-g", topic, "-e") == "b\nc\n"
+
+
+def test_a_group_does_not_commit_what_it_could_not_write(
+    ask: Ask, run: Run, topic: str, flowlog_broker: Broker
+) -> None:
+    ask("produce", topic, stdin="a\nb\n")
+    with patch.object(RecordPrinter, "flush", side_effect=OSError(errno.ENOSPC, "full")):
+        assert run("-b", flowlog_broker.bootstrap, "consume", topic, "-g", topic, "-e")[0] == 1
+    assert ask("consume", topic, "-g", topic, "-e") == "a\nb\n"
+
+
+def test_a_group_passes_transaction_markers_and_stops_before_an_open_transaction(
+    ask: Ask, topic: str, flowlog_broker: Broker
+) -> None:
+    producer = confluent_kafka.Producer(
+        {"bootstrap.servers": flowlog_broker.bootstrap, "transactional.id": topic}
+    )
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce(topic, "committed")
+    producer.commit_transaction()
+    producer.begin_transaction()
+    producer.produce(topic, "open")
+    producer.flush()
+    assert ask("consume", topic, "-g", topic, "-e") == "committed\n"
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+    assert committed_offsets(cluster, topic) == {Partition(topic, 0): 2}
+    assert ask("consume", topic, "-g", topic, "-e") == ""
+    producer.commit_transaction()
+    assert ask("consume", topic, "-g", topic, "-n", "1") == "open\n"
+
+
+def test_a_group_ends_when_another_member_has_read_the_rest(
+    ask: Ask, topic: str, flowlog_broker: Broker
+) -> None:
+    ask("produce", topic, stdin="a\nb\n")
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+
+    def subscribe_to_nothing(*_: object) -> None:
+        alter_offsets(cluster, topic, {Partition(topic, 0): 2})
+
+    with patch.object(RecordReader, "subscribe", subscribe_to_nothing):
+        assert ask("consume", topic, "-g", topic, "-e") == ""
+
+
+def test_a_last_commit_that_is_lost_is_an_error(run: Run, tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path, properties={"group.min.session.timeout.ms": "1000"}) as broker:
+        run("-b", broker.bootstrap, "topics", "create", "t", "-p", "1")
+        run("-b", broker.bootstrap, "produce", "t", stdin="a\n")
+        session = ("-X", "session.timeout.ms=3000", "-X", "heartbeat.interval.ms=300")
+        with patch.object(RecordPrinter, "record", lambda *_: broker.kill()):
+            code, _, err = run("-b", broker.bootstrap, *session, "consume", "t", "-g", "g", "-n1")
+    assert (code, "error[COMMIT_FAILED]" in err) == (1, True), err
 
 
 def test_a_group_and_a_position_do_not_go_together(run: Run) -> None:
