@@ -160,6 +160,8 @@ def reset_command(
     chosen = options.current()
     cluster = chosen.cluster()
     name, topology = _resolve_app(cluster, app)
+    if topology is not None:
+        _refuse_other_version(cluster, name)
     plan_for = partial(
         plan_reset,
         cluster,
@@ -224,6 +226,26 @@ def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
         return application_id(app, VersionLog(cluster, app).refresh().live), None
     topology = with_current_matches(cluster, load_app(app).topology())
     return topology.app, topology
+
+
+def _refuse_other_version(cluster: Any, app: str) -> None:
+    """Resetting a version that cannot start would look like a success and change nothing."""
+    from flowlog.streams.runtime.admin.inventory import take_inventory
+    from flowlog.streams.runtime.versions.log import VersionLog
+    from flowlog.streams.topology.names import application_id, name_and_version
+
+    name, version = name_and_version(app)
+    live = VersionLog(cluster, name).refresh().live
+    if version == live:
+        return
+    inventory = take_inventory(cluster, application_id(name, live))
+    if version < live or inventory.positions or inventory.is_resetting:
+        raise FlowlogError(
+            f"this is version {version} of {name}, but version {live} is live",
+            code="VERSION_NOT_LIVE",
+            hint="reset the live version by the app's name; any later version can start then",
+            try_command=f"flowlog app reset {name}",
+        )
 
 
 def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:

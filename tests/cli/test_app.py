@@ -371,7 +371,10 @@ def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
         f"error[APP_NOT_RUNNING]: no worker of version 1 of {ran.name} is running",
     )
     assert err.endswith(f"try: flowlog app reset {ran.name} -b {ran.bootstrap}\n")
+    code, _out, err = run("-b", ran.bootstrap, "app", "reset", ran.file, "--yes")
+    assert (code, err.partition(":")[0]) == (1, "error[VERSION_NOT_LIVE]")
     ask("app", "reset", ran.name, "--yes")
+    ask("app", "reset", ran.file, "--yes")
     with ran.worker() as module:
         wait_until(holds(module.spent, "ada", 300), what="folded anew")
 
