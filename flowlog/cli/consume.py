@@ -172,7 +172,9 @@ def _close_what_others_read(reader: RecordReader, open_ends: dict[Partition, int
 @click.option(
     "-e", "--exit-at-end", is_flag=True, help="Read from the start and stop at the current end."
 )
-@click.option("-g", "--group", help="Read as a member of this group; commit what is printed or filtered out.")
+@click.option(
+    "-g", "--group", help="Read as a member of this group; commit what is printed or filtered out."
+)
 @click.option(
     "-p",
     "--partition",

@@ -128,7 +128,9 @@ class RecordReader:
         return {Partition(t.topic, t.partition): t.offset for t in found if t.offset >= 0}
 
 
-def _consumer(cluster: Cluster, *, group: str | None, committed_only: bool, on_commit: Callable[..., None]) -> Any:
+def _consumer(
+    cluster: Cluster, *, group: str | None, committed_only: bool, on_commit: Callable[..., None]
+) -> Any:
     from confluent_kafka import Consumer, KafkaException
 
     cluster.admin  # noqa: B018 - connect first: a consumer would retry forever, silently

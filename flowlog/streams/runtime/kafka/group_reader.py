@@ -60,13 +60,13 @@ _OFFSET_RESET: Final = re.compile(r"(\S+) \[(\d+)\]: offset reset \(at offset (\
 class _ClientLog:
     """The consumer's log. Only there does it say that it skips records which were deleted."""
 
+    def __init__(self) -> None:
+        self.skipped: dict[TopicPart, int] = {}
+        """The offsets that were out of range."""
+
     def log(self, level: int, form: str, *arguments: object) -> None:
         if reset := _OFFSET_RESET.search(form % arguments):
-            log.error(
-                "%s-%s no longer has offset %s, which the app was to read next, so its results may"
-                " lack records. Check the topic's retention",
-                *reset.groups(),
-            )
+            self.skipped[reset[1], int(reset[2])] = int(reset[3])
         librdkafka_log.log(level, form, *arguments)
 
 
@@ -121,7 +121,8 @@ class GroupReader:
         interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self._stop = stop
         self._protocol = protocol
-        own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": _ClientLog()}
+        self._log = _ClientLog()
+        own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": self._log}
         try:
             self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
         except KafkaException as error:
@@ -150,11 +151,26 @@ class GroupReader:
         self._raise_callback_error()
         if not self._member_id and self._topics:  # a member without partitions has an id too
             self._note_member_id()
-        if first is None:
-            return Polled()
-        messages = [first, *self.consumer.consume(limit, 0)]
+        messages = [] if first is None else [first, *self.consumer.consume(limit, 0)]
         self._raise_callback_error()
+        if self._log.skipped:
+            self._report_skipped()
         return self._split(messages)
+
+    def _report_skipped(self) -> None:
+        """Log deleted records, unless another worker processed them while this one was frozen."""
+        skipped, self._log.skipped = self._log.skipped, {}
+        committed = {}
+        with suppress(ClientError):
+            committed = {(p.topic, p.partition): p.offset for p in self.committed(skipped)}
+        for part, offset in skipped.items():
+            if committed.get(part, OFFSET_UNKNOWN) <= offset:
+                log.error(
+                    "%s-%d no longer has offset %d, which the app was to read next, so its results"
+                    " may lack records. Check the topic's retention",
+                    *part,
+                    offset,
+                )
 
     def keep_alive(self) -> None:
         """Restart the poll interval. Asking for no message runs no callback either.
