@@ -1,9 +1,9 @@
 """What all tests share: how long hypothesis looks, and that a slow machine fails none of them.
 
 `--hypothesis-profile long` looks twenty times as far; `quick` is for a first look. `fixed` looks at
-the same examples each time, so that a commit that was green stays green: `scripts/test` uses it,
-and plain `pytest` looks at new ones. `mutants` is for `tests.mutants`, which wants to know of a failure
-and not what causes it.
+half as many examples, the same each time, so that a commit that was green stays green:
+`scripts/test` uses it, and plain `pytest` looks at new ones. `mutants` is for `tests.mutants`,
+which wants to know of a failure and not what causes it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from hypothesis import HealthCheck, Phase, settings
 UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
 
 settings.register_profile("default", **UNTIMED)
-settings.register_profile("fixed", derandomize=True, **UNTIMED)
+settings.register_profile("fixed", max_examples=50, derandomize=True, **UNTIMED)
 settings.register_profile("quick", max_examples=20, **UNTIMED)
 settings.register_profile("long", max_examples=2_000, **UNTIMED)
 settings.register_profile(

@@ -13,7 +13,12 @@ from tests.accidents.site import Site
 
 pytestmark = pytest.mark.e2e
 
-QUICK = [pytest.param(a, id=a.name) for a in ACCIDENTS.values() if a.is_quick]
+BY_DEFAULT = {"second-disk-not-mounted", "killed-while-writing"}
+QUICK = [
+    pytest.param(a, id=a.name, marks=() if a.name in BY_DEFAULT else pytest.mark.thorough)
+    for a in ACCIDENTS.values()
+    if a.is_quick
+]
 
 
 @pytest.fixture(scope="module")

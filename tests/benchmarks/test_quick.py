@@ -28,6 +28,7 @@ def _run(module: str, *arguments: str) -> str:
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_broker_benchmark_prints_its_table() -> None:
     table = _run("benchmarks.broker")
 
@@ -44,6 +45,7 @@ def test_the_broker_benchmark_prints_its_table() -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_group_commit_benchmark_prints_its_ratio() -> None:
     table = _run("benchmarks.group_commit")
 
@@ -72,6 +74,7 @@ def test_the_scale_benchmark_prints_its_table() -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> None:
     jobs = "map,count,tumbling,restore"
     table = _run("benchmarks.streams", "--frameworks", "flowlog", "--jobs", jobs)

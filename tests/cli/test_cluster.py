@@ -47,6 +47,7 @@ def test_a_silent_bootstrap_broker_is_skipped(run: Run, brokers: ClusterProcess)
         assert run("cluster", "quorum", "-b", bootstrap)[0] == 0
 
 
+@pytest.mark.thorough
 def test_a_drain_that_leaves_a_partition_fails_and_more_copies_raise_the_minimum(
     run: Run, flowlog_cluster: ClusterProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:

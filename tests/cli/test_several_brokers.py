@@ -98,6 +98,7 @@ def test_two_processes_serve_as_one_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_dev_runs_three_brokers_and_starts_one_again_that_was_killed(tmp_path: Path) -> None:
     dev = Dev("--brokers", "3", cwd=tmp_path)
     try:

@@ -173,6 +173,7 @@ def test_deleted_offsets_before_a_repartition_are_refused(bootstrap: str, tmp_pa
 
 
 @pytest.mark.parametrize("keeps_running", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.thorough
 def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
     tmp_path: Path, keeps_running: bool, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -62,6 +62,7 @@ def test_reads_and_writes_go_on_with_the_new_leader(tmp_path: Path) -> None:
             brokers.kill()
 
 
+@pytest.mark.thorough
 def test_lists_and_totals_are_not_silently_short_while_partitions_are_offline(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -94,6 +94,7 @@ def test_each_key_keeps_its_last_value_at_its_offset(broker: BrokerProcess, code
     assert all(rows[m.offset()][0] == m.key().decode() for m in messages)
 
 
+@pytest.mark.thorough
 def test_it_goes_on_over_a_kill(broker: BrokerProcess) -> None:
     make_topic(broker, "table")
     rows = [(f"key-{i % KEYS}", f"value-{i}") for i in range(UPDATES)]
@@ -120,6 +121,7 @@ def test_a_topic_with_deletion_alone_keeps_all(broker: BrokerProcess) -> None:
     assert len(read_all(broker, "events")) == UPDATES
 
 
+@pytest.mark.thorough
 def test_committed_offsets_are_compacted_and_kept(broker: BrokerProcess) -> None:
     make_topic(broker, "table")
     consumer = ck.Consumer(

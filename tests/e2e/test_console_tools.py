@@ -192,6 +192,7 @@ def test_a_brokers_loggers_are_shown_and_changed(tool: Tool) -> None:
         tool(CONFIGS, "--alter", "--broker-logger", "1", "--add-config", level)
 
 
+@pytest.mark.thorough
 def test_the_performance_and_verifiable_tools_send_and_receive(tool: Tool, name: str) -> None:
     tool(TOPICS, "--create", "--topic", name, "--partitions", "2")
     size = ("--record-size", "100", "--throughput", "-1")

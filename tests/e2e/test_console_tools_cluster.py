@@ -52,6 +52,7 @@ def test_kafkas_tools_move_partitions_elect_leaders_and_forget_brokers(
     assert "no longer registered" in tool(CLUSTER, "unregister", *server, "--id", "2")
 
 
+@pytest.mark.thorough
 def test_kafkas_tool_takes_a_voter_out_and_in_again(
     client_factory: Callable[[str], JavaClient], flowlog_cluster: ClusterProcess, tmp_path: Path
 ) -> None:

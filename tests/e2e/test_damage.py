@@ -10,6 +10,7 @@ import os
 import random
 from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from flowlog.cli.main import main
@@ -90,6 +91,7 @@ def flip_bytes(data_dir: Path, rng: random.Random) -> None:
             file.write(bytes([byte ^ (1 << rng.randrange(8))]))
 
 
+@pytest.mark.thorough
 def test_a_flipped_byte_and_a_crash_cost_no_more_than_the_batch_that_was_hit(
     tmp_path: Path,
 ) -> None:

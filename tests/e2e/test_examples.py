@@ -120,6 +120,7 @@ def example(request: pytest.FixtureRequest, bootstrap: str, tmp_path: Path) -> I
 
 
 @pytest.mark.parametrize("example", ["invoices"], indirect=True)
+@pytest.mark.thorough
 def test_every_order_has_one_invoice(example: Example) -> None:
     users = [f"user{n}" for n in range(10)]
     example.send("customers", [(user, {"name": user.title(), "discount": 0.5}) for user in users])
@@ -134,6 +135,7 @@ def test_every_order_has_one_invoice(example: Example) -> None:
 
 
 @pytest.mark.parametrize("example", ["visits"], indirect=True)
+@pytest.mark.thorough
 def test_every_visit_is_given_once_and_whole(example: Example) -> None:
     """Each user clicks five times in every hour: as many visits as hours."""
     hours, users = 40, [f"user{n}" for n in range(10)]

@@ -57,6 +57,7 @@ def world(bootstrap: str, tmp_path: Path) -> Iterator[FlightsWorld]:
         world.close()
 
 
+@pytest.mark.thorough
 def test_two_workers_give_the_batch_answers(world: FlightsWorld, january: list[Row]) -> None:
     """The second one joins while the first is at work, and takes over a part of the tables."""
     world.add_worker()

@@ -108,6 +108,7 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     terminal.start(f"{consume} -b 127.0.0.1:{port}", until="hello Ada")
 
 
+@pytest.mark.thorough
 def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     terminal.save("shop.py", "state")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")

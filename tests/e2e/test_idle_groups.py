@@ -19,6 +19,7 @@ def anyio_backend() -> str:
 
 
 @pytest.mark.parametrize("protocol", KINDS)
+@pytest.mark.thorough
 async def test_idle_groups_stay_as_they_are(tmp_path: Path, protocol: str) -> None:
     with BrokerProcess(tmp_path, PROPERTIES) as broker:
         found = await idle(

@@ -66,6 +66,7 @@ def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
     assert first.exit_code == 0
 
 
+@pytest.mark.thorough
 def test_a_broker_that_advertises_a_wrong_address_is_a_health_problem(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path, count=1) as cluster, admin_of(cluster.brokers[1]) as admin:
         assert admin.problems(now_ms=0) == []
@@ -74,6 +75,7 @@ def test_a_broker_that_advertises_a_wrong_address_is_a_health_problem(tmp_path: 
             assert [one[:2] for one in admin.problems(now_ms=0)] == [("unreachable", "broker 2")]
 
 
+@pytest.mark.thorough
 def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "used", {"node.id": "2"}):
         pass
@@ -93,6 +95,7 @@ def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Pa
     assert VOTERS not in (first.data_dir / "meta.properties").read_text()
 
 
+@pytest.mark.thorough
 def test_a_standalone_broker_that_cannot_reopen_says_why_and_serves_on(tmp_path: Path) -> None:
     def check(first: BrokerProcess, reason: str) -> None:
         with first:
@@ -152,6 +155,7 @@ def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> No
     assert not (tmp_path / SHUTDOWN_EPOCH).exists()
 
 
+@pytest.mark.thorough
 def test_a_clean_shutdown_still_counts_after_a_start_that_only_waited(tmp_path: Path) -> None:
     """Otherwise its partitions would have no leader until the others are back."""
     with ClusterProcess(tmp_path) as cluster:
@@ -173,6 +177,7 @@ def stop_while_waiting(data_dir: Path, port: int, voters: str) -> None:
         assert broker.wait(20) == 0
 
 
+@pytest.mark.thorough
 def test_a_listed_voter_that_is_replaced_at_another_address_can_vote(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path) as cluster:
         cluster.brokers[3].kill()
@@ -185,6 +190,7 @@ def test_a_listed_voter_that_is_replaced_at_another_address_can_vote(tmp_path: P
             wait_until(lambda: admin.quorum().leader != leader, what="led by another node")
 
 
+@pytest.mark.thorough
 def test_a_new_broker_needs_the_retention_of_the_others(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path, {"log.retention.hours": "-1"}, count=1) as cluster:
         joined = BrokerProcess(tmp_path / "2", {"node.id": "2", JOIN: cluster.bootstrap})

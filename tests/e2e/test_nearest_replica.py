@@ -31,6 +31,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 @pytest.mark.parametrize("isolation", ["read_committed", "read_uncommitted"])
+@pytest.mark.thorough
 def test_a_consumer_reads_from_its_own_rack(cluster: ClusterProcess, isolation: str) -> None:
     topic = isolation
     settings = client_settings(cluster.bootstrap)

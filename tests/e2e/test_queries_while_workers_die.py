@@ -81,6 +81,7 @@ def pair(flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
             other.close()
 
 
+@pytest.mark.thorough
 def test_copies_answer_at_once_and_the_heir_later(pair: Pair) -> None:
     counts, key = pair.tables["counts"], pair.theirs()
     answer = anyio.run(counts.ask, key)
@@ -125,6 +126,7 @@ def test_a_scan_during_which_a_worker_is_killed_leaves_nothing_out(pair: Pair) -
     assert anyio.run(scan) == KEYS
 
 
+@pytest.mark.thorough
 def test_a_worker_that_hangs_does_not_answer_for_the_task_that_it_has_lost(
     flowlog_broker: Any, tmp_path: Path
 ) -> None:

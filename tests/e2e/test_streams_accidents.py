@@ -194,6 +194,7 @@ def test_a_task_commits_while_another_is_restored(
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])
+@pytest.mark.thorough
 def test_a_worker_with_slow_steps_keeps_its_partitions(
     bootstrap: str, name: str, tmp_path: Path, is_async: bool
 ) -> None:
@@ -334,6 +335,7 @@ def test_a_table_that_a_step_asks_is_loaded_first(
 
 @pytest.mark.parametrize("worker_count", [1, 2])
 @pytest.mark.parametrize("event_count", [80_000, pytest.param(1_000_000, marks=pytest.mark.slow)])
+@pytest.mark.thorough
 def test_windows_behind_by_are_whole_on_a_backlog(
     bootstrap: str, name: str, tmp_path: Path, worker_count: int, event_count: int
 ) -> None:

@@ -49,6 +49,7 @@ def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
     assert kill_under_load(broker, tmp_path, seed=seed, **kills) == []
 
 
+@pytest.mark.thorough
 def test_a_worker_that_dies_within_a_commit_changes_nothing(
     broker: BrokerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,6 +77,7 @@ def test_a_worker_that_dies_within_a_commit_changes_nothing(
         heir.close()
 
 
+@pytest.mark.thorough
 def test_queries_are_answered_once_the_tasks_of_a_killed_worker_have_moved(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.conftest import AnyBroker
 from tests.e2e.takeover import PARTITIONS, fill_table, start_workers, tasks_of
 from tests.e2e.waiting import wait_until
@@ -13,6 +15,7 @@ from tests.own_broker import flowlog_broker as flowlog_broker
 KEYS = 300
 
 
+@pytest.mark.thorough
 def test_a_killed_workers_tables_are_taken_over_without_reading_their_changelogs_again(
     flowlog_broker: AnyBroker, tmp_path: Path
 ) -> None:

@@ -51,6 +51,7 @@ ROUND = 200
 @pytest.mark.parametrize(
     ("wakes", "partitions"), [(False, 100), (True, 2)], ids=["killed, 100 partitions", "stalled"]
 )
+@pytest.mark.thorough
 def test_an_open_transaction_of_a_lost_worker_is_aborted(
     flowlog_broker: Any, tmp_path: Path, wakes: bool, partitions: int
 ) -> None:

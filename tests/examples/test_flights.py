@@ -68,6 +68,7 @@ def seeded(seed: int | None) -> random.Random:
         pytest.param(None, id="a new seed", marks=pytest.mark.slow),
     ],
 )
+@pytest.mark.thorough
 def test_crashes_at_any_step_of_a_commit_change_no_answer(
     driver: TopologyTestDriver, january: list[Row], seed: int | None
 ) -> None:

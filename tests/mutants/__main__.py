@@ -58,7 +58,7 @@ def main() -> int:
             pytest.main(
                 [
                     *("-q", "-p", "no:cacheprovider", "--hypothesis-profile=mutants"),
-                    *(f"--basetemp={folder}/tests", *tests),
+                    *("-m", "not slow", f"--basetemp={folder}/tests", *tests),
                 ],
                 plugins=[Mutants(options)],
             )

@@ -57,6 +57,7 @@ def _peak_bytes() -> Iterator[Callable[[], int]]:
 
 
 @every_message
+@pytest.mark.thorough
 def test_every_proper_prefix_of_a_message_is_refused(name: str, direction: Direction) -> None:
     for schema in schemas(name, direction):
         data = write_message(name, schema.version, direction, filled(name, direction, schema))

@@ -174,6 +174,7 @@ phases = st.lists(
 
 
 @given(phases=phases, rng=st.randoms(use_true_random=False))
+@pytest.mark.thorough
 def test_what_a_full_disk_refused_does_not_come_back(
     phases: list[tuple[list[tuple[str, ...]], int, int, int]], rng: random.Random
 ) -> None:

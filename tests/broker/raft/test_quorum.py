@@ -22,7 +22,11 @@ from flowlog.broker.raft.machine import (
 from flowlog.errors import KafkaError
 from tests.broker.raft.world import MemoryLog, World
 
-SEEDS = 60
+
+def seeds(count: int) -> list[Any]:
+    """The default run takes the first third."""
+    thorough = [pytest.param(n, marks=pytest.mark.thorough) for n in range(count // 3, count)]
+    return [*range(count // 3), *thorough]
 
 
 def run_seed(seed: int, machine: type[RaftMachine] = RaftMachine) -> World:
@@ -77,17 +81,17 @@ def run_seeds(
         run(seed, machine)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", seeds(60))
 def test_a_quorum_has_one_history_whatever_happens(seed: int) -> None:
     run_seed(seed)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS // 2))
+@pytest.mark.parametrize("seed", seeds(30))
 def test_voters_come_and_go_whatever_happens(seed: int) -> None:
     assert run_seed_with_changes(seed).changes
 
 
-@pytest.mark.parametrize("seed", range(SEEDS // 3))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_old_copies_of_folders_change_no_history(seed: int) -> None:
     run_seed_with_backups(seed)
 
@@ -200,7 +204,9 @@ class ChangesTwiceAtOnce(RaftMachine):
         return True
 
 
-@pytest.mark.parametrize("broken", [CountsFormerVoters, ChangesTwiceAtOnce])
+@pytest.mark.parametrize(
+    "broken", [CountsFormerVoters, pytest.param(ChangesTwiceAtOnce, marks=pytest.mark.thorough)]
+)
 def test_the_world_notices_wrong_changes_of_voters(broken: type[RaftMachine]) -> None:
     with pytest.raises(AssertionError):
         run_seeds(400, run_seed_with_changes, broken)

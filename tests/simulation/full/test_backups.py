@@ -14,6 +14,7 @@ def outcomes(*arguments: str) -> list[str]:
     return [line.partition(": ")[2] for line in done.stdout.splitlines()]
 
 
+@pytest.mark.thorough
 def test_an_old_copy_loses_nothing_and_a_moved_cluster_starts() -> None:
     assert outcomes() == ["passed"] * 5
 

@@ -26,5 +26,6 @@ def test_a_seed_replays_exactly() -> None:
     assert simulate("--replay", "7") == first
 
 
+@pytest.mark.thorough
 def test_a_planted_bug_is_found() -> None:
     assert "aborted read" in simulate("--seeds", "5", "--planted", "open transactions are readable")

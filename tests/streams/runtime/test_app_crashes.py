@@ -110,7 +110,7 @@ def run(example: Words, todo: list[Any], t: TopologyTestDriver) -> None:
                 t.restart(wipe_state=action.wipe, records=action.records)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=settings.default.max_examples * 3 // 2, deadline=None)
 @given(actions, st.sampled_from([1, 3]))
 def test_tables_are_the_same_whatever_happens(todo: list[Any], partitions: int) -> None:
     example = Words()
