@@ -59,7 +59,6 @@ def check(cache: Path, *paths: Path) -> str:
     return output
 
 
-@pytest.mark.thorough
 def test_what_a_user_writes_has_precise_types(mypy_cache: Path) -> None:
     output = check(mypy_cache, *PROGRAMS)
     assert output.startswith("Success"), output
