@@ -243,7 +243,7 @@ def _refuse_other_version(cluster: Any, app: str) -> None:
         raise FlowlogError(
             f"this is version {version} of {name}, but version {live} is live",
             code="VERSION_NOT_LIVE",
-            hint="reset the live version by the app's name; any later version can start then",
+            hint="to reset the live version, give the app's name instead of its code",
             try_command=f"flowlog app reset {name}",
         )
 

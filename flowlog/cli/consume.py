@@ -42,9 +42,9 @@ class Tail:
         self._record_count = 0
         self._size_bytes = 0
         self._last_offsets: dict[Partition, int] = {}
-        """Of the last record read from each partition."""
+        """The offset of the last record read from each partition."""
         self._next_offsets: dict[Partition, int] = {}
-        """How far the partitions were read since the output was last flushed, markers included."""
+        """The offsets to commit after the next flush; they pass transaction markers too."""
 
     def run(
         self, reader: RecordReader, ends: dict[Partition, int] | None, *, by_time: bool = False
@@ -95,7 +95,10 @@ class Tail:
             partition = Partition(item.topic, item.partition)
             if open_ends is not None:
                 end = open_ends.get(partition)
-                if end is None or item.offset >= end:
+                if end is None:
+                    continue
+                if item.offset >= end:
+                    self._next_offsets[partition] = item.offset
                     _close(reader, open_ends, partition)
                     continue
             self._record_count += 1
@@ -148,7 +151,7 @@ def _close(reader: RecordReader, open_ends: dict[Partition, int], partition: Par
 
 
 def _close_what_others_read(reader: RecordReader, open_ends: dict[Partition, int]) -> None:
-    """Other members of the group may have the remaining partitions."""
+    """Stop waiting for partitions that other members of the group have read to the end."""
     for partition, offset in reader.committed(open_ends).items():
         if offset >= open_ends[partition]:
             del open_ends[partition]
@@ -161,7 +164,7 @@ def _close_what_others_read(reader: RecordReader, open_ends: dict[Partition, int
     "start",
     default=None,
     metavar="POSITION",
-    help="start, end (default), -100 (of each partition), an offset, @2026-11-22T12:00, @-1h.",
+    help="start, end (default), -100 (offsets before each end), an offset, @2026-11-22T12:00, @-1h.",
 )
 @click.option(
     "--to", "stop", default=None, metavar="POSITION", help="Stop before this position; as --from."
@@ -212,9 +215,11 @@ def command(
 
     Prints only the value when piped, and also its origin on a terminal; see -f and -o.
     With -e or --to, and without -g, the partitions are merged by timestamp.
+    With -g, use -n rather than `| head`: what was written to a pipe is committed.
     Ctrl-C stops it and prints the record count and rate.
     """
     from flowlog.client.consuming import RecordReader
+    from flowlog.client.offsets import partitions_of
 
     chosen = options.current()
     tail = Tail(count, _filter(key, grep), record_printer(chosen, form))
@@ -223,17 +228,23 @@ def command(
             "-g reads from the group's offsets and cannot be used with --from, --to or -p",
         )
     cluster = chosen.cluster()
-    wanted = _partitions(cluster, topics, numbers)
+    wanted = [p for t in dict.fromkeys(topics) for p in partitions_of(cluster, t, only=numbers)]
     try:
         with RecordReader(cluster, group=group, committed_only=not uncommitted) as reader:
             if group is not None:
-                reader.subscribe(topics)
-                tail.run(reader, _group_ends(cluster, group, wanted) if exit_at_end else None)
+                ends = _group_ends(cluster, group, wanted, uncommitted) if exit_at_end else None
+                if ends != {}:  # librdkafka can deadlock if it is closed while it joins.
+                    reader.subscribe(topics)
+                    tail.run(reader, ends)
             else:
                 first = start or ("start" if exit_at_end or stop else "end")
-                starts, ends = _bounds(cluster, wanted, first, "end" if exit_at_end else stop)
+                starts, ends = _bounds(
+                    cluster, wanted, first, stop or ("end" if exit_at_end else None)
+                )
                 reader.assign(starts)
                 tail.run(reader, ends, by_time=True)
+                if ends is not None:
+                    _warn_of_open_transactions(reader.reached_ends, ends)
     except KeyboardInterrupt:
         sys.stdout.flush()
         chosen.note(tail.summary())
@@ -247,28 +258,6 @@ def command(
             hint="nothing is lost, but the group's next reader may print some records again",
         )
     return ExitCode.OK
-
-
-def _partitions(cluster: Any, topics: tuple[str, ...], numbers: tuple[int, ...]) -> list[Partition]:
-    from flowlog.client.consuming import check_topics
-    from flowlog.client.errors import ClientError
-    from flowlog.client.offsets import Partition
-
-    found = check_topics(cluster, topics)
-    for topic, existing in found.items():
-        for number in numbers:
-            if number not in existing:
-                raise ClientError(
-                    f"topic {topic!r} has no partition {number}",
-                    code="PARTITION_NOT_FOUND",
-                    hint=f"it has {len(existing)}, numbered from 0",
-                )
-    return [
-        Partition(t, n)
-        for t, existing in found.items()
-        for n in existing
-        if not numbers or n in numbers
-    ]
 
 
 def _bounds(
@@ -285,17 +274,29 @@ def _bounds(
     return {p: starts[p] for p in open_ends}, open_ends
 
 
-def _group_ends(cluster: Any, group: str, wanted: list[Partition]) -> dict[Partition, int]:
+def _group_ends(
+    cluster: Any, group: str, wanted: list[Partition], uncommitted: bool
+) -> dict[Partition, int]:
+    """The ends of the partitions in which the group has something to read."""
     from flowlog.client.group_offsets import first_unread
     from flowlog.client.groups import committed_offsets
-    from flowlog.client.offsets import offset_ranges
+    from flowlog.client.offsets import last_stable_offsets, offset_ranges
 
     committed = committed_offsets(cluster, group)
-    return {
-        p: bounds.end
-        for p, bounds in offset_ranges(cluster, wanted).items()
-        if first_unread(committed.get(p), bounds) < bounds.end
-    }
+    ranges = offset_ranges(cluster, wanted)
+    ends = {p: bounds.end for p, bounds in ranges.items()}
+    if not uncommitted:
+        readable = last_stable_offsets(cluster, wanted)
+        _warn_of_open_transactions(readable, ends)
+        ends = readable
+    return {p: end for p, end in ends.items() if first_unread(committed.get(p), ranges[p]) < end}
+
+
+def _warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partition, int]) -> None:
+    if short := sorted(p for p, offset in readable.items() if offset < ends[p]):
+        options.current().note(
+            f"warning: an open transaction hides the last records of {', '.join(map(str, short))}"
+        )
 
 
 def _position(text: str) -> Position:

@@ -129,7 +129,7 @@ def lag_command(group: str, watch: bool) -> None:
     "position",
     required=True,
     metavar="POSITION",
-    help="start, end, @TIME, an offset, +N or -N records.",
+    help="start, end, @TIME, an offset, +N or -N offsets.",
 )
 @click.option(
     "-t",

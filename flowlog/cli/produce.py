@@ -126,6 +126,8 @@ def _converter(
             raise click.UsageError("-k, -K and --tombstone cannot be used with --format jsonl")
         return lambda line: parse_json_record(line.decode())
     fixed_key = None if key is None else key.encode()
+    if tombstone and separator is not None:
+        raise click.UsageError("-K cannot be used with --tombstone: the whole line is the key")
     if tombstone:
         return lambda line: OutgoingRecord(fixed_key if fixed_key is not None else line, None)
     if separator is None:

@@ -8,7 +8,6 @@ base64 in `key_base64` and so on. null is no key, or a tombstone.
 from __future__ import annotations
 
 import base64
-import binascii
 import json
 import re
 import sys
@@ -43,6 +42,19 @@ _FIELDS: Final[Mapping[str, Callable[[ReceivedRecord], str]]] = {
 FORMAT_HELP: Final = (
     "%t topic, %p partition, %o offset, %k key, %v value, %h headers, %s bytes, "
     "%T timestamp in ms, %D the same as a date, %%; \\n and \\t."
+)
+_JSON_FIELDS: Final = frozenset(
+    (
+        "topic",
+        "partition",
+        "offset",
+        "timestamp_ms",
+        "key",
+        "key_base64",
+        "value",
+        "value_base64",
+        "headers",
+    )
 )
 _ESCAPES: Final = {"\\n": "\n", "\\t": "\t", "\\0": "\0", "\\\\": "\\"}
 
@@ -100,9 +112,17 @@ def parse_json_record(line: str) -> OutgoingRecord:
         raise _invalid(f"not JSON: {error}") from None
     if not isinstance(fields, dict):
         raise _invalid("not a JSON object")
+    if unknown := fields.keys() - _JSON_FIELDS:
+        raise _invalid(
+            f"unknown field {min(unknown)!r}; to write lines as they are, leave out --format"
+        )
+    if "value" not in fields and "value_base64" not in fields:
+        raise _invalid('no "value"; a tombstone has "value": null')
     timestamp_ms = fields.get("timestamp_ms")
-    if timestamp_ms is not None and (not isinstance(timestamp_ms, int) or timestamp_ms < 0):
+    if timestamp_ms == -1:  # The record that was consumed had none.
         timestamp_ms = None
+    if timestamp_ms is not None and not (type(timestamp_ms) is int and 0 <= timestamp_ms < 2**63):
+        raise _invalid("timestamp_ms is not a whole number of milliseconds since 1970")
     return OutgoingRecord(
         key=_bytes_of(fields, "key"),
         value=_bytes_of(fields, "value"),
@@ -140,10 +160,10 @@ def json_bytes(name: str, data: bytes | None) -> dict[str, str | None]:
 
 def _bytes_of(fields: Mapping[str, Any], name: str) -> bytes | None:
     encoded = fields.get(f"{name}_base64")
-    if isinstance(encoded, str):
+    if encoded is not None:
         try:
             return base64.b64decode(encoded, validate=True)
-        except binascii.Error:
+        except (TypeError, ValueError):
             raise _invalid(f"{name}_base64 is not base64") from None
     value = fields.get(name)
     if value is None:

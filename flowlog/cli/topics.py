@@ -291,7 +291,11 @@ def delete_command(topics: tuple[str, ...], yes: bool) -> None:
 @command.command("trim")
 @click.argument("topic")
 @click.option(
-    "--before", "position", required=True, metavar="POSITION", help="end, @TIME, an offset, or -N."
+    "--before",
+    "position",
+    required=True,
+    metavar="POSITION",
+    help="end, @TIME, an offset, or -N to keep N offsets. Transaction markers have offsets too.",
 )
 @click.option(
     "-p", "--partition", "numbers", type=int, multiple=True, help="Only these partitions."
@@ -308,7 +312,7 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
 
     chosen = options.current()
     cluster = chosen.cluster()
-    wanted = [p for p in partitions_of(cluster, topic) if not numbers or p.number in numbers]
+    wanted = partitions_of(cluster, topic, only=numbers)
     before = resolve(cluster, parse_position(position, now_ms=SystemClock().now_ms()), wanted)
     ranges = offset_ranges(cluster, wanted)
     if execute:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from .cluster import Cluster, config_error
-from .errors import ClientError, reading_error
+from .errors import reading_error
 from .offsets import Partition
 from .records import ReceivedRecord
 
@@ -106,7 +106,7 @@ class RecordReader:
             return
         for partition, offset in next_offsets.items():
             entry = TopicPartition(partition.topic, partition.number, offset)
-            with suppress(KafkaException):  # It has a new owner, who reads these records again.
+            with suppress(KafkaException):  # The partition's new owner reads them again.
                 self._consumer.store_offsets(offsets=[entry])
 
     def _note_commit(self, error: Any, entries: Sequence[Any]) -> None:
@@ -180,14 +180,4 @@ def first_records(
                     reader.stop_partition(partition)
                     if isinstance(item, ReceivedRecord):
                         found[partition] = item
-    return found
-
-
-def check_topics(cluster: Cluster, topics: Sequence[str]) -> dict[str, tuple[int, ...]]:
-    """Each topic's partitions; raises TOPIC_NOT_FOUND for the first that is not there."""
-    found = {}
-    for topic in topics:
-        found[topic] = cluster.partitions_of(topic)
-    if not found:
-        raise ClientError("no topic given", code="CONFIG")
     return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -37,9 +37,22 @@ class OffsetRange:
         return self.end - self.start
 
 
-def partitions_of(cluster: Cluster, topic: str) -> tuple[Partition, ...]:
-    """The topic's partitions; raises TOPIC_NOT_FOUND."""
-    return tuple(Partition(topic, number) for number in cluster.partitions_of(topic))
+def partitions_of(
+    cluster: Cluster, topic: str, *, only: Collection[int] = ()
+) -> tuple[Partition, ...]:
+    """The topic's partitions, or `only` those with these numbers.
+
+    Raises:
+        ClientError: TOPIC_NOT_FOUND or PARTITION_NOT_FOUND.
+    """
+    existing = cluster.partitions_of(topic)
+    if missing := set(only).difference(existing):
+        raise ClientError(
+            f"topic {topic!r} has no partition {min(missing)}",
+            code="PARTITION_NOT_FOUND",
+            hint=f"it has {len(existing)}, numbered from 0",
+        )
+    return tuple(Partition(topic, number) for number in existing if not only or number in only)
 
 
 def start_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:

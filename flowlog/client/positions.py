@@ -26,6 +26,7 @@ _UNIT_MS: Final[Mapping[str, int]] = {
     "d": 86_400_000,
     "w": 604_800_000,
 }
+_MILLISECONDS_MIN: Final = 10**10  # April 1970; a smaller number is meant as seconds
 _LAST_MS: Final = 253_402_300_799_999
 _FORMS: Final = (
     "start, end, an offset, -100, or @TIME as in @2026-11-22T12:00, @-1h, @1763812800000"
@@ -46,7 +47,7 @@ class Anchor(Enum):
 class Position:
     """A place in a partition.
 
-    `number` is an offset (OFFSET), a timestamp in ms (TIME) or a distance in records (SHIFT): from
+    `number` is an offset (OFFSET), a timestamp in ms (TIME) or a distance in offsets (SHIFT): from
     the end when a log is read, from the committed offset when a group is reset.
     """
 
@@ -84,6 +85,11 @@ def parse_time(text: str, *, now_ms: int) -> int:
     if text.startswith("-"):
         return now_ms - parse_duration(text[1:])
     if text.isascii() and text.isdigit() and len(text) >= 10:
+        if not _MILLISECONDS_MIN <= int(text) <= _LAST_MS:
+            raise ConfigError(
+                f"{text} is not a time in milliseconds",
+                hint="those have 13 digits; add 000 to seconds",
+            )
         return int(text)
     try:
         return round(datetime.fromisoformat(text).timestamp() * 1000)

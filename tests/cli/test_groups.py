@@ -27,7 +27,8 @@ def topic(ask: Ask) -> str:
     name = f"log-{uuid4().hex[:8]}"
     ask("topics", "create", name, "-p", "1")
     lines = [
-        json.dumps({"value": str(n), "timestamp_ms": 1_000_000_000 + n * 1000}) for n in range(10)
+        json.dumps({"value": str(n), "timestamp_ms": 1_000_000_000_000 + n * 1000})
+        for n in range(10)
     ]
     ask("produce", name, "--format", "jsonl", stdin="\n".join(lines))
     return name
@@ -75,7 +76,7 @@ def test_lag_is_in_records_and_in_seconds(ask: Ask, group: str, topic: str) -> N
         "lag": 6,
         "member_id": "",
     }
-    assert age_s > 800_000_000  # the oldest unread record is of January 1970
+    assert age_s > 700_000_000  # the oldest unread record is of September 2001
 
 
 def test_a_group_that_read_all_has_no_lag(ask: Ask, group: str) -> None:
@@ -111,7 +112,7 @@ def test_describe_names_the_group_among_a_topics_readers(ask: Ask, group: str, t
         pytest.param("+3", 7, id="forward from where it stands"),
         pytest.param("-3", 1, id="back"),
         pytest.param("-30", 0, id="back no further than the start"),
-        pytest.param("@1000005500", 6, id="a time between two records"),
+        pytest.param("@1000000005500", 6, id="a time between two records"),
         pytest.param("@now", 10, id="after all records"),
     ],
 )

@@ -148,20 +148,24 @@ def test_a_bad_line_is_named(run: Run, flowlog_broker: Broker, topic: str) -> No
         pytest.param(["--from", "start", "-n", "2"], "01", id="a number from the start"),
         pytest.param(["--from", "-3", "-e"], "789", id="the last three"),
         pytest.param(["--from", "4", "--to", "7"], "456", id="between two offsets"),
-        pytest.param(["--from", "@1000003000", "-e"], "3456789", id="from a time"),
-        pytest.param(["--from", "@1000003000", "--to", "@1000005500"], "345", id="between times"),
+        pytest.param(["--from", "@1000000003000", "-e"], "3456789", id="from a time"),
+        pytest.param(
+            ["--from", "@1000000003000", "--to", "@1000000005500"], "345", id="between times"
+        ),
         pytest.param(["-e", "--grep", "[13]"], "13", id="by a pattern"),
         pytest.param(["-e", "--key", "odd"], "13579", id="by key"),
         pytest.param(["-e", "--key", "odd", "-n", "2"], "13", id="a number of those that fit"),
         pytest.param(["--from", "end", "--to", "end"], "", id="nothing there"),
-        pytest.param(["--from", "@1000003000", "--to", "start"], "", id="the end before the start"),
+        pytest.param(
+            ["--from", "@1000000003000", "--to", "start"], "", id="the end before the start"
+        ),
     ],
 )
 def test_what_is_read_can_be_chosen(
     ask: Ask, topic: str, arguments: list[str], expected: str
 ) -> None:
     lines = [
-        json.dumps({"key": "odd" if n % 2 else "even", "value": str(n), "timestamp_ms": 1_000_000_000 + n * 1000})
+        json.dumps({"key": "odd" if n % 2 else "even", "value": str(n), "timestamp_ms": 1_000_000_000_000 + n * 1000})
         for n in range(10)
     ]  # fmt: skip
     ask("produce", topic, "--format", "jsonl", stdin="\n".join(lines))
@@ -208,7 +212,7 @@ def test_a_group_does_not_commit_what_it_could_not_write(
 
 
 def test_a_group_passes_transaction_markers_and_stops_before_an_open_transaction(
-    ask: Ask, topic: str, flowlog_broker: Broker
+    ask: Ask, run: Run, topic: str, flowlog_broker: Broker
 ) -> None:
     producer = confluent_kafka.Producer(
         {"bootstrap.servers": flowlog_broker.bootstrap, "transactional.id": topic}
@@ -223,7 +227,11 @@ def test_a_group_passes_transaction_markers_and_stops_before_an_open_transaction
     assert ask("consume", topic, "-g", topic, "-e") == "committed\n"
     cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
     assert committed_offsets(cluster, topic) == {Partition(topic, 0): 2}
-    assert ask("consume", topic, "-g", topic, "-e") == ""
+    warning = f"warning: an open transaction hides the last records of {Partition(topic, 0)}\n"
+    reading = "-b", flowlog_broker.bootstrap, "consume", topic, "-e"
+    assert run(*reading, "-g", topic) == (0, "", warning)
+    assert run(*reading) == (0, "committed\n", warning)
+    assert run(*reading, "--from", "2") == (0, "", warning)
     producer.commit_transaction()
     assert ask("consume", topic, "-g", topic, "-n", "1") == "open\n"
 
@@ -249,6 +257,50 @@ def test_a_last_commit_that_is_lost_is_an_error(run: Run, tmp_path: Path) -> Non
         with patch.object(RecordPrinter, "record", lambda *_: broker.kill()):
             code, _, err = run("-b", broker.bootstrap, *session, "consume", "t", "-g", "g", "-n1")
     assert (code, "error[COMMIT_FAILED]" in err) == (1, True), err
+
+
+def test_exit_at_end_does_not_pass_the_position_to_stop_at(ask: Ask, topic: str) -> None:
+    ask("produce", topic, stdin="a\nb\n")
+    assert ask("consume", topic, "-e", "--to", "1") == "a\n"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "line", "reason"),
+    [
+        (("--format", "jsonl"), '{"id": 1, "value": 2}', "unknown field 'id'"),
+        (("--format", "jsonl"), '{"key": "k"}', 'no "value"'),
+        (("--format", "jsonl"), '{"value_base64": 1}', "not base64"),
+        (("--format", "jsonl"), '{"value": "v", "timestamp_ms": "1"}', "timestamp_ms"),
+        (("--tombstone", "-K", ":"), "k:v", "the whole line is the key"),
+    ],
+)
+def test_a_line_that_would_lose_its_content_is_refused(
+    ask: Ask,
+    run: Run,
+    topic: str,
+    flowlog_broker: Broker,
+    arguments: tuple[str, ...],
+    line: str,
+    reason: str,
+) -> None:
+    code, _, err = run("-b", flowlog_broker.bootstrap, "produce", topic, *arguments, stdin=line)
+    assert (code != 0, reason in err) == (True, True), err
+    assert ask("consume", topic, "-e") == ""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        (("--before", "end", "-p", "0", "-p", "9"), "no partition 9"),
+        (("--before", "@1798367863"), "milliseconds"),
+        (("--before", "@1798367863000000000"), "milliseconds"),
+    ],
+)
+def test_a_trim_with_a_wrong_partition_or_unit_is_refused(
+    run: Run, topic: str, flowlog_broker: Broker, arguments: tuple[str, ...], reason: str
+) -> None:
+    code, _, err = run("-b", flowlog_broker.bootstrap, "topics", "trim", topic, *arguments)
+    assert (code != 0, reason in err) == (True, True), err
 
 
 def test_a_group_and_a_position_do_not_go_together(run: Run) -> None:
