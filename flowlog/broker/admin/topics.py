@@ -202,7 +202,8 @@ def decide_more_partitions(
         )
     _check_partition_count(count)
     if assignments is None:
-        factor = len(topic.partitions[0].replicas)
+        first = topic.partitions[0]
+        factor = len(first.replicas) - len(first.removing_replicas)
         replicas = [_place(image, topic.topic_id, index, factor) for index in range(now, count)]
     elif len(assignments) != count - now:
         raise KafkaError(

@@ -34,7 +34,8 @@ def decide_reassignment(
     It replaces a reassignment in progress. Returns None if nothing changes.
 
     Raises:
-        KafkaError: no such partition, no reassignment to cancel, or invalid replicas.
+        KafkaError: no such partition, no reassignment to cancel, invalid replicas, or the change
+            could drop the only copy of a record.
     """
     found, partition = _find(image, topic, index)
     before = tuple(node for node in partition.replicas if node not in partition.adding_replicas)
@@ -55,13 +56,13 @@ def decide_reassignment(
     adding = tuple(node for node in target if node not in before)
     removing = tuple(node for node in before if node not in target)
     wanted = (*target, *removing)
-    complete = {*partition.isr, *partition.elr}
-    if complete and not complete & set(wanted):
+    isr = tuple(node for node in partition.isr if node in wanted)
+    # An eligible replica that stays is not enough: it is down, and its disk may be lost.
+    if not isr and (dropped := _may_have_all_records(image, partition).difference(wanted)):
         raise KafkaError(
             ErrorCode.invalid_replica_assignment,
-            f"only {sorted(complete)} have all records of {topic}-{index}: keep one of them",
+            f"that would drop broker {min(dropped)}, which may have the only copy of {topic}-{index}",
         )
-    isr = tuple(node for node in partition.isr if node in wanted)
     return change_isr(
         found.topic_id,
         replace(
@@ -77,6 +78,11 @@ def decide_reassignment(
         rules_of(image, topic),
         stored=partition,
     )
+
+
+def _may_have_all_records(image: MetadataImage, partition: PartitionImage) -> set[int]:
+    crashed = (node for node in partition.last_known_elr if node in image.brokers)
+    return {*partition.isr, *partition.elr, *crashed}
 
 
 def is_moving(partition: PartitionImage) -> bool:

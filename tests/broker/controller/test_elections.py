@@ -159,8 +159,10 @@ class Elections(RuleBasedStateMachine):
     @rule(replicas=st.none() | some_nodes)
     def is_moved(self, replicas: list[int] | None) -> None:
         with suppress(KafkaError):
+            was_led = self.partition.leader != NO_LEADER
             record = decide_reassignment(self.image, "t", 0, replicas)
             self.apply([record] if record is not None else [])
+            assert not was_led or self.partition.leader != NO_LEADER
             staying = set(self.partition.replicas) - set(self.partition.removing_replicas)
             assert replicas is None or staying == set(replicas)
 

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.admin.topics import decide_more_partitions
 from flowlog.broker.controller.brokers import decide_unregistration, fence
 from flowlog.broker.controller.image import NO_LEADER, MetadataImage, PartitionImage
 from flowlog.broker.controller.leadership import IsrRequest, can_lead, decide_isr
@@ -65,6 +66,43 @@ def test_a_move_that_is_called_off_restores_the_replicas() -> None:
     with pytest.raises(KafkaError) as refused:
         move(image, None)
     assert refused.value.error_code is ErrorCode.no_reassignment_in_progress
+
+
+@pytest.mark.parametrize("target", [None, (1, 3)], ids=["cancelled", "replaced"])
+@pytest.mark.parametrize("gone", [(1,), (1, 2), (2, 1)])
+def test_a_new_replica_is_kept_while_the_old_one_is_down(
+    target: tuple[int, ...] | None, gone: tuple[int, ...]
+) -> None:
+    """The old one is an eligible leader, but its disk may be lost."""
+    image = cluster(replicas=(1,), min_isr=2)
+    move(image, (1, 2, 3))
+    report(image, 1, 2)
+    for node in gone:
+        apply(image, fence(image, node))
+    with pytest.raises(KafkaError, match="would drop broker 2") as refused:
+        move(image, target)
+    assert refused.value.error_code is ErrorCode.invalid_replica_assignment
+
+
+def test_a_move_can_be_cancelled_once_its_lost_new_replica_is_unregistered() -> None:
+    image = cluster(replicas=(1,), min_isr=2)
+    move(image, (1, 2, 3))
+    report(image, 1, 2)
+    for node in 1, 2:
+        apply(image, fence(image, node))
+    apply(image, decide_unregistration(image, node_id=2))
+    move(image, None)
+    assert partition(image).replicas == (1,)
+
+
+@pytest.mark.parametrize(("target", "count"), [((3, 1), 2), ((1, 2, 3), 3)])
+def test_partitions_added_during_a_move_get_as_many_replicas_as_its_target(
+    target: tuple[int, ...], count: int
+) -> None:
+    image = cluster(replicas=(1, 2))
+    move(image, target)
+    apply(image, decide_more_partitions(image, "t", count=2, assignments=None))
+    assert len(image.topics["t"].partitions[1].replicas) == count
 
 
 @given(
