@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,13 +21,20 @@ from .output import Column, emit, emit_document, table_section
 from .text import parse_size, plural, short_size
 
 if TYPE_CHECKING:
-    from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
+    from flowlog.client.cluster_admin import (
+        ClusterAdmin,
+        ClusterState,
+        Move,
+        PartitionState,
+        Problem,
+    )
     from flowlog.client.placement import Replicas, TopicPartition
 
 METADATA_LAG_S = 3.0
 POLL_S: Final = 0.5
 IN_SYNC: Final = "min.insync.replicas"
 PROGRESS_INTERVAL_S: Final = 10.0
+NODE_ID: Final = click.IntRange(0, 2**31 - 1)
 
 BROKER_COLUMNS = (
     Column("broker", "number"),
@@ -134,7 +141,7 @@ def _info(state: ClusterState) -> dict[str, Any]:
                 "broker": broker.node_id,
                 "address": str(broker.address),
                 "rack": broker.rack,
-                "state": "away" if broker.is_away else "up",
+                "state": "away" if broker.is_away else "up" if state.quorum else "unknown",
                 "leads": leads[broker.node_id],
                 "replicas": replicas[broker.node_id],
             }
@@ -343,7 +350,13 @@ def leaders_command(dry_run: bool) -> None:
             for one in admin.describe().partitions
             if one.leader not in (None, one.replicas[0])
         }
-        outcomes = admin.elect_preferred_leaders(wanted) if wanted and not dry_run else {}
+        outcomes: Mapping[TopicPartition, str | None] = {
+            key: f"broker {one.replicas[0]} is not in sync"
+            for key, one in wanted.items()
+            if one.replicas[0] not in one.in_sync
+        }
+        if wanted and not dry_run:
+            outcomes = admin.elect_preferred_leaders(wanted)
     rows = [
         {
             "topic": one.topic,
@@ -405,18 +418,15 @@ def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | 
 
 
 def _check_drained(admin: ClusterAdmin, node: int) -> None:
-    """Raise FlowlogError if the broker keeps a replica. The metadata may lag for a moment."""
-    deadline_s = time.monotonic() + METADATA_LAG_S
-    while left := [one for one in admin.describe().partitions if node in one.replicas]:
-        if time.monotonic() > deadline_s:
-            raise FlowlogError(
-                f"broker {node} still has {plural(len(left), 'partition')}, such as"
-                f" {left[0].topic}-{left[0].partition}",
-                code="NOT_DRAINED",
-                hint="a topic was created meanwhile, or a move was cancelled",
-                try_command=f"flowlog cluster drain {node}",
-            )
-        time.sleep(POLL_S)
+    """Raise FlowlogError if the broker keeps a replica."""
+    if left := _wait_for_none(admin, lambda one: node in one.replicas):
+        raise FlowlogError(
+            f"broker {node} still has {plural(len(left), 'partition')}, such as"
+            f" {left[0].topic}-{left[0].partition}",
+            code="NOT_DRAINED",
+            hint="a topic or partition was created meanwhile",
+            try_command=f"flowlog cluster drain {node}",
+        )
 
 
 @command.command("reassign")
@@ -440,11 +450,7 @@ def reassign_command(
     chosen = options.current()
     with _admin(chosen) as admin:
         if cancel:
-            moves = admin.moves()
-            if moves:
-                admin.reassign({(move.topic, move.partition): None for move in moves})
-                admin.remove_throttle()
-            chosen.note(f"cancelled {plural(len(moves), 'reassignment')}")
+            _cancel(chosen, admin)
             return
         state = admin.describe()
         wanted = _plan(state, copies=copies)
@@ -457,6 +463,22 @@ def reassign_command(
             chosen.note("nothing was changed; add --apply to move these partitions")
     if not wanted:
         chosen.note("partitions are spread evenly")
+
+
+def _cancel(chosen: Options, admin: ClusterAdmin) -> None:
+    if moves := admin.moves():
+        try:
+            admin.reassign({(move.topic, move.partition): None for move in moves})
+        except FlowlogError as error:
+            if error.code == "INVALID_REPLICA_ASSIGNMENT":
+                error.hint = (
+                    f"{len(admin.moves())} of {plural(len(moves), 'reassignment')} not cancelled. Start the"
+                    " brokers that are down, or let these finish"
+                )
+                error.try_command = "flowlog cluster info"
+            raise
+        admin.remove_throttle()
+    chosen.note(f"cancelled {plural(len(moves), 'reassignment')}")
 
 
 def _raise_min_isr(chosen: Options, admin: ClusterAdmin, state: ClusterState, count: int) -> None:
@@ -575,25 +597,60 @@ def _reassign(
         if time.monotonic() - reported_s >= PROGRESS_INTERVAL_S:
             reported_s = time.monotonic()
             chosen.note(f"{len(left)} of {plural(len(wanted), 'partition')} still moving")
-            _note_offline(chosen, admin, wanted)
+            _note_obstacle(chosen, admin.describe(), left)
         time.sleep(POLL_S)
     if not admin.moves():
         admin.remove_throttle()  # It may have been set while this waited.
     admin.elect_preferred_leaders(wanted)
+    left_behind = _wait_for_none(
+        admin,
+        lambda one: set(one.replicas) != set(wanted.get((one.topic, one.partition), one.replicas)),
+    )
+    if left_behind:
+        raise FlowlogError(
+            f"{plural(len(left_behind), 'partition')} did not move as planned, such as"
+            f" {left_behind[0].topic}-{left_behind[0].partition}",
+            code="NOT_MOVED",
+            hint="the reassignment was cancelled or replaced; run the command again",
+        )
 
 
-def _note_offline(
-    chosen: Options, admin: ClusterAdmin, wanted: Mapping[TopicPartition, Replicas]
-) -> None:
-    names = {f"{topic}-{index}" for topic, index in wanted}
-    for one in admin.describe().problems(SystemClock().now_ms()):
+def _wait_for_none(
+    admin: ClusterAdmin, is_wrong: Callable[[PartitionState], bool]
+) -> list[PartitionState]:
+    """The partitions that are still wrong once the broker's metadata has had time to catch up."""
+    deadline_s = time.monotonic() + METADATA_LAG_S
+    while True:
+        wrong = list(filter(is_wrong, admin.describe().partitions))
+        if not wrong or time.monotonic() > deadline_s:
+            return wrong
+        time.sleep(POLL_S)
+
+
+def _note_obstacle(chosen: Options, state: ClusterState, moves: Sequence[Move]) -> None:
+    """Say why the moves cannot finish, if a partition is offline or a target broker is away."""
+    names = {f"{move.topic}-{move.partition}" for move in moves}
+    for one in state.problems(SystemClock().now_ms()):
         if one.problem == "offline" and one.subject in names:
             chosen.note(f"{one.subject} cannot move: {one.detail}; see flowlog cluster health")
             return
+    removing = {(move.topic, move.partition): move.removing for move in moves}
+    targets = {
+        node
+        for one in state.partitions
+        for node in set(one.replicas).difference(
+            removing.get((one.topic, one.partition), one.replicas)
+        )
+    }
+    for broker in state.brokers:
+        if broker.is_away and broker.node_id in targets:
+            chosen.note(
+                f"waiting for broker {broker.node_id}, which is away: start it, or run flowlog cluster reassign --cancel"
+            )
 
 
 @command.command("unregister")
-@click.argument("node", type=int)
+@click.argument("node", type=NODE_ID)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def unregister_command(node: int, yes: bool) -> None:
     """Unregister broker NODE, which has left permanently."""

@@ -14,6 +14,10 @@ from .options import Options
 from .output import Column, Row, emit, emit_document, table_section
 from .text import plural
 
+# librdkafka's limits
+_PARTITION_COUNT = click.IntRange(1, 100_000)
+_REPLICA_COUNT = click.IntRange(1, 10_000)
+
 PARTITION_COLUMNS = (
     Column("partition", "number"),
     Column("leader", "number"),
@@ -51,7 +55,7 @@ def describe_with_readers(
         "topic_id": detail.topic_id,
         "is_internal": detail.is_internal,
         "partition_count": len(partitions),
-        "replication_factor": max((len(p.replicas) for p in detail.partitions), default=0),
+        "replication_factor": min((len(p.replicas) for p in detail.partitions), default=0),
         "records": sum(row["records"] for row in partitions) if is_online else None,
         "settings": [setting_row(s) for s in settings if all_settings or not s.is_default],
         "partitions": partitions,
@@ -179,8 +183,8 @@ def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
 
 @command.command("create")
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
-@click.option("-p", "--partitions", type=click.IntRange(min=1))
-@click.option("-r", "--replication-factor", type=click.IntRange(min=1))
+@click.option("-p", "--partitions", type=_PARTITION_COUNT)
+@click.option("-r", "--replication-factor", type=_REPLICA_COUNT)
 @click.option("-c", "--config", "settings", multiple=True, metavar="KEY=VALUE", help="A setting.")
 @click.option("--if-not-exists", is_flag=True, help="Skip topics that already exist.")
 @click.option("--dry-run", is_flag=True, help="Only check that it could be created.")
@@ -255,7 +259,7 @@ def alter_command(
 
 @command.command("partitions")
 @click.argument("topic")
-@click.argument("total", type=click.IntRange(min=1))
+@click.argument("total", type=_PARTITION_COUNT)
 @click.option("--dry-run", is_flag=True, help="Only check that the broker would accept it.")
 def partitions_command(topic: str, total: int, dry_run: bool) -> None:
     """Grow a topic to TOTAL partitions; from then on keys may go to other partitions."""

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class TopicSummary:
-    """A topic as the metadata shows it."""
+    """A topic as the metadata shows it; `replication_factor` is the least of its partitions."""
 
     name: str
     partition_count: int
@@ -69,7 +69,7 @@ def list_topics(cluster: Cluster, *, internal: bool = False) -> tuple[TopicSumma
         is_internal = name.startswith("__")
         if is_internal and not internal:
             continue
-        copies = max((len(p.replicas) for p in topic.partitions.values()), default=0)
+        copies = min((len(p.replicas) for p in topic.partitions.values()), default=0)
         summaries.append(TopicSummary(name, len(topic.partitions), copies, is_internal))
     return tuple(summaries)
 
