@@ -31,7 +31,7 @@ class PartitionLag:
 def group_lag(
     cluster: Cluster, group_id: str, *, now_ms: int, read_timeout_s: float = 5.0
 ) -> tuple[PartitionLag, ...]:
-    """Every partition that the group committed or is assigned, by topic and number.
+    """Every partition of the topics that the group committed or is assigned, by topic and number.
 
     Raises:
         ClientError: GROUP_NOT_FOUND.
@@ -39,8 +39,7 @@ def group_lag(
     detail = describe_group(cluster, group_id)
     owners = {p: member.member_id for member in detail.members for p in member.partitions}
     committed = committed_offsets(cluster, group_id)
-    known = set(cluster.topic_names())
-    partitions = sorted(p for p in {*owners, *committed} if p.topic in known)
+    partitions = _whole_topics(cluster, {*owners, *committed})
     ranges = offset_ranges(cluster, partitions)
     behind = {p: first_unread(committed.get(p), ranges[p]) for p in partitions}
     heads = first_records(
@@ -66,6 +65,13 @@ def group_lag(
             )
         )
     return tuple(rows)
+
+
+def _whole_topics(cluster: Cluster, some: Iterable[Partition]) -> tuple[Partition, ...]:
+    """All partitions of these partitions' topics: a group may not have reached the others yet."""
+    known = cluster.metadata().topics
+    topics = known.keys() & {partition.topic for partition in some}
+    return tuple(sorted(Partition(t, number) for t in topics for number in known[t].partitions))
 
 
 def first_unread(committed: int | None, bounds: OffsetRange) -> int:
@@ -102,13 +108,9 @@ def topic_readers(cluster: Cluster, topic: str) -> tuple[TopicReader, ...]:
     readers = []
     for group in list_groups(cluster):
         committed = committed_offsets(cluster, group.group_id)
-        unread = [
-            bounds.end - first_unread(committed[partition], bounds)
-            for partition, bounds in ranges.items()
-            if partition in committed
-        ]
-        if unread:
-            readers.append(TopicReader(group.group_id, group.state, sum(unread)))
+        if committed.keys() & ranges.keys():
+            lag = sum(one.end - first_unread(committed.get(p), one) for p, one in ranges.items())
+            readers.append(TopicReader(group.group_id, group.state, lag))
     return tuple(readers)
 
 
@@ -129,7 +131,7 @@ class OffsetMove:
 def plan_reset(
     cluster: Cluster, group_id: str, position: Position, *, topics: Iterable[str]
 ) -> tuple[OffsetMove, ...]:
-    """Plan new offsets for the given topics, or else for all partitions with committed offsets.
+    """Plan new offsets for the given topics, or else for all topics with committed offsets.
 
     Raises:
         ClientError: TOPIC_NOT_FOUND.
@@ -139,7 +141,7 @@ def plan_reset(
     wanted = (
         tuple(p for topic in named for p in partitions_of(cluster, topic))
         if named
-        else tuple(committed)
+        else _whole_topics(cluster, committed)
     )
     return _plan(cluster, position, wanted, committed)
 
