@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -125,7 +126,7 @@ def _converter(
         if key is not None or separator is not None or tombstone:
             raise click.UsageError("-k, -K and --tombstone cannot be used with --format jsonl")
         return lambda line: parse_json_record(line.decode())
-    fixed_key = None if key is None else key.encode()
+    fixed_key = None if key is None else os.fsencode(key)
     if tombstone and separator is not None:
         raise click.UsageError("-K cannot be used with --tombstone: the whole line is the key")
     if tombstone:

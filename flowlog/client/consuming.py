@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+import re
+import signal
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -10,10 +13,31 @@ from .cluster import Cluster, config_error
 from .errors import reading_error
 from .offsets import Partition
 from .records import ReceivedRecord
+from .settings import librdkafka_log
 
 _BATCH: Final = 500
 _COMMITTED_WAIT_S: Final = 1.0
 _TRANSIENT: Final = frozenset({"_TRANSPORT", "_ALL_BROKERS_DOWN", "_RESOLVE", "_TIMED_OUT"})
+_OFFSET_RESET: Final = re.compile(r"(\S+) \[(\d+)\]: offset reset \(at offset (\d+).*out of range")
+_BEGINNING: Final = -2
+_INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM)
+
+
+class ConsumerLog:
+    """A consumer's logger. Only in its log does librdkafka say that it skips deleted records."""
+
+    def __init__(self) -> None:
+        self._skipped: dict[tuple[str, int], int] = {}
+
+    def log(self, level: int, form: str, *arguments: object) -> None:
+        if reset := _OFFSET_RESET.search(form % arguments):
+            self._skipped[reset[1], int(reset[2])] = int(reset[3])
+        librdkafka_log.log(level, form, *arguments)
+
+    def take_skipped(self) -> dict[tuple[str, int], int]:
+        """The offsets that were out of range since the last call, by topic and partition."""
+        skipped, self._skipped = self._skipped, {}
+        return skipped
 
 
 class RecordReader:
@@ -28,9 +52,10 @@ class RecordReader:
         """Where each partition ended when `poll` last yielded it."""
         self.confirmed: dict[Partition, int] = {}
         """This reader's commits that the coordinator has confirmed."""
-        self._consumer = _consumer(
-            cluster, group=group, committed_only=committed_only, on_commit=self._note_commit
-        )
+        self.log = ConsumerLog()
+        callbacks = {"logger": self.log, "on_commit": self._note_commit}
+        self._consumer = _consumer(cluster, callbacks, group=group, committed_only=committed_only)
+        self._cluster = cluster
         self._group = group
         self._too_large_at: dict[tuple[str, int], int] = {}
 
@@ -41,14 +66,27 @@ class RecordReader:
         self.close()
 
     def close(self) -> None:
-        """Close the consumer, releasing its partitions."""
-        self._consumer.close()
+        """Close the consumer, releasing its partitions. Waits no longer than the timeout."""
+        if self._group is None:
+            self._consumer.close()
+            return
+        # Without a coordinator, librdkafka waits for a whole session timeout.
+        closing = threading.Thread(target=self._consumer.close, daemon=True)
+        closing.start()
+        closing.join(self._cluster.timeout_s)
 
     def assign(self, offsets: Mapping[Partition, int]) -> None:
         """Read these partitions from these offsets, inclusive."""
         from confluent_kafka import TopicPartition
 
         self._consumer.assign([TopicPartition(p.topic, p.number, o) for p, o in offsets.items()])
+
+    def add_partitions(self, partitions: Iterable[Partition]) -> None:
+        """After `assign`: read these too, from their start."""
+        from confluent_kafka import TopicPartition
+
+        added = [TopicPartition(p.topic, p.number, _BEGINNING) for p in partitions]
+        self._consumer.incremental_assign(added)
 
     def subscribe(self, topics: Sequence[str]) -> None:
         """Read the topics together with the group's other members."""
@@ -72,7 +110,13 @@ class RecordReader:
         Raises:
             ClientError: the broker refuses (unknown topic, no permission, a bad group).
         """
-        for message in self._consumer.consume(_BATCH, timeout_s):
+        # An interrupt inside a callback would come out as a SystemError.
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)
+        try:
+            messages = self._consumer.consume(_BATCH, timeout_s)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+        for message in messages:
             error = message.error()
             if error is None:
                 yield ReceivedRecord.of(message)
@@ -129,7 +173,7 @@ class RecordReader:
 
 
 def _consumer(
-    cluster: Cluster, *, group: str | None, committed_only: bool, on_commit: Callable[..., None]
+    cluster: Cluster, callbacks: Mapping[str, Any], *, group: str | None, committed_only: bool
 ) -> Any:
     from confluent_kafka import Consumer, KafkaException
 
@@ -138,8 +182,8 @@ def _consumer(
         {
             "group.id": group or "flowlog-cli",
             "enable.auto.commit": group is not None,
-            "enable.auto.offset.store": False,  # It would pass records that were only fetched.
-            "on_commit": on_commit,
+            "topic.metadata.refresh.interval.ms": 10_000,  # Finds new partitions.
+            **callbacks,
             "auto.offset.reset": "earliest",
             "enable.partition.eof": True,
             "isolation.level": "read_committed" if committed_only else "read_uncommitted",
@@ -148,6 +192,7 @@ def _consumer(
             "fetch.queue.backoff.ms": 5,  # By default a full queue stops fetching for a second.
         }
     )
+    settings["enable.auto.offset.store"] = False  # It would pass records that were only fetched.
     try:
         return Consumer(settings)
     except KafkaException as error:

@@ -148,7 +148,7 @@ def resolve(
     """
     wanted = tuple(partitions)
     if position.anchor is Anchor.TIME:
-        return offsets_for_time(cluster, wanted, position.number)
+        return offsets_for_time(cluster, wanted, max(0, position.number))  # -1 means the end
     ranges = offset_ranges(cluster, wanted)
     bases = shift_from or {}
     return {

@@ -7,7 +7,8 @@ import json
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 from unittest.mock import patch
@@ -16,7 +17,8 @@ from uuid import uuid4
 import confluent_kafka
 import pytest
 
-from flowlog.cli import consume
+from flowlog.cli import consume, tail
+from flowlog.cli.exits import ExitCode
 from flowlog.cli.record_text import RecordPrinter
 from flowlog.client import time_order
 from flowlog.client.cluster import Cluster
@@ -24,6 +26,7 @@ from flowlog.client.consuming import RecordReader
 from flowlog.client.groups import alter_offsets, committed_offsets
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
+from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete_topic
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
@@ -223,6 +226,7 @@ def test_a_group_passes_transaction_markers_and_stops_before_an_open_transaction
     producer.commit_transaction()
     producer.begin_transaction()
     producer.produce(topic, "open")
+    producer.produce(topic, "open too")
     producer.flush()
     assert ask("consume", topic, "-g", topic, "-e") == "committed\n"
     cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
@@ -231,7 +235,8 @@ def test_a_group_passes_transaction_markers_and_stops_before_an_open_transaction
     reading = "-b", flowlog_broker.bootstrap, "consume", topic, "-e"
     assert run(*reading, "-g", topic) == (0, "", warning)
     assert run(*reading) == (0, "committed\n", warning)
-    assert run(*reading, "--from", "2") == (0, "", warning)
+    for start in "2", "3":
+        assert run(*reading, "--from", start) == (0, "", warning)
     producer.commit_transaction()
     assert ask("consume", topic, "-g", topic, "-n", "1") == "open\n"
 
@@ -257,6 +262,120 @@ def test_a_last_commit_that_is_lost_is_an_error(run: Run, tmp_path: Path) -> Non
         with patch.object(RecordPrinter, "record", lambda *_: broker.kill()):
             code, _, err = run("-b", broker.bootstrap, *session, "consume", "t", "-g", "g", "-n1")
     assert (code, "error[COMMIT_FAILED]" in err) == (1, True), err
+
+
+def test_records_that_were_trimmed_before_they_were_read_are_an_error(
+    ask: Ask, run: Run, topic: str, flowlog_broker: Broker
+) -> None:
+    ask("produce", topic, stdin="a\nb\nc\n")
+    ask("consume", topic, "-g", topic, "-n", "1")
+    ask("topics", "trim", topic, "--before", "2", "--execute")
+    code, out, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-g", topic, "-e")
+    assert (code, out) == (1, "c\n")
+    assert "does not have offset 1" in err
+    assert "error[RECORDS_SKIPPED]" in err
+    assert ask("consume", topic, "-g", topic, "-e") == ""
+
+
+def test_a_group_that_is_past_the_end_is_not_taken_for_caught_up(
+    run: Run, topic: str, flowlog_broker: Broker
+) -> None:
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+    alter_offsets(cluster, topic, {Partition(topic, 0): 50})
+    err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-g", topic, "-e")[2]
+    assert err.startswith("error[OFFSET_OUT_OF_RANGE]")
+
+
+def test_partitions_that_a_group_has_not_reached_count_as_lag_and_are_reset(
+    ask: Ask, topic: str
+) -> None:
+    ask("produce", topic, stdin="a\n")
+    ask("consume", topic, "-g", topic, "-e")
+    ask("topics", "partitions", topic, "2")
+    ask("produce", topic, "-p", "1", stdin="b\n")
+    assert [row["lag"] for row in json.loads(ask("groups", "lag", topic, "-o", "json"))] == [0, 1]
+    ask("groups", "reset", topic, "--to", "end", "--execute")
+    assert ask("consume", topic, "-g", topic, "-e") == ""
+
+
+@contextmanager
+def before_reading(event: Callable[[], object]) -> Iterator[None]:
+    """Let something happen once `consume` has found its offsets, and check the topics often."""
+    assign = RecordReader.assign
+
+    def assign_later(reader: RecordReader, offsets: dict[Partition, int]) -> None:
+        event()
+        assign(reader, offsets)
+
+    with (
+        patch.object(RecordReader, "assign", assign_later),
+        patch.object(tail, "CHECK_INTERVAL_S", 0.1),
+    ):
+        yield
+
+
+@pytest.mark.parametrize("error", ["TOPIC_NOT_FOUND", "TOPIC_RECREATED"])
+def test_a_topic_that_is_deleted_while_it_is_read_is_an_error(
+    ask: Ask, run: Run, topic: str, flowlog_broker: Broker, error: str
+) -> None:
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+    ask("produce", topic, stdin="a\n")
+
+    def delete() -> None:
+        delete_topic(cluster, topic)
+        if error == "TOPIC_RECREATED":
+            create_topic(cluster, NewTopic(topic, 1))
+
+    with before_reading(delete):
+        code, _, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-e")
+    assert (code, f"error[{error}]" in err) == (1, True), err
+
+
+def test_partitions_that_are_added_are_read_too(
+    ask: Ask, topic: str, flowlog_broker: Broker
+) -> None:
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+
+    def grow() -> None:
+        add_partitions(cluster, topic, total_count=2)
+        producer = confluent_kafka.Producer({"bootstrap.servers": flowlog_broker.bootstrap})
+        producer.produce(topic, "new", partition=1)
+        producer.flush()
+
+    with before_reading(grow):
+        assert ask("consume", topic, "-n", "1") == "new\n"
+
+
+def test_reading_to_the_end_fails_when_the_broker_dies(run: Run, tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path) as broker:
+        run("-b", broker.bootstrap, "topics", "create", "t", "-p", "1")
+        run("-b", broker.bootstrap, "produce", "t", stdin="a\n")
+        with before_reading(broker.kill):
+            code, _, err = run("-b", broker.bootstrap, "--timeout", "1", "consume", "t", "-e")
+    assert code in (ExitCode.CANNOT_CONNECT, ExitCode.TIMED_OUT), err
+
+
+def test_a_member_commits_on_sigterm(ask: Ask, topic: str, flowlog_broker: Broker) -> None:
+    ask("produce", topic, stdin="a\n")
+    command = [
+        sys.executable,
+        "-m",
+        "flowlog",
+        "-b",
+        flowlog_broker.bootstrap,
+        "consume",
+        topic,
+        "-g",
+        topic,
+    ]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as member:
+        assert member.stdout is not None
+        assert member.stdout.readline() == b"a\n"
+        ask("produce", topic, stdin="b\n")
+        assert member.stdout.readline() == b"b\n"  # By now the offset of the first is stored.
+        member.terminate()
+    assert member.returncode == ExitCode.INTERRUPTED
+    assert "a" not in ask("consume", topic, "-g", topic, "-e")
 
 
 def test_exit_at_end_does_not_pass_the_position_to_stop_at(ask: Ask, topic: str) -> None:

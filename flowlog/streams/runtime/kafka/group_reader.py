@@ -7,7 +7,6 @@ so that a task gets all of its inputs. Offsets and metadata are committed by the
 from __future__ import annotations
 
 import logging
-import re
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -16,8 +15,9 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
 
+from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import ClientError, client_error, is_transient
-from flowlog.client.settings import ClientSettings, librdkafka_log
+from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
 
@@ -54,20 +54,6 @@ _SETTINGS: Final = {
     "topic.metadata.refresh.fast.interval.ms": 100,
     "metadata.max.age.ms": 60_000,
 }
-_OFFSET_RESET: Final = re.compile(r"(\S+) \[(\d+)\]: offset reset \(at offset (\d+).*out of range")
-
-
-class _ClientLog:
-    """The consumer's log. Only there does it say that it skips records which were deleted."""
-
-    def __init__(self) -> None:
-        self.skipped: dict[TopicPart, int] = {}
-        """The offsets that were out of range."""
-
-    def log(self, level: int, form: str, *arguments: object) -> None:
-        if reset := _OFFSET_RESET.search(form % arguments):
-            self.skipped[reset[1], int(reset[2])] = int(reset[3])
-        librdkafka_log.log(level, form, *arguments)
 
 
 @dataclass(slots=True)
@@ -121,7 +107,7 @@ class GroupReader:
         interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self._stop = stop
         self._protocol = protocol
-        self._log = _ClientLog()
+        self._log = ConsumerLog()
         own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": self._log}
         try:
             self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
@@ -153,13 +139,12 @@ class GroupReader:
             self._note_member_id()
         messages = [] if first is None else [first, *self.consumer.consume(limit, 0)]
         self._raise_callback_error()
-        if self._log.skipped:
-            self._report_skipped()
+        if skipped := self._log.take_skipped():
+            self._report_skipped(skipped)
         return self._split(messages)
 
-    def _report_skipped(self) -> None:
+    def _report_skipped(self, skipped: Mapping[TopicPart, int]) -> None:
         """Log deleted records, unless another worker processed them while this one was frozen."""
-        skipped, self._log.skipped = self._log.skipped, {}
         committed = {}
         with suppress(ClientError):
             committed = {(p.topic, p.partition): p.offset for p in self.committed(skipped)}
