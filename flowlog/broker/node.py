@@ -23,6 +23,7 @@ from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
 from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
 from flowlog.broker.config.keys import ConfigValue
+from flowlog.broker.controller.brokers import RESERVED_DIRECTORIES
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import (
@@ -354,21 +355,22 @@ class Node:
     def _check_unreplicated_partitions(self, image: MetadataImage) -> None:
         """Raise ConfigError if the broker last used another folder, with a partition's only replica."""
         before, directory = image.brokers.get(self.node_id), self.directory
-        if before is None or set(before.directories) & set(directory.directory_ids):
-            return
-        names = [
-            f"{topic.name}-{one.index}"
+        missing = {
+            f"{topic.name}-{one.index}": one.directories[one.replicas.index(self.node_id)]
             for topic in image.topics.values()
             for one in topic.partitions
             if {*one.replicas} - {*one.adding_replicas} == {self.node_id}
             and not directory.has(topic.topic_id, one.index)
-        ]
-        if names:
+        }
+        # Once the broker is unregistered, only its partitions tell which folders it had.
+        known = missing.values() if before is None else before.directories
+        used = {one for one in known if one.int >= RESERVED_DIRECTORIES}
+        if missing and used and used.isdisjoint(directory.directory_ids):
             raise ConfigError(
                 f"{directory.paths[0]} is not the folder that broker {self.node_id} last used, which"
-                f" had the only replica of {len(names)} partition(s), such as {names[0]}",
+                f" had the only replica of {len(missing)} partition(s), such as {min(missing)}",
                 hint="mount or specify that folder. If that is lost, start once with"
-                f" -X {START_ANEW}=true: these partitions are then empty",
+                f" -X {START_ANEW}=true: they then have only what other brokers had copied",
             )
 
     def _load_image(self, log: PartitionMetadataLog) -> MetadataImage:

@@ -472,10 +472,10 @@ def _cancel(chosen: Options, admin: ClusterAdmin) -> None:
         except FlowlogError as error:
             if error.code == "INVALID_REPLICA_ASSIGNMENT":
                 error.hint = (
-                    f"{len(admin.moves())} of {plural(len(moves), 'reassignment')} not cancelled. Start the"
-                    " brokers that are down, or let these finish"
+                    f"{len(admin.moves())} of {plural(len(moves), 'reassignment')} not cancelled. They finish"
+                    " once the brokers that are down are back"
                 )
-                error.try_command = "flowlog cluster info"
+                error.try_command = "flowlog cluster health"
             raise
         admin.remove_throttle()
     chosen.note(f"cancelled {plural(len(moves), 'reassignment')}")

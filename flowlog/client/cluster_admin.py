@@ -145,6 +145,7 @@ class ClusterState:
         else:
             found = self.quorum.problems(now_ms)
         found += [self._absence_of(broker) for broker in self.brokers if broker.is_away]
+        running = {broker.node_id for broker in self.brokers if not broker.is_away}
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
         for one in self.partitions:
             name = f"{one.topic}-{one.partition}"
@@ -153,11 +154,8 @@ class ClusterState:
                 detail = f"no leader; replicas on {_numbers(one.replicas)}"
                 if awaited := self.awaited.get((one.topic, one.partition)):
                     detail += f"; waiting for {_numbers(awaited)}"
-                elif len(holders) == 1:
-                    detail += (
-                        f"; only broker {_numbers(holders)} has its records. Start it, with an"
-                        " empty folder if its disk is lost"
-                    )
+                elif absent := holders - running:
+                    detail += f"; start broker {_numbers(absent)}, with an empty folder only if its disk is lost"
                 found.append(Problem("offline", name, detail))
             elif missing := holders - set(one.in_sync):
                 detail = f"not in sync: {_numbers(missing)}"

@@ -141,13 +141,14 @@ class ConfigAdmin:
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
             present = {entry.key.name: entry.text for entry in kind.describe(name)}
-            records: list[MetadataRecord] = [
+            before = image.overrides(ResourceType(resource_type), name)
+            changes = [
                 ConfigRecord(resource_type, name, change.name, text)
                 for change in alterations
-                if (text := decided(present, change)) is not None
-                or change.name in image.overrides(ResourceType(resource_type), name)
+                if (text := decided(present, change)) is not None or change.name in before
             ]
-            if records and any(change.name == MIN_ISR for change in alterations):
+            records: list[MetadataRecord] = [*changes]
+            if any(one.name == MIN_ISR and one.value != before.get(MIN_ISR) for one in changes):
                 records += clear_elr(image, name if resource_type == ResourceType.TOPIC else None)
             return [] if validate_only else records
 

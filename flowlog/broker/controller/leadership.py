@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 from uuid import UUID
 
@@ -303,6 +304,21 @@ def prefer_first_replicas(image: MetadataImage) -> list[PartitionChangeRecord]:
                 records.append(PartitionChangeRecord(partition.index, topic.topic_id, leader=first))
                 if len(records) == PREFERRED_AT_ONCE:
                     return records
+    return records
+
+
+def elect_unclean(image: MetadataImage) -> list[PartitionChangeRecord]:
+    """Elect leaders for offline partitions whose topics have since allowed unclean elections."""
+    records = []
+    for topic in image.topics.values():
+        for partition in topic.partitions:
+            if partition.leader != NO_LEADER or _is_headless(partition):
+                continue
+            if (rules := rules_of(image, topic.name)).allows_unclean:
+                may_lead = partial(can_lead, image)
+                record = change_isr(topic.topic_id, partition, partition.isr, may_lead, rules)
+                if record is not None and record.leader is not None:
+                    records.append(record)
     return records
 
 

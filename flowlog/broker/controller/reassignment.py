@@ -57,12 +57,14 @@ def decide_reassignment(
     removing = tuple(node for node in before if node not in target)
     wanted = (*target, *removing)
     isr = tuple(node for node in partition.isr if node in wanted)
-    # An eligible replica that stays is not enough: it is down, and its disk may be lost.
-    if not isr and (dropped := _may_have_all_records(image, partition).difference(wanted)):
-        raise KafkaError(
-            ErrorCode.invalid_replica_assignment,
-            f"that would drop broker {min(dropped)}, which may have the only copy of {topic}-{index}",
-        )
+    if not isr or partition.leader == NO_LEADER:
+        # The replicas that stay are down or incomplete, and their disks may be lost.
+        for node in partition.replicas:
+            if node not in wanted and (node in image.brokers or node in partition.isr):
+                raise KafkaError(
+                    ErrorCode.invalid_replica_assignment,
+                    f"that would drop broker {node}, which may have the only copy of records in {topic}-{index}",
+                )
     return change_isr(
         found.topic_id,
         replace(
@@ -78,11 +80,6 @@ def decide_reassignment(
         rules_of(image, topic),
         stored=partition,
     )
-
-
-def _may_have_all_records(image: MetadataImage, partition: PartitionImage) -> set[int]:
-    crashed = (node for node in partition.last_known_elr if node in image.brokers)
-    return {*partition.isr, *partition.elr, *crashed}
 
 
 def is_moving(partition: PartitionImage) -> bool:

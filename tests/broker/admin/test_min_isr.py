@@ -31,3 +31,13 @@ async def test_a_replica_is_not_eligible_once_its_leader_may_commit_without_it(
     lower = Alteration("min.insync.replicas", Operation.SET, "1")
     await configs.alter(ResourceType.TOPIC, "t", [lower])
     assert set(image.topics["t"].partitions[0].elr) == eligible
+
+
+async def test_setting_the_same_minimum_again_keeps_the_eligible_replicas() -> None:
+    image = cluster(min_isr=2)
+    for node_id in 3, 2:
+        apply(image, fence(image, node_id))
+    configs = ConfigAdmin(Controller(AsyncMock(), image), BrokerConfig(), 1)
+    same = Alteration("min.insync.replicas", Operation.SET, "2")
+    await configs.alter(ResourceType.TOPIC, "t", [same])
+    assert image.topics["t"].partitions[0].elr == (2,)

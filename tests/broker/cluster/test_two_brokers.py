@@ -16,7 +16,8 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.features import FeatureUpdate, UpgradeType
 from flowlog.broker.admin.topics import NewTopic
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.broker.controller.image import ResourceType
+from flowlog.broker.controller.image import UNASSIGNED_DIRECTORY, ResourceType
+from flowlog.broker.controller.leadership import elect_unclean
 from flowlog.broker.controller.reassignment import decide_reassignment
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord, RemoveTopicRecord
 from flowlog.broker.handlers.common.context import Services
@@ -413,3 +414,24 @@ async def test_a_heartbeat_does_not_wait_for_a_metadata_write(pair: Pair) -> Non
     async with pair.first.controller._one_writer:
         with anyio.fail_after(30):
             assert not (await pair.client.call(BROKER_HEARTBEAT, 2, request)).is_fenced
+
+
+async def test_allowing_unclean_elections_brings_an_offline_partition_back(pair: Pair) -> None:
+    await pair.create("t", (1,))
+    topic = pair.first.controller.image.topics["t"]
+    directories = (*topic.partitions[0].directories, UNASSIGNED_DIRECTORY)
+    offline = PartitionChangeRecord(
+        0,
+        topic.topic_id,
+        replicas=(1, 9),
+        directories=directories,
+        leader=-1,
+        isr=(),
+        eligible_leader_replicas=(9,),
+    )
+    await pair.write(offline)
+    assert elect_unclean(pair.first.controller.image) == []
+    await pair.write(
+        ConfigRecord(ResourceType.TOPIC, "t", "unclean.leader.election.enable", "true")
+    )
+    await until(lambda: pair.first.controller.image.topics["t"].partitions[0].leader == 1)

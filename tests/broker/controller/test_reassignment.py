@@ -84,12 +84,13 @@ def test_a_new_replica_is_kept_while_the_old_one_is_down(
     assert refused.value.error_code is ErrorCode.invalid_replica_assignment
 
 
-def test_a_move_can_be_cancelled_once_its_lost_new_replica_is_unregistered() -> None:
-    image = cluster(replicas=(1,), min_isr=2)
-    move(image, (1, 2, 3))
-    report(image, 1, 2)
-    for node in 1, 2:
-        apply(image, fence(image, node))
+def test_a_partial_copy_of_an_offline_partition_is_kept_until_its_broker_is_unregistered() -> None:
+    image = cluster(replicas=(1,))
+    move(image, (2,))
+    apply(image, fence(image, 1))
+    with pytest.raises(KafkaError, match="would drop broker 2"):
+        move(image, None)
+    apply(image, fence(image, 2))
     apply(image, decide_unregistration(image, node_id=2))
     move(image, None)
     assert partition(image).replicas == (1,)
