@@ -108,7 +108,7 @@ def command(
     cluster = chosen.cluster()
     topics = tuple(dict.fromkeys(topics))
     stop = stop or ("end" if exit_at_end else None)
-    watch = TopicWatch(cluster, topics, follows_growth=not (group or numbers or stop))
+    watch = TopicWatch(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
     wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]
     try:
         with (
@@ -125,8 +125,6 @@ def command(
                 starts, ends = _bounds(cluster, wanted, first, stop, uncommitted)
                 reader.assign(starts)
                 tail.run(reader, watch, ends, by_time=True)
-                if ends is not None:
-                    _warn_of_open_transactions(reader.reached_ends, ends)
     except KeyboardInterrupt:
         sys.stdout.flush()
         chosen.note(tail.summary())
@@ -138,6 +136,15 @@ def command(
             f"the last commit of group {group!r} was not confirmed",
             code="COMMIT_FAILED",
             hint="nothing is lost, but the group's next reader may print some records again",
+        )
+    watch.check_ids()
+    if group is None and ends is not None:
+        _warn_of_open_transactions(reader.reached_ends, ends)
+    if tail.has_gaps:
+        raise FlowlogError(
+            "offsets were deleted before they were read, so records may be missing",
+            code="RECORDS_SKIPPED",
+            hint="check the topic's retention, and whether it was trimmed",
         )
     return ExitCode.OK
 
@@ -162,6 +169,8 @@ def _bounds(
     from flowlog.client.offsets import last_stable_offsets
     from flowlog.client.positions import resolve
 
+    if (start, stop, uncommitted) == ("end", None, False):  # Open transactions are still to come.
+        return last_stable_offsets(cluster, wanted), None
     starts = resolve(cluster, _position(start), wanted)
     if stop is None:
         return starts, None
@@ -179,7 +188,6 @@ def _group_ends(
     cluster: Any, group: str, wanted: list[Partition], uncommitted: bool
 ) -> dict[Partition, int]:
     """The ends of the partitions in which the group has something to read."""
-    from flowlog.client.group_offsets import first_unread
     from flowlog.client.groups import committed_offsets
     from flowlog.client.offsets import last_stable_offsets, offset_ranges
 
@@ -196,7 +204,7 @@ def _group_ends(
         readable = last_stable_offsets(cluster, wanted)
         _warn_of_open_transactions(readable, ends)
         ends = readable
-    return {p: end for p, end in ends.items() if first_unread(committed.get(p), ranges[p]) < end}
+    return {p: end for p, end in ends.items() if committed.get(p, ranges[p].start) < end}
 
 
 def _warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partition, int]) -> None:

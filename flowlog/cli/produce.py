@@ -102,15 +102,19 @@ def command(
     check_age = _age_check(cluster, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
     lines = _one_line() if tombstone and key is not None else _lines(file, count)
-    with writer, closing(lines):
-        for number, line in enumerate(lines, start=1):
-            record = _record(convert, line, number)
-            if check_age is not None:
-                check_age(record, number)
-            writer.write(_completed(record, common, partition))
-            if number == count:
-                break
-            pace.keep(number)
+    try:
+        with writer, closing(lines):
+            for number, line in enumerate(lines, start=1):
+                record = _record(convert, line, number)
+                if check_age is not None:
+                    check_age(record, number)
+                writer.write(_completed(record, common, partition))
+                if number == count:
+                    break
+                pace.keep(number)
+    except KeyboardInterrupt:
+        _report(chosen, topic, writer)
+        raise
     return _report(chosen, topic, writer)
 
 

@@ -26,10 +26,13 @@ CHECK_INTERVAL_S: Final = 5.0
 class TopicWatch:
     """Notices what the consumer does not report: deleted, recreated, grown and offline topics."""
 
-    def __init__(self, cluster: Cluster, topics: Collection[str], *, follows_growth: bool) -> None:
+    def __init__(
+        self, cluster: Cluster, topics: Collection[str], *, group: str | None, follows_growth: bool
+    ) -> None:
         """`follows_growth`: assign new partitions to the reader."""
         self._cluster = cluster
         self._topics = topics
+        self._group = group
         self._follows_growth = follows_growth
         self._known = describe_topics(cluster, topics)
         self._checked_s = time.monotonic()
@@ -61,12 +64,21 @@ class TopicWatch:
             raise
         for topic, now in found.items():
             if now.topic_id != self._known.setdefault(topic, now).topic_id:
-                raise FlowlogError(
-                    f"topic {topic!r} was deleted and created again while it was read",
-                    code="TOPIC_RECREATED",
-                    hint="the output may have records of both topics",
-                )
+                raise self._recreated(topic)
         return {topic: found.get(topic) for topic in self._topics}
+
+    def _recreated(self, topic: str) -> FlowlogError:
+        error = FlowlogError(
+            f"topic {topic!r} was deleted and created again while it was read",
+            code="TOPIC_RECREATED",
+            hint="the output may have records of both topics",
+        )
+        if self._group is not None:
+            error.hint = "the group may have committed offsets of the old topic: reset it, or it skips records"
+            error.try_command = (
+                f"flowlog groups reset {self._group} -t {topic} --to start --execute"
+            )
+        return error
 
 
 class Tail:
@@ -81,7 +93,8 @@ class Tail:
         self._started = time.monotonic()
         self._record_count = 0
         self._size_bytes = 0
-        self._has_gaps = False
+        self.has_gaps = False
+        """Whether offsets were deleted before they were read."""
         self._last_offsets: dict[Partition, int] = {}
         """The offset of the last record read from each partition."""
         self._next_offsets: dict[Partition, int] = {}
@@ -98,9 +111,7 @@ class Tail:
         """Print until done; `ends` are exclusive, None reads forever.
 
         `by_time`: merge the partitions by timestamp, if they have ends.
-
-        Raises:
-            FlowlogError: as `TopicWatch`; or, with `ends`, records were deleted before they were read.
+        Raises as `TopicWatch`.
         """
         open_ends = None if ends is None else dict(ends)
         order = TimeOrder(ends) if by_time and ends is not None and len(ends) > 1 else None
@@ -119,18 +130,10 @@ class Tail:
                 _close_what_others_read(reader, open_ends)
             if self._left != 0 and open_ends != {}:
                 watch.maybe_check(reader, open_ends or (), progress_s=progress_s)
-        if ends is not None:
-            watch.check_ids()
-            if self._has_gaps:
-                raise FlowlogError(
-                    "records were deleted before they were read; all others were printed",
-                    code="RECORDS_SKIPPED",
-                    hint="check the topic's retention, and whether it was trimmed",
-                )
 
     def _warn_of_gaps(self, reader: RecordReader) -> None:
         for (topic, number), offset in reader.log.take_skipped().items():
-            self._has_gaps = True
+            self.has_gaps = True
             options.current().note(
                 f"warning: {topic}-{number} does not have offset {offset}; reading from its first record"
             )

@@ -237,7 +237,8 @@ def test_a_group_passes_transaction_markers_and_stops_before_an_open_transaction
     assert run(*reading) == (0, "committed\n", warning)
     for start in "2", "3":
         assert run(*reading, "--from", start) == (0, "", warning)
-    producer.commit_transaction()
+    with before_reading(producer.commit_transaction):
+        assert ask("consume", topic, "-n", "1") == "open\n"
     assert ask("consume", topic, "-g", topic, "-n", "1") == "open\n"
 
 
@@ -264,14 +265,15 @@ def test_a_last_commit_that_is_lost_is_an_error(run: Run, tmp_path: Path) -> Non
     assert (code, "error[COMMIT_FAILED]" in err) == (1, True), err
 
 
+@pytest.mark.parametrize(("before", "left"), [("2", "c\n"), ("end", "")])
 def test_records_that_were_trimmed_before_they_were_read_are_an_error(
-    ask: Ask, run: Run, topic: str, flowlog_broker: Broker
+    ask: Ask, run: Run, topic: str, flowlog_broker: Broker, before: str, left: str
 ) -> None:
     ask("produce", topic, stdin="a\nb\nc\n")
     ask("consume", topic, "-g", topic, "-n", "1")
-    ask("topics", "trim", topic, "--before", "2", "--execute")
+    ask("topics", "trim", topic, "--before", before, "--execute")
     code, out, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-g", topic, "-e")
-    assert (code, out) == (1, "c\n")
+    assert (code, out) == (1, left)
     assert "does not have offset 1" in err
     assert "error[RECORDS_SKIPPED]" in err
     assert ask("consume", topic, "-g", topic, "-e") == ""
@@ -329,6 +331,22 @@ def test_a_topic_that_is_deleted_while_it_is_read_is_an_error(
     with before_reading(delete):
         code, _, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-e")
     assert (code, f"error[{error}]" in err) == (1, True), err
+
+
+def test_a_recreated_topic_is_noticed_when_the_count_is_reached(
+    ask: Ask, run: Run, topic: str, flowlog_broker: Broker
+) -> None:
+    cluster = Cluster(ClientSettings(bootstrap=flowlog_broker.bootstrap))
+    ask("produce", topic, stdin="a\n")
+
+    def recreate(*_: object) -> None:
+        delete_topic(cluster, topic)
+        create_topic(cluster, NewTopic(topic, 1))
+
+    with patch.object(RecordPrinter, "record", recreate):
+        err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-g", topic, "-n", "1")[2]
+    assert "error[TOPIC_RECREATED]" in err
+    assert f"try: flowlog groups reset {topic} -t {topic} --to start" in err
 
 
 def test_partitions_that_are_added_are_read_too(
