@@ -370,7 +370,7 @@ class Node:
                 f"{directory.paths[0]} is not the folder that broker {self.node_id} last used, which"
                 f" had the only replica of {len(missing)} partition(s), such as {min(missing)}",
                 hint="mount or specify that folder. If that is lost, start once with"
-                f" -X {START_ANEW}=true: they then have only what other brokers had copied",
+                f" -X {START_ANEW}=true: these partitions then keep only what other brokers had copied",
             )
 
     def _load_image(self, log: PartitionMetadataLog) -> MetadataImage:

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from flowlog.client.offsets import Partition
     from flowlog.client.positions import Position
     from flowlog.client.records import ReceivedRecord
+
+_REPEATS: Final = "the group's next reader may print some records again"
 
 
 @click.command("consume", cls=Command)
@@ -110,11 +112,9 @@ def command(
     stop = stop or ("end" if exit_at_end else None)
     watch = TopicWatch(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
     wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]
+    reader = RecordReader(cluster, group=group, committed_only=not uncommitted)
     try:
-        with (
-            _sigterm_as_ctrl_c(),
-            RecordReader(cluster, group=group, committed_only=not uncommitted) as reader,
-        ):
+        with _sigterm_as_ctrl_c(), reader:
             if group is not None:
                 ends = _group_ends(cluster, group, wanted, uncommitted) if exit_at_end else None
                 if ends != {}:  # librdkafka can deadlock if it is closed while it joins.
@@ -128,16 +128,18 @@ def command(
     except KeyboardInterrupt:
         sys.stdout.flush()
         chosen.note(tail.summary())
+        if group is not None and not tail.is_committed(reader):
+            chosen.note(f"warning: {_REPEATS}")
         return ExitCode.INTERRUPTED
     finally:
         tail.finish()
+    watch.check_ids()
     if group is not None and not tail.is_committed(reader):
         raise FlowlogError(
             f"the last commit of group {group!r} was not confirmed",
             code="COMMIT_FAILED",
-            hint="nothing is lost, but the group's next reader may print some records again",
+            hint=_REPEATS,
         )
-    watch.check_ids()
     if group is None and ends is not None:
         _warn_of_open_transactions(reader.reached_ends, ends)
     if tail.has_gaps:

@@ -74,7 +74,7 @@ class TopicWatch:
             hint="the output may have records of both topics",
         )
         if self._group is not None:
-            error.hint = "the group may have committed offsets of the old topic: reset it, or it skips records"
+            error.hint = "reset the group: with offsets of the old topic it would skip records"
             error.try_command = (
                 f"flowlog groups reset {self._group} -t {topic} --to start --execute"
             )

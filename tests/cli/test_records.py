@@ -259,7 +259,7 @@ def test_a_last_commit_that_is_lost_is_an_error(run: Run, tmp_path: Path) -> Non
     with BrokerProcess(tmp_path, properties={"group.min.session.timeout.ms": "1000"}) as broker:
         run("-b", broker.bootstrap, "topics", "create", "t", "-p", "1")
         run("-b", broker.bootstrap, "produce", "t", stdin="a\n")
-        session = ("-X", "session.timeout.ms=3000", "-X", "heartbeat.interval.ms=300")
+        session = ("--timeout=2", "-Xsession.timeout.ms=3000", "-Xheartbeat.interval.ms=300")
         with patch.object(RecordPrinter, "record", lambda *_: broker.kill()):
             code, _, err = run("-b", broker.bootstrap, *session, "consume", "t", "-g", "g", "-n1")
     assert (code, "error[COMMIT_FAILED]" in err) == (1, True), err
@@ -387,11 +387,13 @@ def test_a_member_commits_on_sigterm(ask: Ask, topic: str, flowlog_broker: Broke
         topic,
     ]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as member:
-        assert member.stdout is not None
-        assert member.stdout.readline() == b"a\n"
-        ask("produce", topic, stdin="b\n")
-        assert member.stdout.readline() == b"b\n"  # By now the offset of the first is stored.
-        member.terminate()
+        try:
+            assert member.stdout is not None
+            assert member.stdout.readline() == b"a\n"
+            ask("produce", topic, stdin="b\n")
+            assert member.stdout.readline() == b"b\n"  # By now the first one's offset is stored.
+        finally:
+            member.terminate()
     assert member.returncode == ExitCode.INTERRUPTED
     assert "a" not in ask("consume", topic, "-g", topic, "-e")
 

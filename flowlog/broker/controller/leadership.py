@@ -20,6 +20,7 @@ from msgspec import structs
 from .image import (
     ELR_VERSION,
     NO_LEADER,
+    UNASSIGNED_DIRECTORY,
     BrokerRegistration,
     MetadataImage,
     PartitionImage,
@@ -315,11 +316,20 @@ def elect_unclean(image: MetadataImage) -> list[PartitionChangeRecord]:
             if partition.leader != NO_LEADER or _is_headless(partition):
                 continue
             if (rules := rules_of(image, topic.name)).allows_unclean:
-                may_lead = partial(can_lead, image)
+                may_lead = partial(_can_serve, image, partition)
                 record = change_isr(topic.topic_id, partition, partition.isr, may_lead, rules)
                 if record is not None and record.leader is not None:
                     records.append(record)
     return records
+
+
+def _can_serve(image: MetadataImage, partition: PartitionImage, node_id: int) -> bool:
+    """Whether the broker can lead, and the disk with its replica is not offline."""
+    directory = partition.directories[partition.replicas.index(node_id)]
+    return can_lead(image, node_id) and directory in (
+        UNASSIGNED_DIRECTORY,
+        *image.brokers[node_id].directories,
+    )
 
 
 # All replicas have crashed

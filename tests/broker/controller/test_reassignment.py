@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -12,9 +13,9 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.topics import decide_more_partitions
 from flowlog.broker.controller.brokers import decide_unregistration, fence
 from flowlog.broker.controller.image import NO_LEADER, MetadataImage, PartitionImage
-from flowlog.broker.controller.leadership import IsrRequest, can_lead, decide_isr
+from flowlog.broker.controller.leadership import IsrRequest, can_lead, decide_isr, elect_unclean
 from flowlog.broker.controller.reassignment import decide_election, decide_reassignment, is_moving
-from flowlog.broker.controller.records import PartitionChangeRecord
+from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord
 from flowlog.errors import KafkaError
 
 from .test_leadership import TOPIC, apply, cluster
@@ -160,6 +161,20 @@ def test_only_an_unclean_election_takes_a_replica_that_may_lack_records() -> Non
     apply(image, [decide_election(image, "t", 0, is_unclean=True)])
 
     assert (partition(image).leader, partition(image).isr) == (2, (2,))
+
+
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_allowing_unclean_elections_elects_no_replica_whose_disk_is_offline(has_disk: bool) -> None:
+    image = cluster(replicas=(1, 2))
+    report(image, 1)
+    apply(image, fence(image, 1))
+    directories = tuple(image.brokers[node].directories[0] for node in (1, 2))
+    if not has_disk:
+        directories = directories[0], UUID(int=2)
+    apply(image, [PartitionChangeRecord(0, TOPIC, directories=directories)])
+    apply(image, [ConfigRecord(2, "t", "unclean.leader.election.enable", "true")])
+    apply(image, elect_unclean(image))
+    assert partition(image).leader == (2 if has_disk else NO_LEADER)
 
 
 def test_only_a_stopped_broker_can_be_forgotten() -> None:
