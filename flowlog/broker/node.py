@@ -353,14 +353,13 @@ class Node:
             )
 
     def _check_unreplicated_partitions(self, image: MetadataImage) -> None:
-        """Raise ConfigError if the broker last used another folder, with a partition's only replica."""
+        """Raise ConfigError if the broker last used another folder, with a partition's only complete replica."""
         before, directory = image.brokers.get(self.node_id), self.directory
         missing = {
             f"{topic.name}-{one.index}": one.directories[one.replicas.index(self.node_id)]
             for topic in image.topics.values()
             for one in topic.partitions
-            if {*one.replicas} - {*one.adding_replicas} == {self.node_id}
-            and not directory.has(topic.topic_id, one.index)
+            if one.depends_on(self.node_id) and not directory.has(topic.topic_id, one.index)
         }
         # Once the broker is unregistered, only its partitions tell which folders it had.
         known = missing.values() if before is None else before.directories
@@ -368,7 +367,7 @@ class Node:
         if missing and used and used.isdisjoint(directory.directory_ids):
             raise ConfigError(
                 f"{directory.paths[0]} is not the folder that broker {self.node_id} last used, which"
-                f" had the only replica of {len(missing)} partition(s), such as {min(missing)}",
+                f" had the only complete replica of {len(missing)} partition(s), such as {min(missing)}",
                 hint="mount or specify that folder. If that is lost, start once with"
                 f" -X {START_ANEW}=true: these partitions then keep only what other brokers had copied",
             )

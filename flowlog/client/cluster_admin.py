@@ -155,9 +155,7 @@ class ClusterState:
                 if awaited := self.awaited.get((one.topic, one.partition)):
                     detail += f"; waiting for {_numbers(awaited)}"
                 elif absent := holders - running:
-                    detail += (
-                        f"; start {_numbers(absent)}. Use an empty folder only if a disk is lost"
-                    )
+                    detail += f"; start {_numbers(absent)}. If a disk is lost, start that broker last, on an empty folder"
                 found.append(Problem("offline", name, detail))
             elif missing := holders - set(one.in_sync):
                 detail = f"not in sync: {_numbers(missing)}"

@@ -92,7 +92,7 @@ def test_health_names_the_broker_that_an_election_waits_for(
 def test_unregistering_is_not_suggested_unless_it_is_known_to_help(admin: ClusterAdmin) -> None:
     found = details(admin)
     assert found["broker 3"] == "at host:3"
-    assert found["t-0"].startswith("no leader; replicas on 1, 2, 3; start 1, 3. Use")
+    assert found["t-0"].startswith("no leader; replicas on 1, 2, 3; start 1, 3. If")
 
 
 def test_cancelling_a_reassignment_that_has_just_finished_is_no_error() -> None:
@@ -111,7 +111,7 @@ def test_cancelling_a_reassignment_that_has_just_finished_is_no_error() -> None:
 def test_health_says_how_a_partition_with_one_replica_comes_back() -> None:
     partition = PartitionState("t", 0, None, (3, 4), ())
     state = ClusterState("", None, (), (partition,), (Move("t", 0, (4,), (3,)),))
-    assert "start 3. Use an empty folder" in state.problems(0)[-1].detail
+    assert "start 3. If a disk is lost" in state.problems(0)[-1].detail
 
 
 def test_a_setting_is_sent_again_when_the_controller_changes() -> None:

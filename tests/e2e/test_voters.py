@@ -227,10 +227,10 @@ def test_an_empty_folder_is_refused_for_the_only_replica_of_a_partition(
     third.stop()
     shutil.rmtree(third.data_dir)
     for _ in range(2):
-        with pytest.raises(FlowlogError, match="had the only replica of 1 partition"):
+        with pytest.raises(FlowlogError, match="had the only complete replica of 1 partition"):
             third.start()
     flowlog(flowlog_cluster.brokers[1], "cluster", "unregister", "3", "--yes")
-    with pytest.raises(FlowlogError, match="had the only replica of 1 partition"):
+    with pytest.raises(FlowlogError, match="had the only complete replica of 1 partition"):
         third.start()
     third.properties[START_ANEW] = "true"
     third.start()

@@ -26,7 +26,12 @@ from flowlog.broker.controller.image import (
     ResourceType,
     newest_levels,
 )
-from flowlog.broker.controller.leadership import MIN_ISR, prefer_first_replicas
+from flowlog.broker.controller.leadership import (
+    MIN_ISR,
+    elect_unclean,
+    finish_moves,
+    prefer_first_replicas,
+)
 from flowlog.broker.controller.producer_ids import first_producer_ids
 from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
 from flowlog.broker.peers import Address, is_gone
@@ -187,8 +192,8 @@ class Cluster:
     # As the active controller
 
     async def _monitor_brokers(self) -> None:
-        """Fence brokers that miss heartbeats, and rebalance leaders periodically."""
-        led_epoch, balanced_s = -1, time.monotonic()
+        """Fence brokers that miss heartbeats, hold due elections, and rebalance leaders periodically."""
+        led_epoch, settled_offset, balanced_s = -1, -1, time.monotonic()
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
             if not self.quorum.is_active:
@@ -206,6 +211,11 @@ class Cluster:
                 for node_id in self.sessions.overdue(image, self._clock.monotonic_ms()):
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
                 await self._leader_search.elect_leaders()
+                if settled_offset != (offset := self.controller.image.offset):
+                    for decide in elect_unclean, finish_moves:
+                        if decide(self.controller.image):
+                            await self.controller.change(decide)
+                    settled_offset = offset
                 if time.monotonic() - balanced_s >= self._balance_s:
                     balanced_s = time.monotonic()
                     await self.controller.change(prefer_first_replicas)

@@ -1,8 +1,7 @@
 """`LeaderSearch`: when every replica of a partition has crashed, finds the one with the longest log.
 
 A machine crash may have cost each replica the end of its log. The active controller queries all
-replicas that had every committed record, and waits for those still offline. It also holds the
-elections that become possible when an operator allows unclean ones.
+replicas that had every committed record, and waits for those still offline.
 """
 
 from __future__ import annotations
@@ -21,7 +20,6 @@ from flowlog.broker.controller.leadership import (
     awaited_brokers,
     awaited_eligible,
     can_lead,
-    elect_unclean,
     headless,
     lead_with_longest,
 )
@@ -60,9 +58,6 @@ class LeaderSearch:
         """Elect the replicas with the longest logs, if known. Raises KafkaError or StorageError."""
         image = self._controller.image
         if self._seen_offset != image.offset:
-            if elect_unclean(image):
-                await self._controller.change(elect_unclean)
-                return
             self._seen_offset, self._ready = image.offset, self._find_ready(image)
         if self._ready:
             ends = await self._query_all(image, self._ready)

@@ -132,6 +132,11 @@ class PartitionImage:
     recovery_state: int = 0
     """1 after an unclean election, until the leader has recovered."""
 
+    def depends_on(self, node_id: int) -> bool:
+        """Whether only this broker is known to have all committed records."""
+        complete = {*self.isr, *self.elr} or {*self.replicas} - {*self.adding_replicas}
+        return complete == {node_id}
+
 
 @dataclass(slots=True)
 class TopicImage:

@@ -323,6 +323,18 @@ def elect_unclean(image: MetadataImage) -> list[PartitionChangeRecord]:
     return records
 
 
+def finish_moves(image: MetadataImage) -> list[PartitionChangeRecord]:
+    """Finish the reassignments whose only target replica got into the ISR by an election."""
+    may_lead = partial(can_lead, image)
+    records = (
+        change_isr(topic.topic_id, one, one.isr, may_lead, rules_of(image, topic.name))
+        for topic in image.topics.values()
+        for one in topic.partitions
+        if one.removing_replicas and one.leader != NO_LEADER and _is_moved(one, one.isr)
+    )
+    return [record for record in records if record is not None]
+
+
 def _can_serve(image: MetadataImage, partition: PartitionImage, node_id: int) -> bool:
     """Whether the broker can lead, and the disk with its replica is not offline."""
     directory = partition.directories[partition.replicas.index(node_id)]

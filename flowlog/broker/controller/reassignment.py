@@ -35,7 +35,7 @@ def decide_reassignment(
 
     Raises:
         KafkaError: no such partition, no reassignment to cancel, invalid replicas, or the change
-            could drop the only copy of a record.
+            could leave a record with too few copies.
     """
     found, partition = _find(image, topic, index)
     before = tuple(node for node in partition.replicas if node not in partition.adding_replicas)
@@ -57,14 +57,14 @@ def decide_reassignment(
     removing = tuple(node for node in before if node not in target)
     wanted = (*target, *removing)
     isr = tuple(node for node in partition.isr if node in wanted)
-    if not isr or partition.leader == NO_LEADER:
-        # The replicas that stay are down or incomplete, and their disks may be lost.
-        for node in partition.replicas:
-            if node not in wanted and (node in image.brokers or node in partition.isr):
-                raise KafkaError(
-                    ErrorCode.invalid_replica_assignment,
-                    f"that would drop broker {node}, which may have the only copy of records in {topic}-{index}",
-                )
+    rules = rules_of(image, topic)
+    needed = _needed_replicas(image, partition, len(isr), min(rules.min_isr, len(wanted)))
+    if dropped := needed.difference(wanted):
+        raise KafkaError(
+            ErrorCode.invalid_replica_assignment,
+            f"that would drop broker {min(dropped)}, whose copy of {topic}-{index} is needed: too few"
+            " other replicas are in sync",
+        )
     return change_isr(
         found.topic_id,
         replace(
@@ -77,9 +77,19 @@ def decide_reassignment(
         ),
         isr,
         lambda node: can_lead(image, node),
-        rules_of(image, topic),
+        rules,
         stored=partition,
     )
+
+
+def _needed_replicas(
+    image: MetadataImage, partition: PartitionImage, isr_count: int, min_isr: int
+) -> set[int]:
+    """The replicas that a change may not drop, if `isr_count` in-sync replicas stay."""
+    if not isr_count or partition.leader == NO_LEADER:
+        # The others are down and their disks may be lost, so even a partial copy counts.
+        return {*partition.isr, *(node for node in partition.replicas if node in image.brokers)}
+    return {*partition.isr, *partition.elr} if isr_count < min_isr else set()
 
 
 def is_moving(partition: PartitionImage) -> bool:

@@ -13,7 +13,13 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.topics import decide_more_partitions
 from flowlog.broker.controller.brokers import decide_unregistration, fence
 from flowlog.broker.controller.image import NO_LEADER, MetadataImage, PartitionImage
-from flowlog.broker.controller.leadership import IsrRequest, can_lead, decide_isr, elect_unclean
+from flowlog.broker.controller.leadership import (
+    IsrRequest,
+    can_lead,
+    decide_isr,
+    elect_unclean,
+    finish_moves,
+)
 from flowlog.broker.controller.reassignment import decide_election, decide_reassignment, is_moving
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord
 from flowlog.errors import KafkaError
@@ -83,6 +89,36 @@ def test_a_new_replica_is_kept_while_the_old_one_is_down(
     with pytest.raises(KafkaError, match="would drop broker 2") as refused:
         move(image, target)
     assert refused.value.error_code is ErrorCode.invalid_replica_assignment
+
+
+def test_a_cancel_leaves_records_the_copies_that_their_acknowledgement_needed() -> None:
+    image = cluster(replicas=(1, 2), min_isr=2)
+    move(image, (2, 3))
+    report(image, 1, 3)
+    with pytest.raises(KafkaError, match="would drop broker 3"):
+        move(image, None)
+
+
+def test_a_move_ends_when_its_target_is_elected() -> None:
+    image = cluster(replicas=(1,))
+    move(image, (2,))
+    apply(image, fence(image, 1))
+    assert finish_moves(image) == []
+    apply(image, [decide_election(image, "t", 0, is_unclean=True)])
+    apply(image, finish_moves(image))
+    assert (partition(image).replicas, partition(image).leader) == ((2,), 2)
+
+
+def test_a_partition_depends_on_the_disk_of_its_only_complete_replica() -> None:
+    def needed() -> list[int]:
+        return [node for node in (1, 2, 3) if partition(image).depends_on(node)]
+
+    image = cluster(replicas=(1, 2), min_isr=2)
+    for node in 2, 1:
+        apply(image, fence(image, node))
+        assert needed() == []
+    apply(image, decide_unregistration(image, node_id=2))
+    assert needed() == [1]
 
 
 def test_a_partial_copy_of_an_offline_partition_is_kept_until_its_broker_is_unregistered() -> None:
