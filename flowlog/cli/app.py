@@ -257,7 +257,7 @@ def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> N
 
     close = get_close_matches(inventory.app, names_for_hints(cluster), 1)
     raise FlowlogError(
-        f"no app {inventory.app!r} has run on this cluster",
+        f"no app {inventory.app!r} has run on this cluster, or it was reset",
         code="APP_NOT_FOUND",
         hint=f"did you mean {close[0]!r}?" if close else "give its name, or its code as in app.py",
         try_command="flowlog groups list",
@@ -267,7 +267,8 @@ def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> N
 def _input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[str, Any]]:
     """A row for each topic that the app reads."""
     from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
-    from flowlog.client.group_offsets import group_lag
+    from flowlog.client.group_offsets import PartitionLag, group_lag
+    from flowlog.client.offsets import offset_ranges, partitions_of
     from flowlog.clock import SystemClock
 
     numbers = {
@@ -280,7 +281,12 @@ def _input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict
     except ClientError as error:
         if error.code != GROUP_NOT_FOUND:
             raise
-        return []
+        lags = ()
+    unread = (numbers.keys() - {lag.partition.topic for lag in lags}) & set(cluster.topic_names())
+    ranges = offset_ranges(cluster, [p for topic in unread for p in partitions_of(cluster, topic)])
+    lags += tuple(
+        PartitionLag(p, None, one.end, one.record_count, None, "") for p, one in ranges.items()
+    )
     by_topic: dict[str, list[Any]] = {}
     for lag in lags:
         by_topic.setdefault(lag.partition.topic, []).append(lag)

@@ -169,11 +169,15 @@ def _bounds(
 ) -> tuple[dict[Partition, int], dict[Partition, int] | None]:
     """Start and end offsets; with `stop`, partitions with nothing to read are omitted."""
     from flowlog.client.offsets import last_stable_offsets
-    from flowlog.client.positions import resolve
+    from flowlog.client.positions import Anchor, resolve
 
     if (start, stop, uncommitted) == ("end", None, False):  # Open transactions are still to come.
         return last_stable_offsets(cluster, wanted), None
-    starts = resolve(cluster, _position(start), wanted)
+    first = _position(start)
+    starts = resolve(cluster, first, wanted)
+    for partition, offset in starts.items():
+        if first.anchor is Anchor.OFFSET and offset > first.number:
+            options.current().note(f"warning: {partition} begins at offset {offset}")
     if stop is None:
         return starts, None
     ends = resolve(cluster, _position(stop), wanted)

@@ -139,13 +139,12 @@ class Tail:
             )
 
     def _print(self, records: Iterator[ReceivedRecord]) -> None:
-        """Print and flush. Takes no record from the iterator beyond the count."""
-        for record in filter(self._wanted, records):
-            self._show.record(record)
-            if self._left is not None:
-                self._left -= 1
-                if self._left == 0:
-                    break
+        """Print up to the count, and flush."""
+        for record in records:
+            if self._left != 0 and self._wanted(record):
+                self._show.record(record)
+                if self._left is not None:
+                    self._left -= 1
         self._show.flush()
 
     def _poll(
@@ -169,6 +168,9 @@ class Tail:
                     self._next_offsets[partition] = item.offset
                     _close(reader, open_ends, partition)
                     continue
+            if self._left == 0:
+                self._next_offsets[partition] = item.offset
+                return
             self._record_count += 1
             self._size_bytes += item.size_bytes
             self._last_offsets[partition] = item.offset

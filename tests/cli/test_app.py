@@ -375,6 +375,7 @@ def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
     assert (code, err.partition(":")[0]) == (1, "error[VERSION_NOT_LIVE]")
     ask("app", "reset", ran.name, "--yes")
     ask("app", "reset", ran.file, "--yes")
+    assert json.loads(ask("app", "describe", ran.file, "-o", "json"))["lag"] == 4
     with ran.worker() as module:
         wait_until(holds(module.spent, "ada", 300), what="folded anew")
 

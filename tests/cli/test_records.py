@@ -277,6 +277,8 @@ def test_records_that_were_trimmed_before_they_were_read_are_an_error(
     assert "does not have offset 1" in err
     assert "error[RECORDS_SKIPPED]" in err
     assert ask("consume", topic, "-g", topic, "-e") == ""
+    err = run("-b", flowlog_broker.bootstrap, "consume", topic, "--from", "1", "-e")[2]
+    assert err.startswith(f"warning: {topic}-0 begins at offset")
 
 
 def test_a_group_that_is_past_the_end_is_not_taken_for_caught_up(
