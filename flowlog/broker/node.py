@@ -359,7 +359,8 @@ class Node:
             f"{topic.name}-{one.index}": one.directories[one.replicas.index(self.node_id)]
             for topic in image.topics.values()
             for one in topic.partitions
-            if one.depends_on(self.node_id) and not directory.has(topic.topic_id, one.index)
+            if one.depends_on(self.node_id, image.brokers)
+            and not directory.has(topic.topic_id, one.index)
         }
         # Once the broker is unregistered, only its partitions tell which folders it had.
         known = missing.values() if before is None else before.directories

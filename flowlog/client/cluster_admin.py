@@ -283,12 +283,14 @@ class ClusterAdmin:
         """
         away = {broker.node_id for broker in brokers if broker.is_away}
         running = {broker.node_id for broker in brokers} - away
-        offline = {(one.topic, one.partition) for one in partitions if one.leader is None}
+        offline = {(one.topic, one.partition): one for one in partitions if one.leader is None}
         if not (away and offline):
             return {}
         awaited: dict[TopicPartition, Collection[int]] = {}
         for key, row in self._partition_rows({topic for topic, _ in offline}):
             crashed = set(row.last_known_elr or ())
+            if key in offline and len(crashed) > 1 and crashed - running - away:
+                crashed.update(offline[key].replicas)  # After an unregistration, all are compared.
             if key in offline and crashed & running:
                 awaited[key] = away & crashed.union(row.eligible_leader_replicas or ())
         return awaited

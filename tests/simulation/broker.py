@@ -30,6 +30,7 @@ from flowlog.broker.controller.leadership import (
     MIN_ISR,
     IsrRequest,
     can_lead,
+    candidates_of,
     decide_isr,
     headless,
     lead_with_longest,
@@ -279,7 +280,9 @@ class SimulatedBroker:
 
             self.world.call(self, node_id, lambda other, reply: reply(other.ends()), hear)
 
-        for node_id in {node for _, partition in found for node in partition.last_known_elr}:
+        for node_id in {
+            node for _, partition in found for node in candidates_of(self.image, partition)
+        }:
             if can_lead(self.image, node_id):
                 ask(node_id)
 

@@ -20,6 +20,7 @@ from flowlog.broker.controller.leadership import (
     awaited_brokers,
     awaited_eligible,
     can_lead,
+    candidates_of,
     headless,
     lead_with_longest,
 )
@@ -112,12 +113,14 @@ class LeaderSearch:
         ends: dict[Key, dict[int, tuple[int, int]]] = {}
 
         async def query(node_id: int) -> None:
-            own = [(t, p) for t, p in found if node_id in p.last_known_elr]
+            own = [(t, p) for t, p in found if node_id in candidates_of(image, p)]
             for key, end in (await self._query(node_id, own)).items():
                 ends.setdefault(key, {})[node_id] = end
 
         async with anyio.create_task_group() as tasks:
-            for node_id in {node for _, partition in found for node in partition.last_known_elr}:
+            for node_id in {
+                node for _, partition in found for node in candidates_of(image, partition)
+            }:
                 if can_lead(image, node_id):
                     tasks.start_soon(query, node_id)
         return ends

@@ -8,7 +8,7 @@ Source: `MetadataDelta`, `PartitionRegistration.merge` and `MetadataBatchLoader`
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Final, TypeVar
@@ -132,9 +132,10 @@ class PartitionImage:
     recovery_state: int = 0
     """1 after an unclean election, until the leader has recovered."""
 
-    def depends_on(self, node_id: int) -> bool:
-        """Whether only this broker is known to have all committed records."""
-        complete = {*self.isr, *self.elr} or {*self.replicas} - {*self.adding_replicas}
+    def depends_on(self, node_id: int, registered: Container[int]) -> bool:
+        """Whether only this broker has all committed records, or had them before a crash."""
+        crashed = (node for node in self.last_known_elr if node in registered or node == node_id)
+        complete = {*self.isr, *self.elr, *crashed} or {*self.replicas} - {*self.adding_replicas}
         return complete == {node_id}
 
 

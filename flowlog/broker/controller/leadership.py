@@ -364,6 +364,17 @@ def _is_headless(partition: PartitionImage) -> bool:
     return not (partition.isr or partition.elr) and len(partition.last_known_elr) > 1
 
 
+def candidates_of(image: MetadataImage, partition: PartitionImage) -> tuple[int, ...]:
+    """The replicas whose logs are compared.
+
+    Once a broker that had all records is given up, the rest of those may have lost their logs, and
+    a replica that left the ISR earlier may have the most.
+    """
+    if all(node in image.brokers for node in partition.last_known_elr):
+        return partition.last_known_elr
+    return partition.replicas
+
+
 def awaited_brokers(image: MetadataImage, topic: str, partition: PartitionImage) -> list[int]:
     """The offline candidates that the election waits for: they may have the only copy of a record.
 
@@ -371,7 +382,8 @@ def awaited_brokers(image: MetadataImage, topic: str, partition: PartitionImage)
     """
     if rules_of(image, topic).allows_unclean:
         return []
-    return [n for n in partition.last_known_elr if n in image.brokers and not can_lead(image, n)]
+    candidates = candidates_of(image, partition)
+    return [node for node in candidates if node in image.brokers and not can_lead(image, node)]
 
 
 def awaited_eligible(image: MetadataImage) -> Iterator[tuple[int, str]]:
@@ -400,7 +412,7 @@ def lead_with_longest(
     topic = image.topics_by_id.get(topic_id)
     if topic is None or not _is_headless(found := topic.partitions[index]):
         return None
-    here = [node for node in found.last_known_elr if can_lead(image, node)]
+    here = [node for node in candidates_of(image, found) if can_lead(image, node)]
     if not here or set(here) - ends.keys() or awaited_brokers(image, topic.name, found):
         return None
     leader = max(here, key=ends.__getitem__)

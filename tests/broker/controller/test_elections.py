@@ -192,7 +192,7 @@ class Elections(RuleBasedStateMachine):
     @rule()
     def the_longest_log_leads(self) -> None:
         assert not self.complete, "somebody has all records"
-        ends = {node: (0, node) for node in self.partition.last_known_elr}
+        ends = {node: (0, node) for node in self.partition.replicas}
         record = lead_with_longest(self.image, TOPIC, 0, ends)
         if record is not None:
             self.apply([record])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock, patch
 from uuid import UUID, uuid4
 
 import pytest
@@ -186,7 +186,7 @@ async def test_an_offline_candidate_is_waited_for_until_the_operator_gives_it_up
         apply(image, decide_unregistration(image, node_id=3))
     else:
         apply(image, [ConfigRecord(2, "t", "unclean.leader.election.enable", "true")])
-    record = lead_with_longest(image, TOPIC, 0, {2: (0, 90)})
+    record = lead_with_longest(image, TOPIC, 0, {1: (0, 80), 2: (0, 90)})
     assert record is not None
     assert record.leader == 2
 
@@ -205,7 +205,27 @@ async def test_unregistering_an_absent_eligible_replica_is_suggested_only_if_tha
     await LeaderSearch(1, Mock(image=image), lambda _: None).elect_leaders()
     assert ("flowlog cluster unregister 3" in caplog.text) == helps
     apply(image, decide_unregistration(image, node_id=3))
-    assert (lead_with_longest(image, TOPIC, 0, {2: (0, 90)}) is not None) == helps
+    come_up(image, wish(1))
+    assert (lead_with_longest(image, TOPIC, 0, {1: (0, 80), 2: (0, 90)}) is not None) == helps
+
+
+@pytest.mark.anyio
+async def test_all_replicas_are_asked_for_their_logs_once_a_candidate_is_given_up() -> None:
+    """Broker 1 left the ISR first, and broker 2 has lost its disk."""
+    image = cluster(min_isr=2)
+    everybody_crashes(image)
+    apply(image, list(fence(image, 3)))
+    apply(image, decide_unregistration(image, node_id=3))
+    controller = Mock(image=image, change=AsyncMock(side_effect=lambda do: apply(image, do(image))))
+    ends = {1: (0, 300), 2: (-1, 0)}
+
+    async def query(node_id: int, own: list[object]) -> object:
+        return {(TOPIC, 0): ends[node_id]} if own else {}
+
+    search = LeaderSearch(1, controller, lambda _: None)
+    with patch.object(search, "_query", query):
+        await search.elect_leaders()
+    assert image.topics["t"].partitions[0].leader == 1
 
 
 def test_a_registration_with_a_live_namesake_is_refused() -> None:

@@ -111,7 +111,7 @@ def test_a_move_ends_when_its_target_is_elected() -> None:
 
 def test_a_partition_depends_on_the_disk_of_its_only_complete_replica() -> None:
     def needed() -> list[int]:
-        return [node for node in (1, 2, 3) if partition(image).depends_on(node)]
+        return [node for node in (1, 2, 3) if partition(image).depends_on(node, image.brokers)]
 
     image = cluster(replicas=(1, 2), min_isr=2)
     for node in 2, 1:
