@@ -148,8 +148,10 @@ class ConfigAdmin:
                 if (text := decided(present, change)) is not None or change.name in before
             ]
             records: list[MetadataRecord] = [*changes]
-            if any(one.name == MIN_ISR and one.value != before.get(MIN_ISR) for one in changes):
-                records += clear_elr(image, name if resource_type == ResourceType.TOPIC else None)
+            for one in changes:
+                if one.name == MIN_ISR and one.value != before.get(MIN_ISR):
+                    topic = name if resource_type == ResourceType.TOPIC else None
+                    records += clear_elr(image, topic, one.value)
             return [] if validate_only else records
 
         await self._controller.change_for_client(decide)

@@ -213,21 +213,35 @@ def _if_new(new: V, old: V) -> V | None:
     return None if new == old else new
 
 
-def clear_elr(image: MetadataImage, topic_name: str | None) -> list[PartitionChangeRecord]:
+def clear_elr(
+    image: MetadataImage, topic_name: str | None, min_isr: str | None
+) -> list[PartitionChangeRecord]:
     """Clear the ELR when the minimum ISR changes, since leaders may commit with fewer replicas.
 
-    A `topic_name` of None means all topics. A partition without a leader keeps its eligible
-    replicas, because it needs one of them.
+    `topic_name` is None for the cluster's default, and `min_isr` is None if the setting is deleted.
+    Where the ISR stays too small, those replicas still count if the leader crashes and logs are
+    compared. A partition without a leader keeps its eligible replicas, because it needs one of them.
     """
-    return [
-        PartitionChangeRecord(
-            partition.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=()
-        )
-        for topic in image.topics.values()
-        if topic_name in (None, topic.name)
-        for partition in topic.partitions
-        if partition.leader != NO_LEADER and (partition.elr or partition.last_known_elr)
-    ]
+    if topic_name is None:
+        names = [n for n in image.topics if MIN_ISR not in image.overrides(ResourceType.TOPIC, n)]
+    else:
+        names = [topic_name] if topic_name in image.topics else []
+        min_isr = min_isr or image.overrides(ResourceType.BROKER, "").get(MIN_ISR)
+    records = []
+    for topic in (image.topics[name] for name in names):
+        for one in topic.partitions:
+            if one.leader != NO_LEADER and (one.elr or one.last_known_elr):
+                commits = len(one.isr) >= min(int(min_isr or 1), len(one.replicas))
+                last_known = () if commits else _with_new(one.last_known_elr, one.elr)
+                records.append(
+                    PartitionChangeRecord(
+                        one.index,
+                        topic.topic_id,
+                        eligible_leader_replicas=(),
+                        last_known_elr=last_known,
+                    )
+                )
+    return records
 
 
 # Brokers come and go

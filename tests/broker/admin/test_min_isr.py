@@ -12,6 +12,7 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.brokers import fence
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import ResourceType
+from flowlog.broker.controller.leadership import headless, leave_all
 from tests.broker.controller.test_leadership import apply, cluster
 
 pytestmark = pytest.mark.anyio
@@ -41,3 +42,17 @@ async def test_setting_the_same_minimum_again_keeps_the_eligible_replicas() -> N
     same = Alteration("min.insync.replicas", Operation.SET, "2")
     await configs.alter(ResourceType.TOPIC, "t", [same])
     assert image.topics["t"].partitions[0].elr == (2,)
+
+
+@pytest.mark.parametrize(("minimum", "is_compared"), [("3", True), ("1", False)])
+async def test_a_replica_that_lacks_nothing_is_compared_with_a_leader_that_crashed(
+    minimum: str, is_compared: bool
+) -> None:
+    image = cluster(min_isr=2)
+    for node_id in 3, 2:
+        apply(image, fence(image, node_id))
+    configs = ConfigAdmin(Controller(AsyncMock(), image), BrokerConfig(), 1)
+    change = Alteration("min.insync.replicas", Operation.SET, minimum)
+    await configs.alter(ResourceType.TOPIC, "t", [change])
+    apply(image, list(leave_all(image, 1, is_unclean=True)))
+    assert bool(headless(image)) == is_compared

@@ -404,7 +404,10 @@ def test_eligible_replicas_are_cleared_only_under_a_leader(
     field: str, topic: str | None, leader: int, count: int
 ) -> None:
     image = cluster()
-    assert clear_elr(image, topic) == []
+    assert clear_elr(image, topic, "1") == []
     fields: Any = {field: (2,), "leader": leader}
     image.apply(PartitionChangeRecord(0, TOPIC, **fields))
-    assert len(clear_elr(image, topic)) == count
+    if topic is None:
+        assert clear_elr(image, topic, "1") == [], "the topic's own setting still counts"
+        image.apply(ConfigRecord(2, "t", "min.insync.replicas", None))
+    assert len(clear_elr(image, topic, "1")) == count
