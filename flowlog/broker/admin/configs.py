@@ -151,7 +151,8 @@ class ConfigAdmin:
             for one in changes:
                 if one.name == MIN_ISR and one.value != before.get(MIN_ISR):
                     topic = name if resource_type == ResourceType.TOPIC else None
-                    records += clear_elr(image, topic, one.value)
+                    is_one_broker = topic is None and name != ""  # Others may have any minimum.
+                    records += clear_elr(image, topic, None if is_one_broker else one.value)
             return [] if validate_only else records
 
         await self._controller.change_for_client(decide)

@@ -28,9 +28,9 @@ from flowlog.broker.controller.image import (
 )
 from flowlog.broker.controller.leadership import (
     MIN_ISR,
-    elect_unclean,
     finish_moves,
     prefer_first_replicas,
+    stop_waiting,
 )
 from flowlog.broker.controller.producer_ids import first_producer_ids
 from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
@@ -212,7 +212,7 @@ class Cluster:
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
                 await self._leader_search.elect_leaders()
                 if settled_offset != (offset := self.controller.image.offset):
-                    for decide in elect_unclean, finish_moves:
+                    for decide in stop_waiting, finish_moves:
                         if decide(self.controller.image):
                             await self.controller.change(decide)
                     settled_offset = offset

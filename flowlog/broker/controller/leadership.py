@@ -20,7 +20,6 @@ from msgspec import structs
 from .image import (
     ELR_VERSION,
     NO_LEADER,
-    UNASSIGNED_DIRECTORY,
     BrokerRegistration,
     MetadataImage,
     PartitionImage,
@@ -231,7 +230,8 @@ def clear_elr(
     for topic in (image.topics[name] for name in names):
         for one in topic.partitions:
             if one.leader != NO_LEADER and (one.elr or one.last_known_elr):
-                commits = len(one.isr) >= min(int(min_isr or 1), len(one.replicas))
+                count = len(one.replicas) - len(one.adding_replicas)
+                commits = len(one.isr) >= min(int(min_isr or 1), count)
                 last_known = () if commits else _with_new(one.last_known_elr, one.elr)
                 records.append(
                     PartitionChangeRecord(
@@ -322,19 +322,20 @@ def prefer_first_replicas(image: MetadataImage) -> list[PartitionChangeRecord]:
     return records
 
 
-def elect_unclean(image: MetadataImage) -> list[PartitionChangeRecord]:
-    """Elect leaders for offline partitions whose topics have since allowed unclean elections."""
-    records = []
-    for topic in image.topics.values():
-        for partition in topic.partitions:
-            if partition.leader != NO_LEADER or _is_headless(partition):
-                continue
-            if (rules := rules_of(image, topic.name)).allows_unclean:
-                may_lead = partial(_can_serve, image, partition)
-                record = change_isr(topic.topic_id, partition, partition.isr, may_lead, rules)
-                if record is not None and record.leader is not None:
-                    records.append(record)
-    return records
+def stop_waiting(image: MetadataImage) -> list[PartitionChangeRecord]:
+    """Let the longest running log lead the offline partitions that allow unclean elections."""
+    return [
+        PartitionChangeRecord(
+            one.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=one.replicas
+        )
+        for topic in image.topics.values()
+        if rules_of(image, topic.name).allows_unclean
+        for one in topic.partitions
+        if not one.isr
+        and len(one.replicas) > 1
+        and not _is_headless(one)
+        and any(can_lead(image, node) for node in one.replicas)
+    ]
 
 
 def finish_moves(image: MetadataImage) -> list[PartitionChangeRecord]:
@@ -347,15 +348,6 @@ def finish_moves(image: MetadataImage) -> list[PartitionChangeRecord]:
         if one.removing_replicas and one.leader != NO_LEADER and _is_moved(one, one.isr)
     )
     return [record for record in records if record is not None]
-
-
-def _can_serve(image: MetadataImage, partition: PartitionImage, node_id: int) -> bool:
-    """Whether the broker can lead, and the disk with its replica is not offline."""
-    directory = partition.directories[partition.replicas.index(node_id)]
-    return can_lead(image, node_id) and directory in (
-        UNASSIGNED_DIRECTORY,
-        *image.brokers[node_id].directories,
-    )
 
 
 # All replicas have crashed

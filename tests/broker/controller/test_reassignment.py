@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -17,8 +16,9 @@ from flowlog.broker.controller.leadership import (
     IsrRequest,
     can_lead,
     decide_isr,
-    elect_unclean,
     finish_moves,
+    lead_with_longest,
+    stop_waiting,
 )
 from flowlog.broker.controller.reassignment import decide_election, decide_reassignment, is_moving
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord
@@ -199,18 +199,17 @@ def test_only_an_unclean_election_takes_a_replica_that_may_lack_records() -> Non
     assert (partition(image).leader, partition(image).isr) == (2, (2,))
 
 
-@pytest.mark.parametrize("has_disk", [True, False])
-def test_allowing_unclean_elections_elects_no_replica_whose_disk_is_offline(has_disk: bool) -> None:
-    image = cluster(replicas=(1, 2))
+def test_allowing_unclean_elections_lets_the_longest_running_log_lead() -> None:
+    image = cluster()
     report(image, 1)
     apply(image, fence(image, 1))
-    directories = tuple(image.brokers[node].directories[0] for node in (1, 2))
-    if not has_disk:
-        directories = directories[0], UUID(int=2)
-    apply(image, [PartitionChangeRecord(0, TOPIC, directories=directories)])
+    assert stop_waiting(image) == []
     apply(image, [ConfigRecord(2, "t", "unclean.leader.election.enable", "true")])
-    apply(image, elect_unclean(image))
-    assert partition(image).leader == (2 if has_disk else NO_LEADER)
+    apply(image, stop_waiting(image))
+    assert stop_waiting(image) == []
+    record = lead_with_longest(image, TOPIC, 0, {2: (0, 10), 3: (0, 90)})
+    assert record is not None
+    assert record.leader == 3
 
 
 def test_only_a_stopped_broker_can_be_forgotten() -> None:
