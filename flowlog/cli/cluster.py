@@ -624,7 +624,7 @@ def _wait_for_none(
         wrong = list(filter(is_wrong, admin.describe().partitions))
         if not wrong or time.monotonic() > deadline_s:
             return wrong
-        time.sleep(POLL_S)
+        time.sleep(POLL_S)  # Clients are not notified of new metadata.
 
 
 def _note_obstacle(chosen: Options, state: ClusterState, moves: Sequence[Move]) -> None:

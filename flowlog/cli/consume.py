@@ -97,7 +97,7 @@ def command(
     from flowlog.client.consuming import RecordReader
     from flowlog.client.offsets import partitions_of
 
-    from .tail import Tail, TopicWatch
+    from .tail import Tail, TopicChecks
 
     chosen = options.current()
     tail = Tail(count, _filter(key, grep), record_printer(chosen, form))
@@ -110,7 +110,7 @@ def command(
     cluster = chosen.cluster()
     topics = tuple(dict.fromkeys(topics))
     stop = stop or ("end" if exit_at_end else None)
-    watch = TopicWatch(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
+    watch = TopicChecks(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
     wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]
     reader = RecordReader(cluster, group=group, committed_only=not uncommitted)
     try:

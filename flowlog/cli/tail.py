@@ -23,7 +23,7 @@ _POLL_S: Final = 0.2
 CHECK_INTERVAL_S: Final = 5.0
 
 
-class TopicWatch:
+class TopicChecks:
     """Notices what the consumer does not report: deleted, recreated, grown and offline topics."""
 
     def __init__(
@@ -103,7 +103,7 @@ class Tail:
     def run(
         self,
         reader: RecordReader,
-        watch: TopicWatch,
+        watch: TopicChecks,
         ends: dict[Partition, int] | None,
         *,
         by_time: bool = False,
@@ -111,7 +111,7 @@ class Tail:
         """Print until done; `ends` are exclusive, None reads forever.
 
         `by_time`: merge the partitions by timestamp, if they have ends.
-        Raises as `TopicWatch`.
+        Raises as `TopicChecks`.
         """
         open_ends = None if ends is None else dict(ends)
         order = TimeOrder(ends) if by_time and ends is not None and len(ends) > 1 else None

@@ -151,7 +151,8 @@ class ConfigAdmin:
             for one in changes:
                 if one.name == MIN_ISR and one.value != before.get(MIN_ISR):
                     topic = name if resource_type == ResourceType.TOPIC else None
-                    is_one_broker = topic is None and name != ""  # Others may have any minimum.
+                    # One broker's value says nothing about the minimum that other leaders use.
+                    is_one_broker = topic is None and name != ""
                     records += clear_elr(image, topic, None if is_one_broker else one.value)
             return [] if validate_only else records
 

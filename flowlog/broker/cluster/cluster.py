@@ -29,8 +29,8 @@ from flowlog.broker.controller.image import (
 from flowlog.broker.controller.leadership import (
     MIN_ISR,
     finish_moves,
+    give_up_absent_replicas,
     prefer_first_replicas,
-    stop_waiting,
 )
 from flowlog.broker.controller.producer_ids import first_producer_ids
 from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
@@ -192,7 +192,7 @@ class Cluster:
     # As the active controller
 
     async def _monitor_brokers(self) -> None:
-        """Fence brokers that miss heartbeats, hold due elections, and rebalance leaders periodically."""
+        """Fence brokers that miss heartbeats, elect and rebalance leaders, and finish moves."""
         led_epoch, settled_offset, balanced_s = -1, -1, time.monotonic()
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
@@ -212,7 +212,7 @@ class Cluster:
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
                 await self._leader_search.elect_leaders()
                 if settled_offset != (offset := self.controller.image.offset):
-                    for decide in stop_waiting, finish_moves:
+                    for decide in give_up_absent_replicas, finish_moves:
                         if decide(self.controller.image):
                             await self.controller.change(decide)
                     settled_offset = offset

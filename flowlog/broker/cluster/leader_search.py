@@ -1,7 +1,8 @@
 """`LeaderSearch`: when every replica of a partition has crashed, finds the one with the longest log.
 
 A machine crash may have cost each replica the end of its log. The active controller queries all
-replicas that had every committed record, and waits for those still offline.
+replicas that had every committed record, and waits for those still offline. Once the operator
+gives one of them up, it queries every replica.
 """
 
 from __future__ import annotations

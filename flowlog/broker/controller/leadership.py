@@ -322,8 +322,8 @@ def prefer_first_replicas(image: MetadataImage) -> list[PartitionChangeRecord]:
     return records
 
 
-def stop_waiting(image: MetadataImage) -> list[PartitionChangeRecord]:
-    """Let the longest running log lead the offline partitions that allow unclean elections."""
+def give_up_absent_replicas(image: MetadataImage) -> list[PartitionChangeRecord]:
+    """Where unclean elections are allowed, have the running replicas compare their logs."""
     return [
         PartitionChangeRecord(
             one.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=one.replicas
@@ -373,8 +373,8 @@ def _is_headless(partition: PartitionImage) -> bool:
 def candidates_of(image: MetadataImage, partition: PartitionImage) -> tuple[int, ...]:
     """The replicas whose logs are compared.
 
-    Once a broker that had all records is given up, the rest of those may have lost their logs, and
-    a replica that left the ISR earlier may have the most.
+    Normally those that had all records. Once one of them is unregistered, all replicas: the others
+    may have lost their disks, so one that left the ISR earlier may have the longest log.
     """
     if all(node in image.brokers for node in partition.last_known_elr):
         return partition.last_known_elr

@@ -17,7 +17,7 @@ from flowlog.broker.admin.features import FeatureUpdate, UpgradeType
 from flowlog.broker.admin.topics import NewTopic
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import UNASSIGNED_DIRECTORY, ResourceType
-from flowlog.broker.controller.leadership import stop_waiting
+from flowlog.broker.controller.leadership import give_up_absent_replicas
 from flowlog.broker.controller.reassignment import decide_reassignment
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord, RemoveTopicRecord
 from flowlog.broker.handlers.common.context import Services
@@ -430,7 +430,7 @@ async def test_allowing_unclean_elections_brings_an_offline_partition_back(pair:
         eligible_leader_replicas=(9,),
     )
     await pair.write(offline)
-    assert stop_waiting(pair.first.controller.image) == []
+    assert give_up_absent_replicas(pair.first.controller.image) == []
     await pair.write(
         ConfigRecord(ResourceType.TOPIC, "t", "unclean.leader.election.enable", "true")
     )

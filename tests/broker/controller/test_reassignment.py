@@ -17,8 +17,8 @@ from flowlog.broker.controller.leadership import (
     can_lead,
     decide_isr,
     finish_moves,
+    give_up_absent_replicas,
     lead_with_longest,
-    stop_waiting,
 )
 from flowlog.broker.controller.reassignment import decide_election, decide_reassignment, is_moving
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord
@@ -203,10 +203,10 @@ def test_allowing_unclean_elections_lets_the_longest_running_log_lead() -> None:
     image = cluster()
     report(image, 1)
     apply(image, fence(image, 1))
-    assert stop_waiting(image) == []
+    assert give_up_absent_replicas(image) == []
     apply(image, [ConfigRecord(2, "t", "unclean.leader.election.enable", "true")])
-    apply(image, stop_waiting(image))
-    assert stop_waiting(image) == []
+    apply(image, give_up_absent_replicas(image))
+    assert give_up_absent_replicas(image) == []
     record = lead_with_longest(image, TOPIC, 0, {2: (0, 10), 3: (0, 90)})
     assert record is not None
     assert record.leader == 3
