@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -443,3 +444,28 @@ def test_a_refused_result_is_not_skipped_by_the_policy_of_another_writer(strict:
 
     with app.test() as t, pytest.raises(ProcessingError, match="too large"):
         t.send(orders, strict)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        pytest.param(lambda call: call, id="await"),
+        pytest.param(asyncio.gather, id="gather"),
+        pytest.param(lambda call: asyncio.gather(call, return_exceptions=True), id="gather all"),
+        pytest.param(lambda call: asyncio.wait_for(call, 60), id="wait_for"),
+        pytest.param(asyncio.ensure_future, id="task"),
+    ],
+)
+def test_an_exit_in_a_coroutine_ends_the_worker_with_its_code(wait) -> None:
+    app = fl.App("app", on_error="skip")
+
+    async def leave() -> None:
+        sys.exit(3)
+
+    @app.stream(app.topic("in", value=int))
+    async def step(_: int) -> None:
+        await wait(leave())
+
+    with app.test() as t, pytest.raises(SystemExit) as raised:
+        t.send("in", 1)
+    assert raised.value.code == 3

@@ -83,6 +83,8 @@ class AsyncRunner:
         self._pulse = pulse or Pulse()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self._exit: BaseException | None = None
+        """What `sys.exit` raised in an asyncio task that a step started."""
         self.awaited: AsyncFunction | None = None
         """The function whose calls are running."""
 
@@ -95,6 +97,8 @@ class AsyncRunner:
         self.awaited, done_count = function, 0
         try:
             while not concurrent.futures.wait([running], CHECK_S).done:
+                if self._exit is not None:
+                    break
                 if batch.done_count > done_count:
                     done_count = batch.done_count
                     self._pulse.beat()
@@ -104,6 +108,10 @@ class AsyncRunner:
             raise
         finally:
             self.awaited = None
+        if self._exit is not None:
+            batch.is_ended = True
+            error, self._exit = self._exit, None
+            raise error
         running.result()
         return batch.results
 
@@ -136,10 +144,17 @@ class AsyncRunner:
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
-                target=self._loop.run_forever, name=_THREAD, daemon=True
+                target=self._serve, args=(self._loop,), name=_THREAD, daemon=True
             )
             self._thread.start()
         return self._loop
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        while True:
+            try:
+                return loop.run_forever()
+            except (SystemExit, KeyboardInterrupt) as error:  # asyncio lets these end its loop.
+                self._exit = error
 
 
 class _Batch:
