@@ -45,8 +45,8 @@ def pytest_configure() -> None:
 def pytest_collection_finish() -> None:
     gc.freeze()  # Modules and collected tests stay to the end: do not scan them again.
     # A worker in a thread of the tests would undo that, and each later one would scan them all.
-    if worker := sys.modules.get("flowlog.streams.runtime.worker"):
-        worker.gc = Mock(wraps=gc, freeze=Mock(), unfreeze=Mock())  # type: ignore[attr-defined]  # test hook
+    if process := sys.modules.get("flowlog.streams.runtime.process"):
+        process.gc = Mock(wraps=gc, freeze=Mock(), unfreeze=Mock())
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

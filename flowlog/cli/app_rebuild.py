@@ -17,7 +17,6 @@ from . import options
 from .apps import load_app
 from .commands import Command, confirm
 from .output import Column, emit
-from .worker import stop_event
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.versions.rebuild import Rebuild, RebuildPlan
@@ -168,6 +167,7 @@ def _run(
     app: str,
 ) -> None:
     """Build, switch over, delete the old version, and run until another worker starts."""
+    from flowlog.streams.runtime.process import stop_event
     from flowlog.streams.runtime.worker import Worker
     from flowlog.streams.state.rocks import delete_stores
 

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import signal
 import sys
-import threading
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final
@@ -90,6 +87,7 @@ def _run_one(
     settings = chosen.cluster().settings
     loaded = load_app(app)
     from flowlog.broker.descriptors import raise_limit
+    from flowlog.streams.runtime.process import stop_event
     from flowlog.streams.runtime.worker import Worker
 
     raise_limit()  # each table's partition needs some files
@@ -109,27 +107,6 @@ def _run_one(
         error.try_command = error.try_command.replace(" APP", f" {app}")
         raise
     return ExitCode.OK
-
-
-@contextmanager
-def stop_event() -> Iterator[threading.Event]:
-    """An event that SIGTERM or Ctrl-C sets; the second one ends the process at once."""
-    stop = threading.Event()
-
-    def on_signal(number: int, _frame: object) -> None:
-        if stop.is_set():
-            signal.signal(number, signal.SIG_DFL)
-            signal.raise_signal(number)
-        stop.set()
-
-    before = {
-        number: signal.signal(number, on_signal) for number in (signal.SIGINT, signal.SIGTERM)
-    }
-    try:
-        yield stop
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
 
 
 def _run_many(

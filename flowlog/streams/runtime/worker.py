@@ -8,10 +8,8 @@ the watchdog.
 from __future__ import annotations
 
 import dataclasses
-import gc
 import logging
 import os
-import signal
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -87,25 +85,9 @@ from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .commit_check import CommitCheck, CommitsLostError, commits_ahead
 from .intake import Intake
+from .process import rare_garbage_collection, stop_event, undone_in_children
 from .runnable import RunnableApp
 from .watchdog import BatchEndedError, CallTooLongError, Watchdog
-
-GC_THRESHOLDS: Final = (100_000, 50, 100)
-
-
-@contextmanager
-def rare_garbage_collection() -> Iterator[None]:
-    """Run the cycle collector rarely: batches allocate many short-lived tuples, but no cycles."""
-    before = gc.get_threshold()
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
-    try:
-        yield
-    finally:
-        gc.set_threshold(*before)
-        gc.unfreeze()
-
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -225,8 +207,13 @@ class Worker:
             ProcessingError: a step raised and its policy is to stop.
             FlowlogError: the cluster cannot be reached at start, or refuses for good.
         """
-        with rare_garbage_collection():
+        with rare_garbage_collection(), undone_in_children(self._release_port):
             self._run(stop)
+
+    def _release_port(self) -> None:
+        """A child that outlives the worker must not keep the port from the next one."""
+        if self._server is not None:
+            self._server.close_socket()
 
     def _run(self, stop: threading.Event) -> None:
         self._stop = stop
@@ -941,14 +928,12 @@ def run_until_signal(
     """Run until SIGINT or SIGTERM, where signals can be caught; see `App.run`."""
     if not logging.getLogger().handlers:
         configure_logging(logging.INFO, form="%(asctime)s %(levelname)s %(message)s")
-    stop = threading.Event()
-    if threading.current_thread() is threading.main_thread():
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda *_: stop.set())
-    Worker(
+    worker = Worker(
         app,
         bootstrap=bootstrap or default_bootstrap(),
         state_dir=None if state_dir is None else Path(state_dir),
         http=http,
         state_memory=state_memory,
-    ).run(stop)
+    )
+    with stop_event() as stop:
+        worker.run(stop)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
@@ -17,7 +18,7 @@ import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import DEFAULT_BOOTSTRAP
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.runtime import intake
+from flowlog.streams.runtime import intake, process
 from flowlog.streams.runtime import worker as module
 from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
@@ -648,7 +649,7 @@ def test_only_an_orderly_stop_commits_but_any_closes_everything(
         run.assign(FIRST)
         run.step({FIRST: 2})
         assert store_of(run) is run.mocks.standbys.take.return_value
-        assert gc.get_threshold() == module.GC_THRESHOLDS
+        assert gc.get_threshold() == process.GC_THRESHOLDS
         run.stop.set()
         if error:
             raise error
@@ -838,9 +839,10 @@ def test_a_signal_stops_the_worker(
     monkeypatch: pytest.MonkeyPatch, given: str | None, variable: str, bootstrap: str
 ) -> None:
     mocks = Mock()
-    mocks.threading.configure_mock(current_thread=str, main_thread=str)
-    for name in "Worker", "signal", "threading", "configure_logging":
+    for name in "Worker", "configure_logging":
         monkeypatch.setattr(module, name, getattr(mocks, name))
+    mocks.Worker.return_value.run.side_effect = lambda _: signal.raise_signal(signal.SIGTERM)
+    before = signal.getsignal(signal.SIGTERM)
     monkeypatch.setenv("FLOWLOG_BOOTSTRAP", variable)
     module.run_until_signal(
         counting(), bootstrap=given, state_dir="state", http=None, state_memory=None
@@ -849,9 +851,8 @@ def test_a_signal_stops_the_worker(
         ANY, bootstrap=bootstrap, state_dir=Path("state"), http=None, state_memory=None
     )
     [stop] = mocks.Worker().run.call_args.args
-    for registered in mocks.signal.signal.mock_calls:
-        registered.args[1]()
-    assert (stop.set.call_count, mocks.configure_logging.called) == (2, False)
+    assert (stop.is_set(), mocks.configure_logging.called) == (True, False)
+    assert signal.getsignal(signal.SIGTERM) == before
 
 
 @pytest.mark.parametrize(

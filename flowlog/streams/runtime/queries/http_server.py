@@ -79,6 +79,10 @@ class HttpServer:
             if self._thread.is_alive():
                 self._server.force_exit = True
                 self._thread.join(STOP_WAIT_S)
+        self.close_socket()
+
+    def close_socket(self) -> None:
+        """Close this process's listening socket."""
         self._socket.close()
 
 
