@@ -31,6 +31,15 @@ class SystemClock:
     def monotonic_ms(self) -> int:
         return time.monotonic_ns() // 1_000_000
 
+    def monotonic_s(self) -> float:
+        return time.monotonic()
+
+    def thread_time_s(self) -> float:
+        return time.thread_time()
+
+    def sleep(self, duration_s: float) -> None:
+        time.sleep(duration_s)
+
 
 class ExpiryTime:
     """The time used for expiry: the wall clock, ignoring a recent large forward jump.

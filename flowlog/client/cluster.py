@@ -7,6 +7,7 @@ at once. It also collects librdkafka's error callbacks, so authentication failur
 
 from __future__ import annotations
 
+import dataclasses
 import socket
 import threading
 import time
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+QUICK_TIMEOUT_S: Final = 2.0
 _RECONNECT_PAUSE_S: Final = 1.0
 _METADATA_SLICE_S: Final = 1.0
 _RETRY_PAUSE_S: Final = 0.05
@@ -81,6 +83,10 @@ class Cluster:
         if self._admin is None:
             self._connect()
         return self._admin
+
+    def quick(self) -> Cluster:
+        """The same cluster with a short timeout, for requests that the caller can do without."""
+        return Cluster(dataclasses.replace(self.settings, timeout_s=QUICK_TIMEOUT_S))
 
     def new_admin(self) -> Any:
         """Another AdminClient, not yet connected. It can start from any broker seen so far.

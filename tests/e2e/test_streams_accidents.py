@@ -544,10 +544,10 @@ def test_records_that_are_deleted_before_a_running_app_reads_them_are_reported(
     with RunningWorker(app, bootstrap, tmp_path) as running:
         send_numbers(bootstrap, name, [1])
         running.wait_until(lambda: running.table("seen") == {"k": 1}, "counted")
-        running.worker._reader.pause([part])  # As if it had fallen behind.
+        running.worker._session.links.input.pause([part])  # As if it had fallen behind.
         send_numbers(bootstrap, name, [2, 3, 4])
         delete_records(cluster, {Partition(*part): 3})
         assert "no longer has" not in caplog.text
-        running.worker._reader.resume([part])
+        running.worker._session.links.input.resume([part])
         running.wait_until(lambda: running.table("seen") == {"k": 2}, "counted the last")
     assert f"{name}-numbers-0 no longer has offset 1" in caplog.text

@@ -6,16 +6,19 @@ offsets. Its next commit would hide that, so it checks first whenever a broker w
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection
+from typing import Final
 
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.kafka.group_reader import RETRY_PAUSE_S, GroupReader
 from flowlog.streams.runtime.kafka.positions import decode_position
-from flowlog.streams.runtime.kafka.sender import GiveUp, KafkaSender
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import TaskId
+
+from .links import Links
+from .ports import GiveUp, GroupInput
+
+RETRY_PAUSE_S: Final = 0.2
 
 
 class CommitsLostError(FlowlogError):
@@ -32,10 +35,11 @@ class CommitsLostError(FlowlogError):
 class CommitCheck:
     """Used by the task thread only."""
 
-    def __init__(self, reader: GroupReader, sender: KafkaSender) -> None:
-        self._reader = reader
-        self._sender = sender
-        self._checked_error_s: float | None = reader.last_error_s
+    def __init__(self, links: Links) -> None:
+        self._reader = links.input
+        self._sender = links.output
+        self._clock = links.clock
+        self._checked_error_s: float | None = links.input.last_error_s
         """The time of the reader's last error when the commits were checked; None forces a check."""
 
     def note_refusal(self) -> None:
@@ -56,14 +60,14 @@ class CommitCheck:
             except ClientError as error:
                 if not is_transient(error):
                     return  # The commit will say why.
-                time.sleep(RETRY_PAUSE_S)  # Clients are not notified when a broker is back.
+                self._clock.sleep(RETRY_PAUSE_S)  # Clients are not notified when a broker is back.
                 continue
             if any(count < 0 for count in ahead.values()):
                 raise CommitsLostError
             self._checked_error_s = self._reader.last_error_s
 
 
-def commits_ahead(reader: GroupReader, tasks: Collection[Task]) -> dict[TaskId, int]:
+def commits_ahead(reader: GroupInput, tasks: Collection[Task]) -> dict[TaskId, int]:
     """For each task, the group's commit number minus the one that this worker committed last.
 
     Raises:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from math import inf
 from typing import Final
 
-from flowlog.streams.runtime.admin.compaction import CompactionWatch
-from flowlog.streams.runtime.kafka.group_reader import BATCH_RECORDS, GroupReader, Polled
-from flowlog.streams.runtime.kafka.leader_watch import LeaderWatch
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.runtime.tasks.task_set import TaskSet, TopicPart
-from flowlog.streams.runtime.versions.guard import VersionGuard
+from flowlog.streams.runtime.tasks.task_set import TaskSet
+
+from .links import Links
+from .ports import BATCH_RECORDS, Polled, TopicPart
 
 STOCK_BYTES: Final = 4 << 20
 """A slow worker buffers about this much of each partition, or `BATCH_RECORDS` if that is less."""
@@ -27,26 +26,15 @@ class Intake:
     """Stands between a worker's consumer and its tasks."""
 
     def __init__(
-        self,
-        reader: GroupReader,
-        tasks: TaskSet,
-        guard: VersionGuard,
-        freshness: Freshness,
-        idleness: Idleness,
-        compaction: CompactionWatch,
-        leaders: LeaderWatch,
-        *,
-        on_repeat: Callable[[], None],
+        self, links: Links, tasks: TaskSet, freshness: Freshness, idleness: Idleness
     ) -> None:
-        """`on_repeat`: called when offsets go back, around a rebalance or in a recreated topic."""
-        self._reader = reader
+        self._reader = links.input
+        self._guard = links.guard
+        self._topics = links.topics
+        self._matches = links.matches
         self._tasks = tasks
-        self._guard = guard
         self._freshness = freshness
         self._idleness = idleness
-        self._compaction = compaction
-        self._leaders = leaders
-        self._on_repeat = on_repeat
         self._full: set[TopicPart] = set()
         self._stocked: dict[TopicPart, int] = {}
         """Paused by `share_fetches`, with the number of messages that was enough."""
@@ -54,7 +42,7 @@ class Intake:
         """How many messages are enough for a slow task, by the size of the latest."""
         self._load_ends: dict[TopicPart, int] = {}
         self._next_sample_s = 0.0
-        self._role = guard.role
+        self._role = links.guard.role
         """As of the last samples: another role has other limits."""
 
     def deliver(self, polled: Polled, now_s: float) -> None:
@@ -73,9 +61,10 @@ class Intake:
             size_bytes = len(messages[-1].value() or b"-")
             self._stock_counts[part] = min(BATCH_RECORDS, 2 + STOCK_BYTES // size_bytes)
             if task.has_received(topic, messages[0].offset()):
-                self._on_repeat()
+                self._topics.check()  # Offsets go back around a rebalance, or in a new topic.
+                self._matches.refresh()
             if not task.inputs[topic].is_loading:
-                self._compaction.check(*part, task.fetched_offset(topic), messages)
+                self._topics.check_gap(part, task.fetched_offset(topic), messages)
             if task.add(topic, messages):
                 self._idleness.note_input(task.id, now_s * 1000, topic)
             task.inputs[topic].note_arrival(task.received_offsets[topic], now_s)
@@ -163,7 +152,7 @@ class Intake:
         tasks = self._tasks.running.values()
         owners = {(topic, task.partition): task for task in tasks for topic in task.topics}
         fetched = owners.keys() - self._paused
-        cut_off = self._leaders.find_cut_off(fetched, self._reader.seen_ends(fetched), now_s)
+        cut_off = self._reader.find_cut_off(fetched, now_s)
         for part, task in owners.items():
             task.note_cut_off(part[0], is_cut_off=part in cut_off)
 

@@ -13,6 +13,7 @@ from typing import Final
 from flowlog.streams.errors import RecordTooLargeError, StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position, encode_position
+from flowlog.streams.runtime.memory.log import Message as Message
 from flowlog.streams.runtime.queries.local import LocalTables
 from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -34,45 +35,6 @@ from flowlog.streams.topology.topology import (
     Topology,
     internal_partition_counts,
 )
-
-CREATE_TIME: Final = 1
-
-
-class Message:
-    """A record in a topic; the methods that a client's message has."""
-
-    __slots__ = ("_offset", "_partition", "_row", "_topic")
-
-    def __init__(self, topic: str, partition: int, offset: int, row: OutRow) -> None:
-        self._topic = topic
-        self._partition = partition
-        self._offset = offset
-        self._row = row
-
-    def topic(self) -> str:
-        return self._topic
-
-    def partition(self) -> int:
-        return self._partition
-
-    def offset(self) -> int:
-        return self._offset
-
-    def key(self) -> bytes | None:
-        return self._row[0]
-
-    def value(self) -> bytes | None:
-        return self._row[1]
-
-    def set_value(self, value: bytes) -> None:
-        self._row = (self._row[0], value, *self._row[2:])
-
-    def timestamp(self) -> tuple[int, int]:
-        return CREATE_TIME, self._row[2]
-
-    def headers(self) -> list[tuple[str, bytes | None]] | None:
-        return list(self._row[3]) if self._row[3] else None
-
 
 RECORD_BYTES_MAX: Final = 1_000_000
 """A producer's default size limit."""

@@ -11,20 +11,20 @@ from __future__ import annotations
 import logging
 import sys
 import threading
-import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
-from flowlog.streams.runtime.kafka.group_reader import GroupReader
-from flowlog.streams.runtime.kafka.sender import KafkaSender
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.topology.topology import TaskId
+
+from .links import Links
+from .ports import Transport, Work
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -69,45 +69,34 @@ class Watchdog:
     """Watches the thread that creates it."""
 
     def __init__(
-        self,
-        pulse: Pulse,
-        runner: AsyncRunner,
-        reader: GroupReader,
-        sender: KafkaSender,
-        *,
-        is_group_waiting: Callable[[], bool],
-        stop: threading.Event,
+        self, transport: Transport, links: Links, pulse: Pulse, runner: AsyncRunner
     ) -> None:
-        """Start watching.
-
-        Args:
-            is_group_waiting: asks the broker whether a rebalance waits for this worker.
-            stop: set when the worker is asked to stop.
-        """
-        self.progress_s = self._group_checked_s = time.monotonic()
+        """Start watching."""
+        self._clock = links.clock
+        self.progress_s = self._group_checked_s = self._clock.monotonic_s()
         """When the task thread last showed that it does not hang."""
         self._batch: tuple[TaskId, float] | None = None
         """The task that is processing a batch, and since when."""
         self._pulse = pulse
         self._runner = runner
-        self._reader = reader
-        self._sender = sender
-        self._is_group_waiting = is_group_waiting
-        self._stop = stop
+        self._reader = links.input
+        self._sender = links.output
+        self._stop = links.stop
         self._watched = threading.get_ident()
-        self._closed = threading.Event()
+        self._is_closed = False
         pulse.on_beat = self._on_beat
-        threading.Thread(target=self._watch, name="flowlog-watchdog", daemon=True).start()
+        self._background = transport.start("flowlog-watchdog", self._watch())
 
     def close(self) -> None:
         """Stop watching."""
-        self._closed.set()
+        self._is_closed = True
+        self._background.join()
 
     # The task thread
 
     def note_poll(self) -> None:
         """The worker is about to answer any rebalance."""
-        self.progress_s = self._group_checked_s = time.monotonic()
+        self.progress_s = self._group_checked_s = self._clock.monotonic_s()
 
     @contextmanager
     def watching(self, task_id: TaskId) -> Iterator[None]:
@@ -117,7 +106,7 @@ class Watchdog:
             BatchEndedError: the group or the open transaction could not wait any longer.
             CallTooLongError: one call took longer than the poll interval.
         """
-        self.progress_s = time.monotonic()
+        self.progress_s = self._clock.monotonic_s()
         self._batch = task_id, self.progress_s
         try:
             yield
@@ -142,7 +131,7 @@ class Watchdog:
             raise _Escape(error) from None
 
     def _note_progress(self, task_id: TaskId) -> None:
-        before_s, self.progress_s = self.progress_s, time.monotonic()
+        before_s, self.progress_s = self.progress_s, self._clock.monotonic_s()
         if self.progress_s - before_s > self._reader.poll_interval_s:
             raise CallTooLongError(task_id, self.progress_s - before_s)
 
@@ -155,7 +144,7 @@ class Watchdog:
         if self.progress_s - self._group_checked_s < self._reader.poll_interval_s / 3:
             return False
         try:
-            if self._is_group_waiting():
+            if self._reader.is_group_waiting():
                 return True
             self._group_checked_s = self.progress_s
         except ClientError as error:
@@ -164,14 +153,15 @@ class Watchdog:
 
     # The watchdog's thread
 
-    def _watch(self) -> None:
-        while not self._closed.wait(CHECK_S):
+    def _watch(self) -> Work:
+        while not self._is_closed:
+            yield CHECK_S
             self._pulse.is_due = True
             if (batch := self._batch) is not None:
                 self._maybe_warn(*batch)
 
     def _maybe_warn(self, task_id: TaskId, started_s: float) -> None:
-        now_s = time.monotonic()
+        now_s = self._clock.monotonic_s()
         call_s, batch_s = now_s - self.progress_s, now_s - started_s
         if self._stop.is_set() and batch_s > STOP_PATIENCE_S:
             log.warning(_STOPPING, task_id, self._place(), batch_s, extra=RARELY)

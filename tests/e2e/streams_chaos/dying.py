@@ -11,8 +11,8 @@ import signal
 from collections.abc import Sequence
 from typing import Any
 
-from flowlog.streams.runtime import worker
-from flowlog.streams.runtime.kafka.sender import TransactionalSender
+from flowlog.streams.runtime.kafka import transport
+from flowlog.streams.runtime.kafka.sender import TransactionalSender, to_client
 from tests.e2e.streams_chaos.app import app, sales
 
 __all__ = ["app"]
@@ -33,7 +33,9 @@ class DyingSender(TransactionalSender):
         if self._has_sales and POINT != "committed":
             self._producer.flush(10)
             if POINT == "offsets":
-                self._producer.send_offsets_to_transaction(list(offsets), reader.membership, 10)
+                self._producer.send_offsets_to_transaction(
+                    to_client(offsets), reader.membership, 10
+                )
             os.kill(os.getpid(), signal.SIGKILL)
         is_done = super().commit(offsets, reader, give_up)
         if self._has_sales:
@@ -41,4 +43,4 @@ class DyingSender(TransactionalSender):
         return is_done
 
 
-worker.TransactionalSender = DyingSender  # type: ignore[misc]
+transport.TransactionalSender = DyingSender  # type: ignore[misc]

@@ -6,27 +6,27 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import flowlog as fl
 from flowlog.client.errors import ClientError
 from flowlog.streams.runtime import watchdog
-from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
-from flowlog.streams.runtime.tasks.pulse import Pulse
+from flowlog.streams.runtime.readiness import is_stuck
+from flowlog.streams.runtime.threads import WorkThread
 from flowlog.streams.runtime.watchdog import CallTooLongError
-from tests.streams.runtime.mocked_worker import MockedWorker
 
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("is_stopping", "said"), [(False, "timeout?"), (True, "worker stops")])
 def test_the_log_names_the_function_that_the_worker_waits_for(
-    monkeypatch: pytest.MonkeyPatch, is_async: bool, is_stopping: bool, said: str
+    start, monkeypatch: pytest.MonkeyPatch, is_async: bool, is_stopping: bool, said: str
 ) -> None:
     app, logged, lines = fl.App("app"), threading.Event(), list[str]()
-    runner = AsyncRunner()
 
     def look_up(_: int) -> None:
+        run.now_s += 2
         if is_stopping:
             run.stop.set()
         else:
@@ -43,27 +43,22 @@ def test_the_log_names_the_function_that_the_worker_waits_for(
     app.stream(app.topic("in", value=int))(look_up_later if is_async else look_up)
     monkeypatch.setattr(watchdog, "CHECK_S", 0.01)
     monkeypatch.setattr(watchdog.log, "warning", warning)
-    run = MockedWorker(monkeypatch, app)
-    run.mocks.AsyncRunner.return_value = runner
-    run.start().assign(("in", 0))
-    run.time.monotonic = lambda: (
-        run.now_s + 2 * (threading.current_thread().name == "flowlog-watchdog")
-    )
-    run.worker._watchdog = run.worker._make_watchdog(Pulse(), runner)
+    run = start(app, ("in", 0))
+    watching = WorkThread("watchdog", run.session.watchdog._watch())
     try:
         run.step({("in", 0): 1})
     finally:
-        run.worker._watchdog.close()
-        runner.close()
+        run.session.watchdog.close()
+        watching.join()
     assert f"has been in {'look_up_later' if is_async else f'look_up ({__file__}:'}" in lines[0]
     assert said in lines[0]
-    assert run.worker._watchdog._batch is None
+    assert run.session.watchdog._batch is None
 
 
 class Burst:
     """One record makes 100 results, each of which takes a step 10 s: three poll intervals."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *, call_s: float = 10) -> None:
+    def __init__(self, start, *, call_s: float = 10) -> None:
         app = fl.App("app", on_error="skip")
         self.calls: list[int] = []
         self.on_call: Callable[[], object] = bool
@@ -76,53 +71,51 @@ class Burst:
         def slow(number: int) -> int:
             self.calls.append(number)
             self.run.now_s += call_s
-            self.run.worker._watchdog._pulse.is_due = True
+            self.run.session.watchdog._pulse.is_due = True
             self.on_call()
             return number
 
-        self.run = MockedWorker(monkeypatch, app).start()
-        self.run.assign(("in", 0))
-        self.run.step()
+        self.run = start(app, ("in", 0))
+        self.is_group_waiting = self.run.input.is_group_waiting = Mock(return_value=False)
 
     def step(self) -> None:
         self.run.step({("in", 0): 1})
 
 
-def test_a_batch_may_take_longer_than_the_poll_interval(monkeypatch: pytest.MonkeyPatch) -> None:
-    burst, stuck = Burst(monkeypatch), list[bool]()
-    burst.on_call = lambda: stuck.append(burst.run.worker.is_stuck())
+def test_a_batch_may_take_longer_than_the_poll_interval(start) -> None:
+    burst, stuck = Burst(start), list[bool]()
+    burst.on_call = lambda: (stuck.append(is_stuck(burst.run.session)), burst.run.cluster.expire())
     burst.step()
     assert (len(burst.calls), len(burst.run.sent), any(stuck)) == (100, 100, False)
-    assert burst.run.mocks.reader.keep_alive.call_count >= 99
-    assert burst.run.mocks.is_waiting_for.call_count == 9
+    assert (burst.run.committed, burst.is_group_waiting.call_count) == ({("in", 0): 1}, 9)
 
 
 @pytest.mark.parametrize(("cause", "count"), [("rebalancing", 10), ("transaction", 1)])
 def test_a_long_batch_is_ended_if_others_cannot_wait(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, cause: str, count: int
+    start, caplog: pytest.LogCaptureFixture, cause: str, count: int
 ) -> None:
-    burst = Burst(monkeypatch)
-    mocks = burst.run.mocks
-    mocks.is_waiting_for.return_value = cause == "rebalancing"
-    mocks.sender.is_expiring = lambda: cause == "transaction" and bool(burst.calls)
+    burst = Burst(start)
+    burst.is_group_waiting.return_value = cause == "rebalancing"
+    burst.run.output.is_expiring = lambda: cause == "transaction" and bool(burst.calls)
     burst.step()
     assert (len(burst.calls), burst.run.sent) == (count, [])
     assert cause in caplog.text
-    mocks.sender.roll_back.assert_called_once()
-    mocks.reader.read_again.assert_called_once_with({("in", 0): 0})
+    burst.is_group_waiting.return_value, burst.run.output.is_expiring = False, bool
+    burst.run.step()
+    assert len(burst.run.sent) == 100, "the batch is redone"
 
 
-def test_a_long_batch_goes_on_while_the_broker_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    burst = Burst(monkeypatch)
-    burst.run.mocks.is_waiting_for.side_effect = ClientError("down", code="TIMED_OUT")
+def test_a_long_batch_goes_on_while_the_broker_is_away(start) -> None:
+    burst = Burst(start)
+    burst.is_group_waiting.side_effect = ClientError("down", code="TIMED_OUT")
     burst.step()
     assert len(burst.run.sent) == 100
 
 
 def test_a_call_that_outlasts_the_poll_interval_asks_for_twice_its_time(
-    monkeypatch: pytest.MonkeyPatch,
+    start,
 ) -> None:
-    burst = Burst(monkeypatch, call_s=301)
+    burst = Burst(start, call_s=301)
     with pytest.raises(CallTooLongError) as raised:
         burst.step()
     assert (burst.calls, raised.value.interval_ms) == ([0], 602_000)

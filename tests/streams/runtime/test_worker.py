@@ -1,174 +1,176 @@
-"""What a worker does around a commit, without a cluster."""
+"""How a worker starts, starts again and ends."""
 
-from __future__ import annotations
-
-import asyncio
-from types import SimpleNamespace
-from typing import Any
-from unittest.mock import MagicMock, Mock
+import gc
+import signal
+import threading
+from contextlib import nullcontext
+from pathlib import Path
+from unittest.mock import ANY, Mock
 
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.intake import Intake
-from flowlog.streams.runtime.kafka.group_reader import Polled
-from flowlog.streams.runtime.kafka.sender import CommitRefusedError
-from flowlog.streams.runtime.sandbox import Message, Sandbox
-from flowlog.streams.runtime.worker import IDLE_POLL_S, JOIN_BATCH_RECORDS, Worker
-from flowlog.streams.state.store import StorePosition
+from flowlog.client.errors import ClientError
+from flowlog.client.settings import DEFAULT_BOOTSTRAP
+from flowlog.errors import FlowlogError
+from flowlog.streams.errors import ProcessingError
+from flowlog.streams.runtime import process
+from flowlog.streams.runtime import worker as module
+from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.runtime.memory.cluster import MemoryCluster
+from flowlog.streams.runtime.memory.disk import Disk
+from flowlog.streams.runtime.memory.transport import MemoryTransport
+from tests.streams.runtime.small_apps import counting
+from tests.streams.runtime.stepped_worker import ROW
+
+OPENERS = ("open_view", "open_versions", "open_matches", "open_output", "open_input")
 
 
-class RefusedSender:
-    """Takes everything and commits nothing."""
+class Run:
+    """A whole `Worker` on a cluster in memory, which has two records."""
 
-    transactional_id = ""
+    def __init__(self, patch, app, **options):
+        patch.setattr(process, "gc", Mock(wraps=gc, collect=Mock(), freeze=Mock(), unfreeze=Mock()))
+        self.cluster, self.stop, self.disk = MemoryCluster(), threading.Event(), Disk()
+        self.cluster.create_topic("in", 1)
+        for _ in range(2):
+            self.cluster.write("in", ROW)
+        self.transport = MemoryTransport(self.cluster)
+        self.transport.cluster = Mock()
+        self.open = set()
+        for name in OPENERS:
+            patch.setattr(self.transport, name, self._tracked(getattr(self.transport, name)))
+        patch.setattr(module, "KafkaTransport", lambda _: self.transport)
+        patch.setattr(module, "RESTART_PAUSE_S", 0)
+        self.worker = module.Worker(
+            app, bootstrap="a:1", open_store=self.disk.open_store, **options
+        )
 
-    def is_expiring(self) -> bool:
-        return False
+    def run(self):
+        self.worker.run(self.stop)
 
-    def send(self, topic: str, rows: Any) -> Any:
-        return ()
+    def is_closed(self):
+        work = self.transport.machine._background
+        stores = self.disk._stores.values()
+        is_open = any(not one.has_ended for one in work) or any(one.is_open for one in stores)
+        return not (self.open or is_open or self.cluster.group("app").members)
 
-    def send_to(self, topic: str, partition: int, rows: Any) -> None:
-        pass
+    def _tracked(self, opener):
+        def open_tracked(*arguments, **options):
+            self.open.add(opened := opener(*arguments, **options))
+            close, poll = opened.close, getattr(opened, "poll", None)
+            opened.close = lambda: (close(), self.open.discard(opened))
+            if opener.__name__ == "open_input":
+                run_background = self.transport.machine.run_background
+                opened.poll = lambda *a, **k: (run_background(), poll(*a, **k))[1]
+            return opened
 
-    def commit(self, offsets: Any, reader: Any, give_up: Any) -> bool:
-        assert [(part.topic, part.offset) for part in offsets] == [("lines", 1)]
-        raise CommitRefusedError("fenced")
-
-
-def test_stores_are_not_written_before_the_offsets_are_committed() -> None:
-    """Else what is read again after a refusal counts twice."""
-    app = fl.App("app")
-    app.topic("lines", value=str).count(name="lines-seen")
-    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
-    sandbox.start()
-    sandbox.write("lines", (b"k", b'"a"', 5, None, None))
-    sandbox.run(commit=False)
-    worker: Any = Worker(app, bootstrap="127.0.0.1:1")
-    worker._tasks = SimpleNamespace(running=sandbox.running())
-    worker._watchdog = MagicMock()
-    worker._topics = SimpleNamespace(ids={}, check_before_commit=bool)
-    worker._sender = worker._outlet = RefusedSender()
-    worker._reader, worker._commit_check = SimpleNamespace(member_id=str), Mock()
-    [task] = sandbox.running().values()
-    with pytest.raises(CommitRefusedError):
-        worker._commit()
-    [store] = task.stores.values()
-    assert list(store.scan(b"", None)) == []
-    assert store.position() == StorePosition()
-    assert task.committed_offsets == {}
-    sandbox.close()
-
-
-def test_calls_of_a_slow_async_step_still_run_at_the_same_time() -> None:
-    """Slow steps get few records at a time: so few that their calls ran one after the other."""
-    app = fl.App("app")
-    numbers = app.topic("numbers", value=int)
-    together = asyncio.Barrier(3)
-    done = []
-
-    @app.stream(numbers, concurrency=3)
-    async def slow(number: int) -> None:
-        async with asyncio.timeout(30):
-            await together.wait()
-        done.append(number)
-
-    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
-    sandbox.start()
-    [task] = sandbox.running().values()
-    task.add("numbers", [Message("numbers", 0, n, (None, b"1", n, None, None)) for n in range(3)])
-    worker: Any = Worker(app, bootstrap="127.0.0.1:1")
-    worker._tasks = SimpleNamespace(running=sandbox.running(), restoring_jobs=list)
-    worker._sender = worker._outlet = RefusedSender()
-    worker._intake = worker._watchdog = MagicMock()
-    worker._pace.note(task.id, 1, 1_000.0)
-    worker._pace.note(task.id, 1, 0.05)
-    assert worker._pace.limit(task.id) == 1
-    worker._work()
-    assert done == [1, 1, 1]
-    sandbox.close()
+        return open_tracked
 
 
-def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others() -> None:
-    app = fl.App("app")
-    left, right = app.topic("left", value=int), app.topic("right", value=int)
+@pytest.mark.parametrize("fails", [False, True])
+def test_only_an_orderly_stop_commits_but_any_closes_everything(monkeypatch, fails):
+    app, thresholds = fl.App("app"), gc.get_threshold()
 
-    @app.join(left, right, within="1s")
-    def both(one: int, other: int) -> int:
-        return one + other
+    @app.table(app.topic("in", value=int))
+    def seen(count: int, _: int) -> int:
+        assert gc.get_threshold() == process.GC_THRESHOLDS
+        assert (run.worker.standby_count(), run.worker.standby_lag()) == (0, 0)
+        if count:
+            run.stop.set()
+            assert not fails
+        return count + 1
 
-    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
-    sandbox.start()
-    [task] = sandbox.running().values()
-    polls: list[tuple[float, int]] = []
+    run = Run(monkeypatch, app, http="127.0.0.1:0", standbys=True)
+    with pytest.raises(ProcessingError) if fails else nullcontext():
+        run.run()
+    [entry] = run.cluster.group("app").offsets.values()
+    position = decode_position(entry.metadata)
+    assert (position.offset, position.owner) == (0 if fails else 2, run.worker.own_address)
+    assert (run.is_closed(), gc.get_threshold()) == (True, thresholds)
+    assert "flowlog-http" not in {thread.name for thread in threading.enumerate()}
+    with pytest.raises(FlowlogError, match="does not run"):
+        seen.local.get("k")
 
-    def poll(timeout_s: float, *, limit: int) -> Polled:
-        polls.append((timeout_s, limit))
-        if len(polls) > 1:
-            return Polled()
-        row = None, b"1", 5, None, None
-        return Polled({("left", 0): [Message("left", 0, n, row) for n in range(2_000)]})
 
-    worker: Any = Worker(app, bootstrap="127.0.0.1:1")
-    worker._idle_writers = worker._watchdog = MagicMock()
-    worker._tasks = SimpleNamespace(
-        running=sandbox.running(),
-        restoring_jobs=list,
-        take_restored=list,
-        task_id_of=lambda *_: task.id,
-    )
-    worker._topics = SimpleNamespace(maybe_check=bool, take_growth=bool)
-    worker._reader = SimpleNamespace(poll=poll, seen_ends=lambda _: {})
-    worker._restorer = SimpleNamespace()
-    worker._guard = SimpleNamespace(
-        poll=lambda: None,
-        admit=lambda polled, _: polled,
-        may_idle=lambda _: False,
-        held_count=lambda _: 0,
-        drain_request=0,
-        role=None,
-    )
-    worker._sender = worker._outlet = RefusedSender()
-    parts = worker._reader, worker._tasks, worker._guard, worker._freshness, worker._idleness
-    worker._intake = Intake(
-        *parts, Mock(), Mock(find_cut_off=lambda *_: ()), on_repeat=lambda: None
-    )
-    for _ in range(2):
-        worker._step()
-    assert task.inputs.waiting("left") == 2_000, "right may still have something earlier"
-    assert polls[1] == (IDLE_POLL_S, JOIN_BATCH_RECORDS)
-    sandbox.close()
+@pytest.mark.parametrize("failing", ["prepare_topics", "open_output", "open_input", "subscribe"])
+def test_a_worker_that_fails_at_its_start_leaves_nothing_open(monkeypatch, failing):
+    run = Run(monkeypatch, counting(), standbys=True)
+    fail = Mock(side_effect=ClientError("no", code="NOT_ALLOWED"))
+    if failing == "subscribe":
+        monkeypatch.setattr("flowlog.streams.runtime.memory.readers.MemoryInput.subscribe", fail)
+    else:
+        monkeypatch.setattr(run.transport, failing, fail)
+    with pytest.raises(ClientError):
+        run.run()
+    assert run.is_closed()
 
 
 @pytest.mark.parametrize(
-    ("since_s", "is_behind", "is_due"),
-    [(0.05, False, False), (0.2, False, True), (0.9, True, False), (1.1, True, True)],
+    ("code", "failure_count", "starts"),
+    [("TIMED_OUT", 2, True), ("TIMED_OUT", 9, False), ("NOT_ALLOWED", 1, False)],
 )
-def test_commits_are_further_apart_only_while_there_is_a_backlog(
-    monkeypatch: pytest.MonkeyPatch, since_s: float, is_behind: bool, is_due: bool
-) -> None:
-    worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
-    commits: list[None] = []
-    worker._tasks = SimpleNamespace(running={})
-    worker._commit = lambda: commits.append(None)
-    worker._last_commit_s = 0.0
-    clock = SimpleNamespace(monotonic=lambda: since_s)
-    monkeypatch.setattr("flowlog.streams.runtime.worker.time", clock)
-    worker._maybe_commit(is_behind=is_behind)
-    assert bool(commits) == is_due
+def test_a_starting_worker_waits_a_minute_for_a_broker_that_fails(
+    monkeypatch, code, failure_count, starts
+):
+    run, attempts = Run(monkeypatch, counting()), []
+    prepare_topics = run.transport.prepare_topics
+
+    def prepare(topology, **options):
+        attempts.append(None)
+        if len(attempts) <= failure_count:
+            run.cluster.clock.advance(20)
+            raise ClientError("no", code=code)
+        run.stop.set()
+        return prepare_topics(topology, **options)
+
+    run.transport.prepare_topics = prepare
+    with nullcontext() if starts else pytest.raises(ClientError):
+        run.run()
+    assert ("app-seen-changelog" in run.cluster.topics) == starts
 
 
-def test_backlogs_are_checked_again_after_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Recreated tasks would trust old idle marks, and run ahead of writers with a backlog."""
-    check = MagicMock()
-    monkeypatch.setattr("flowlog.streams.runtime.worker.detect_backlogs", check)
-    worker: Any = Worker(fl.App("app"), bootstrap="127.0.0.1:1")
-    for part in "_tasks", "_topics", "_reader", "_restorer", "_guard", "_sender", "_intake":
-        setattr(worker, part, MagicMock())
-    worker._commit_check = worker._watchdog = Mock()
-    worker._step()
-    check.assert_not_called()
-    worker._roll_back(CommitRefusedError("fenced"))
-    worker._step()
-    check.assert_called_once()
+def test_a_worker_with_a_wrong_address_fails_at_once(monkeypatch):
+    run = Run(monkeypatch, counting())
+    run.transport.cluster.metadata.side_effect = ClientError("no", code="CANNOT_CONNECT")
+    with pytest.raises(ClientError):
+        run.run()
+    assert (run.transport.cluster.metadata.call_count, [*run.cluster.topics]) == (1, ["in"])
+
+
+@pytest.mark.parametrize(
+    ("given", "variable", "bootstrap"),
+    [("a:1", "b:1", "a:1"), (None, "b:1", "b:1"), (None, "", DEFAULT_BOOTSTRAP)],
+)
+def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
+    mocks = Mock()
+    for name in "Worker", "configure_logging":
+        monkeypatch.setattr(module, name, getattr(mocks, name))
+    mocks.Worker.return_value.run.side_effect = lambda _: signal.raise_signal(signal.SIGTERM)
+    before = signal.getsignal(signal.SIGTERM)
+    monkeypatch.setenv("FLOWLOG_BOOTSTRAP", variable)
+    module.run_until_signal(
+        counting(), bootstrap=given, state_dir="state", http=None, state_memory=None
+    )
+    mocks.Worker.assert_called_once_with(
+        ANY, bootstrap=bootstrap, state_dir=Path("state"), http=None, state_memory=None
+    )
+    [stop] = mocks.Worker().run.call_args.args
+    assert (stop.is_set(), mocks.configure_logging.called) == (True, False)
+    assert signal.getsignal(signal.SIGTERM) == before
+
+
+@pytest.mark.parametrize(
+    ("options", "variable", "folder", "memory"),
+    [
+        ({}, "", "flowlog-state", "512MB"),
+        ({}, "1GB", "flowlog-state", "1GB"),
+        ({"state_dir": Path("own"), "state_memory": "2GB"}, "1GB", "own", "2GB"),
+    ],
+)
+def test_state_options_override_the_environment(monkeypatch, options, variable, folder, memory):
+    monkeypatch.setenv("FLOWLOG_STATE_MEMORY", variable)
+    monkeypatch.setattr(module, "StateMemory", str)
+    monkeypatch.setattr(module, "rocks_opener", opener := Mock())
+    module.Worker(counting(), bootstrap="a:1", **options)
+    opener.assert_called_once_with(Path(folder), "app", memory)

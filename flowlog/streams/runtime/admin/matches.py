@@ -20,8 +20,8 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.topics import describe_topics
 from flowlog.logs import RARELY
-from flowlog.streams.runtime.kafka.sender import CommitRefusedError
 from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
+from flowlog.streams.runtime.ports import CommitRefusedError
 from flowlog.streams.topology.patterns import Changes, pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import Matches, Topology
 

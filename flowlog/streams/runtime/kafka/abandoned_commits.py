@@ -14,8 +14,9 @@ from typing import Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
+from flowlog.streams.runtime.ports import CommitRefusedError
 
-from .sender import PRODUCER_SUFFIX, CommitRefusedError, end_transaction_of
+from .sender import PRODUCER_SUFFIX, end_transaction_of
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 

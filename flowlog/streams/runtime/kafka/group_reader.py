@@ -9,34 +9,41 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final
 
+from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import ClientError, client_error, is_transient
-from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.tasks.task_set import Assigned, TopicPart
+from flowlog.streams.runtime.ports import (
+    BATCH_RECORDS,
+    OFFSET_UNKNOWN,
+    Committed,
+    GroupListener,
+    Polled,
+    TopicPart,
+)
+from flowlog.streams.runtime.start_offsets import StartOffsets
+from flowlog.streams.topology.topology import Topology
 
-from .group_protocol import GroupProtocol
-from .positions import decode_position
+from .abandoned_commits import end_abandoned_commits
+from .group_protocol import GroupProtocol, is_waiting_for
+from .leader_watch import LeaderWatch
+from .partition_reader import seen_ends
+from .sender import SILENT_BROKER_MS
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
-BATCH_RECORDS: Final = 1_000  # larger batches fall out of the processor's cache between two steps
 COMMITTED_TIMEOUT_S: Final = 10.0
 RETRY_PAUSE_S: Final = 0.2
 POLL_INTERVAL_MS: Final = 300_000
 GIVE_BACK_S: Final = 10.0
 OFFSET_BEGINNING: Final = -2
-OFFSET_UNKNOWN: Final = -1001
 _NOT_FETCHING: Final = ("_STATE", "_PREV_IN_PROGRESS")
 """librdkafka's seek errors for a partition not yet fetched; it will start at its first offset."""
-SILENT_BROKER_MS: Final = 10_000
-"""After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
 _SETTINGS: Final = {
     "socket.timeout.ms": SILENT_BROKER_MS,
     "enable.auto.commit": False,
@@ -56,75 +63,45 @@ _SETTINGS: Final = {
 }
 
 
-@dataclass(slots=True)
-class Polled:
-    """Messages by topic and partition, and the end offsets of partitions that reached EOF."""
-
-    batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
-    ends: dict[TopicPart, int] = field(default_factory=dict)
-
-
 class GroupReader:
-    """Used by the task thread only."""
+    """See `GroupInput`. Used by the task thread only."""
 
     def __init__(
-        self,
-        settings: ClientSettings,
-        protocol: GroupProtocol,
-        group: str,
-        topics: Sequence[str],
-        *,
-        tables: Collection[str],
-        from_start: Collection[str] = (),
-        before_assigned: Callable[[Sequence[TopicPart]], Sequence[TopicPart]],
-        on_assigned: Callable[[Sequence[Assigned]], Collection[TopicPart]],
-        on_revoked: Callable[[Sequence[TopicPart]], None],
-        on_lost: Callable[[], None],
-        on_no_offsets: Callable[[], None],
-        stop: threading.Event,
+        self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
     ) -> None:
-        """The callbacks are called from within `poll` and `close`.
-
-        Args:
-            tables: topics that are read from their start unless the app has committed an offset.
-            from_start: more topics for which `auto.offset.reset` does not count.
-            before_assigned: called with new partitions before the committed offsets are read.
-                Returns those whose tasks are whole now, which may have partitions from before.
-            on_assigned: called with these; returns the ones that are not to be read yet.
-            on_no_offsets: called before each new attempt to read the committed offsets.
-            stop: a broker that is away is waited for until this is set.
-        """
+        """`stop`: a broker that is away is waited for until this is set."""
         from confluent_kafka import Consumer, KafkaException
 
-        self.is_assigned = not topics  # A pattern may match nothing yet.
+        settings = cluster.settings
+        self._topics = list(topology.source_topics())
+        self.is_assigned = not self._topics  # A pattern may match nothing yet.
+        self.is_incremental, self.assignor = protocol.is_incremental, protocol.assignor
         self.membership: Any = None
         """The group metadata as of the last assignment. Commits must use it: an evicted worker has
         no member id, and the broker accepts commits without one from anybody. With it, the group
         rejects a commit for partitions that it has reassigned (KIP-1251)."""
         self._member_id = ""
         self.last_error_s = -inf
-        """When a broker was last unreachable; the worker's backlog is unknown at such times."""
         interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self._stop = stop
-        self._protocol = protocol
+        self._group = topology.app
         self._log = ConsumerLog()
-        own = {**_SETTINGS, "group.id": group, "error_cb": self._note_error, "logger": self._log}
+        own = {"group.id": self._group, "error_cb": self._note_error, "logger": self._log}
         try:
-            self.consumer: Any = Consumer(protocol.librdkafka(settings, own))
+            self.consumer: Any = Consumer(protocol.librdkafka(settings, {**_SETTINGS, **own}))
         except KafkaException as error:
             raise client_error(error.args[0], "start the worker's consumer") from None
         self.poll_interval_s = int(interval_ms) / 1000
-        self._tables = tables
-        self._from_start = {*tables, *from_start}
-        self._before_assigned = before_assigned
-        self._on_assigned = on_assigned
-        self._on_revoked = on_revoked
-        self._on_lost = on_lost
-        self._on_no_offsets = on_no_offsets
-        self._is_in_callback = False
+        self._quick_cluster = cluster.quick()
+        self._leaders = LeaderWatch(cluster)
+        self._starts = StartOffsets(topology)
+        self._listener: GroupListener
+        self._is_in_callback = self._is_closed = False
         self._callback_error: Exception | None = None
-        self._topics = list(topics)
-        if topics:
+
+    def subscribe(self, listener: GroupListener) -> None:
+        self._listener = listener
+        if self._topics:
             self._subscribe()
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
@@ -181,26 +158,23 @@ class GroupReader:
 
         Buffered messages are dropped. Other partitions keep being read, whatever the group does.
         """
-        from confluent_kafka import KafkaException, TopicPartition
+        from confluent_kafka import KafkaException
 
         for part, offset in offsets.items():
             try:
-                self.consumer.seek(self._start_position(TopicPartition(*part, offset)))
+                self.consumer.seek(self._start_position(part, offset))
             except KafkaException as error:
                 if error.args[0].name() not in _NOT_FETCHING:
                     raise client_error(error.args[0], f"read {part[0]} again") from None
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-        """The cached end offsets from each partition's last fetch; sends no request."""
-        ends = {}
-        for part in parts:
-            with suppress(Exception):  # the partition is being revoked
-                _, end = self.consumer.get_watermark_offsets(
-                    *_topic_partitions([part]), cached=True
-                )
-                if end >= 0:
-                    ends[part] = end
-        return ends
+        return seen_ends(self.consumer, parts)
+
+    def find_cut_off(self, parts: Collection[TopicPart], now_s: float) -> set[TopicPart]:
+        return self._leaders.find_cut_off(parts, self.seen_ends(parts), now_s)
+
+    def is_group_waiting(self) -> bool:
+        return is_waiting_for(self._quick_cluster, self._group, self._member_id)
 
     def _note_error(self, _: Any) -> None:
         self.last_error_s = time.monotonic()
@@ -218,7 +192,7 @@ class GroupReader:
 
         librdkafka does not rejoin by itself. With the consumer protocol, the broker handles it.
         """
-        if self._protocol.is_incremental or not self._topics:
+        if self.is_incremental or not self._topics:
             return
         self.consumer.unsubscribe()
         self._subscribe()
@@ -228,7 +202,7 @@ class GroupReader:
             self._topics, on_assign=self._assign, on_revoke=self._revoke, on_lost=self._lose
         )
 
-    def committed(self, parts: Collection[TopicPart]) -> Sequence[Any]:
+    def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         """The partitions with offset and metadata of the group's last commit.
 
         Raises:
@@ -246,7 +220,7 @@ class GroupReader:
         for part in found:
             if part.error is not None:
                 raise client_error(part.error, action)
-        return found  # type: ignore[no-any-return]
+        return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
 
     def close(self) -> None:
         """Leave the group.
@@ -256,6 +230,10 @@ class GroupReader:
         """
         from confluent_kafka import KafkaException
 
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self._leaders.close()
         deadline_s = time.monotonic() + GIVE_BACK_S
         with suppress(KafkaException):
             self.consumer.unsubscribe()
@@ -320,28 +298,22 @@ class GroupReader:
         with self._in_callback():
             self.membership = consumer.consumer_group_metadata()
             self._note_member_id()
-            new = {(p.topic, p.partition): p for p in partitions}
-            committed = {(p.topic, p.partition): p for p in self._wait_for_committed(new)}
-            for entry in committed.values():  # A table needs all rows, whatever a tool has set.
-                position = decode_position(entry.metadata, entry.offset)
-                if entry.topic in self._tables and position is None:
-                    entry.offset = OFFSET_UNKNOWN
-            assigned = [
-                Assigned(p.topic, p.partition, p.offset, p.metadata) for p in committed.values()
-            ]
-            waiting = set(self._on_assigned(assigned))
-            starts = [self._start_position(committed.get(part, new[part])) for part in new]
-            if self._protocol.is_incremental:
+            new = _parts(partitions)
+            assigned = [*map(self._starts.usable, self._wait_for_committed(new))]
+            committed = {(one.topic, one.partition): one.offset for one in assigned}
+            waiting = set(self._listener.on_assigned(assigned))
+            starts = [self._start_position(p, committed.get(p, OFFSET_UNKNOWN)) for p in new]
+            if self.is_incremental:
                 consumer.incremental_assign(starts)
             else:
                 consumer.assign(starts)
             self.pause([part for part in new if part in waiting or part not in committed])
-            earlier = committed.keys() - new.keys()
-            self.read_again({part: committed[part].offset for part in earlier})
+            earlier = committed.keys() - set(new)
+            self.read_again({part: committed[part] for part in earlier})
             self.resume(earlier - waiting)
             self.is_assigned = True
 
-    def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Any]:
+    def _wait_for_committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         """The partitions to start and their committed offsets; retries while a broker is down.
 
         Raises:
@@ -349,28 +321,28 @@ class GroupReader:
         """
         while True:
             try:
-                return self.committed(self._before_assigned(list(parts)))
+                return self.committed(self._listener.before_assigned(list(parts)))
             except ClientError as error:
                 if not is_transient(error) or self._stop.wait(RETRY_PAUSE_S):
                     raise
                 log.warning("cannot start the assigned partitions yet: %s", error)
-            self._on_no_offsets()
+            end_abandoned_commits(self._quick_cluster, self._group)
 
-    def _start_position(self, partition: Any) -> Any:
-        """Some topics without an offset are read from the start, whatever the reset policy."""
-        if partition.offset < 0 and partition.topic in self._from_start:
-            partition.offset = OFFSET_BEGINNING
-        return partition
+    def _start_position(self, part: TopicPart, offset: int) -> Any:
+        from confluent_kafka import TopicPartition
+
+        is_first = offset < 0 and self._starts.is_from_start(part[0])
+        return TopicPartition(*part, OFFSET_BEGINNING if is_first else offset)
 
     def _revoke(self, _consumer: Any, partitions: Sequence[Any]) -> None:
-        self.is_assigned = self._protocol.is_incremental
+        self.is_assigned = self.is_incremental
         with self._in_callback():
-            self._on_revoked(_parts(partitions))
+            self._listener.on_revoked(_parts(partitions))
 
     def _lose(self, _consumer: Any, _partitions: Sequence[Any]) -> None:
         self.is_assigned = False
         with self._in_callback():
-            self._on_lost()
+            self._listener.on_lost()
 
     def _raise_callback_error(self) -> None:
         if self._callback_error is not None:

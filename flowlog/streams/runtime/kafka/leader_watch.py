@@ -20,7 +20,7 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import NO_RESPONSE
 from flowlog.logs import RARELY
-from flowlog.streams.runtime.tasks.task_set import TopicPart
+from flowlog.streams.runtime.ports import TopicPart
 
 log: Final = logging.getLogger("flowlog.streams.group")
 

@@ -23,14 +23,16 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import RecordTooLargeError
+from flowlog.streams.runtime.ports import CommitRefusedError, Committed, GiveUp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
-from .group_reader import SILENT_BROKER_MS, GroupReader
 from .topic_limits import TopicLimits, limits_of
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 
+SILENT_BROKER_MS: Final = 10_000
+"""After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
 BATCH_BYTES: Final = 1 << 20
 _SETTINGS: Final = {
     "socket.timeout.ms": SILENT_BROKER_MS,
@@ -57,8 +59,6 @@ STUCK_S: Final = 2 * _CALL_S
 START_WAIT_S: Final = 30.0
 """How long a producer waits, per attempt, for the cluster to be ready for transactions."""
 _RETRY_PAUSE_S: Final = 0.1
-
-GiveUp = Callable[[], bool]
 
 _LOST: Final = {
     "ILLEGAL_GENERATION",
@@ -99,13 +99,6 @@ class SendError(FlowlogError):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="SEND_FAILED")
-
-
-class CommitRefusedError(FlowlogError):
-    """The commit failed; all work since the last commit must be redone."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(f"commit refused: {reason}", code="COMMIT_REFUSED")
 
 
 class KafkaSender:
@@ -190,8 +183,8 @@ class KafkaSender:
 
     # Commits
 
-    def commit(self, offsets: Sequence[Any], reader: GroupReader, give_up: GiveUp) -> bool:
-        """Commit all rows since the last commit, and offsets of the reader's group.
+    def commit(self, offsets: Sequence[Committed], member: Any, give_up: GiveUp) -> bool:
+        """Commit all rows since the last commit, and offsets of a `GroupReader`'s group.
 
         Returns False if no broker responded before `give_up` returned true.
 
@@ -202,7 +195,7 @@ class KafkaSender:
         if not self._flush(give_up):
             return False
         while True:
-            problem = self._commit_offsets(offsets, reader.consumer)
+            problem = self._commit_offsets(offsets, member.consumer)
             if problem is None:
                 return True
             if problem.name() in _LOST or problem.fatal():
@@ -216,6 +209,9 @@ class KafkaSender:
         """Discard the rows sent since the last commit, as far as possible."""
         self._drop_queued()
         self._forget_errors()
+
+    def end_transaction_of(self, transactional_id: str) -> None:
+        end_transaction_of(self._settings, transactional_id)
 
     def is_expiring(self) -> bool:
         """Whether an open transaction has used up half of its time."""
@@ -244,13 +240,13 @@ class KafkaSender:
             self._producer = self._make_producer()
             self._is_broken = False
 
-    def _commit_offsets(self, offsets: Sequence[Any], consumer: Any) -> Any:
+    def _commit_offsets(self, offsets: Sequence[Committed], consumer: Any) -> Any:
         from confluent_kafka import KafkaException
 
         if not offsets:
             return None
         try:
-            committed = consumer.commit(offsets=list(offsets), asynchronous=False)
+            committed = consumer.commit(offsets=to_client(offsets), asynchronous=False)
         except KafkaException as error:
             return error.args[0]
         return next((part.error for part in committed if part.error), None)
@@ -410,18 +406,18 @@ class TransactionalSender(KafkaSender):
         self._is_stopping = is_stopping
         super().__init__(settings)
 
-    def commit(self, offsets: Sequence[Any], reader: GroupReader, give_up: GiveUp) -> bool:
+    def commit(self, offsets: Sequence[Committed], member: Any, give_up: GiveUp) -> bool:
         self._begin()
         if not self._flush(give_up):
             return False
-        if offsets and not self._call(lambda: self._send_offsets(offsets, reader), give_up):
+        if offsets and not self._call(lambda: self._send_offsets(offsets, member), give_up):
             return False
         if not self._call(lambda: self._producer.commit_transaction(_CALL_S), give_up):
             return False
         self._is_open = False
         return True
 
-    def _send_offsets(self, offsets: Sequence[Any], reader: GroupReader) -> None:
+    def _send_offsets(self, offsets: Sequence[Committed], member: Any) -> None:
         """Add the offsets to the transaction, in a thread that can be abandoned.
 
         librdkafka 2.16 ignores the timeout while it looks for the group's coordinator, and may stop
@@ -431,7 +427,7 @@ class TransactionalSender(KafkaSender):
 
         def send() -> None:
             try:
-                producer.send_offsets_to_transaction(list(offsets), reader.membership, _CALL_S)
+                producer.send_offsets_to_transaction(to_client(offsets), member.membership, _CALL_S)
                 outcome.set_result(None)
             except Exception as error:
                 outcome.set_exception(error)
@@ -522,6 +518,13 @@ def end_transaction_of(settings: ClientSettings, transactional_id: str) -> None:
     """
     log.info("ending any open transaction of %s", transactional_id)
     _transactional_producer(settings, transactional_id, {})
+
+
+def to_client(offsets: Sequence[Committed]) -> list[Any]:
+    """The offsets as confluent-kafka takes them."""
+    from confluent_kafka import TopicPartition
+
+    return [TopicPartition(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
 
 
 def _timeout_ms(settings: ClientSettings) -> int:

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import closing
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.offsets import Partition, end_offsets
-from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import TopicIdentity, describe_topics
+from flowlog.client.offsets import Partition
+from flowlog.client.topics import TopicIdentity
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.runtime.ports import (
+    Background,
+    ClusterView,
+    Polled,
+    TopicPart,
+    Transport,
+    Work,
+)
 from flowlog.streams.runtime.tasks.key_spelling import SpellingCheck
 from flowlog.streams.topology.nodes import GlobalTableNode
 
@@ -29,12 +35,6 @@ _SEVERAL_PARTITIONS: Final = (
     "%s has keys in several partitions, such as %r. The global table takes the row with the latest"
     " timestamp, which may not be the last one written"
 )
-_SETTINGS: Final = {
-    "enable.auto.commit": False,
-    "auto.offset.reset": "earliest",
-    "enable.partition.eof": True,
-    "isolation.level": "read_committed",
-}
 
 
 class GlobalRows:
@@ -111,14 +111,14 @@ class _Newest:
 class GlobalReader:
     """Keeps a worker's global tables up to date between `start` and `close`."""
 
-    def __init__(self, cluster: Cluster, settings: ClientSettings, rows: GlobalRows) -> None:
-        self._cluster = cluster
-        self._settings = settings
+    def __init__(self, transport: Transport, view: ClusterView, rows: GlobalRows) -> None:
+        self._transport = transport
+        self._view = view
         self._rows = rows
         self._loaded = threading.Event()
-        self._stop = threading.Event()
+        self._is_closed = False
         self._error: Exception | None = None
-        self._thread: threading.Thread | None = None
+        self._background: Background | None = None
 
     def start(self) -> None:
         """Read the tables to their ends, then keep reading in the background.
@@ -129,9 +129,8 @@ class GlobalReader:
         """
         if not self._rows.tables:
             return
-        self._thread = threading.Thread(target=self._work, name="flowlog-global", daemon=True)
-        self._thread.start()
-        if not self._loaded.wait(LOAD_WAIT_S) or self._error is not None:
+        self._background = self._transport.start("flowlog-global", self._work())
+        if not self._background.wait_for(self._loaded, LOAD_WAIT_S) or self._error is not None:
             self.close()
             if isinstance(self._error, ClientError) and is_transient(self._error):
                 raise self._error
@@ -142,77 +141,61 @@ class GlobalReader:
 
     def close(self) -> None:
         """End the thread."""
-        if self._thread is not None:
-            self._stop.set()
-            self._thread.join()
-            self._thread = None
+        self._is_closed = True
+        if self._background is not None:
+            self._background.join()
 
-    def _work(self) -> None:
-        while not self._stop.is_set():
+    def _work(self) -> Work:
+        while not self._is_closed:
             try:
-                self._read()
+                yield from self._read()
             except Exception as error:
                 if not self._loaded.is_set():
                     self._error = error
                     self._loaded.set()
                     return
                 log.error("global tables are out of date, reading them again: %s", error)
-                self._stop.wait(POLL_INTERVAL_S)
+                yield POLL_INTERVAL_S
 
-    def _read(self) -> None:
+    def _read(self) -> Work:
         """Read the topics from the start until one is deleted, recreated or expanded.
 
         The tables keep their old rows until the new ones are fully loaded.
         """
-        from confluent_kafka import Consumer, TopicPartition
-
         names = {table.topic.name: table.name for table in self._rows.tables}
-        topics = describe_topics(self._cluster, names)
+        topics, clock = self._view.describe_topics(names), self._transport.clock
         parts = [
             Partition(name, n) for name, one in topics.items() for n in range(one.partition_count)
         ]
-        loading = {(p.topic, p.number): end for p, end in end_offsets(self._cluster, parts).items()}
+        loading = {(p.topic, p.number): end for p, end in self._view.end_offsets(parts).items()}
         rows = GlobalRows(self._rows.tables)
         newest = _Newest(topics)
-        next_poll_s = time.monotonic() + POLL_INTERVAL_S
-        consumer = Consumer(self._settings.librdkafka({**_SETTINGS, "group.id": "flowlog-global"}))
-        try:
-            consumer.assign([TopicPartition(name, number, 0) for name, number in loading])
-            while not self._stop.is_set():
-                first = consumer.consume(1, POLL_S)  # It waits until it has as many as it may take.
-                for message in first + consumer.consume(BATCH_RECORDS, 0):
-                    error, part = message.error(), (message.topic(), message.partition())
-                    if error is None:
-                        if not loading or newest.takes(message):
-                            rows.apply(names[message.topic()], (message,))
-                        if part in loading and message.offset() + 1 >= loading[part]:
-                            del loading[part]  # A busy partition reports no EOF.
-                    elif error.name() == "_PARTITION_EOF":
-                        if message.offset() >= loading.get(part, 0):  # Else a transaction is open.
-                            loading.pop(part, None)
-                    elif error.fatal():
-                        raise StateError(error.str())
-                    else:
-                        log.warning("%s", error.str())
+        next_poll_s = clock.monotonic_s() + POLL_INTERVAL_S
+        with closing(self._view.open_reader("flowlog-global")) as reader:
+            reader.assign(dict.fromkeys(loading, 0))
+            while not self._is_closed:
+                for polled in reader.poll(POLL_S, limit=1), reader.poll(0, limit=BATCH_RECORDS):
+                    for (topic, _), batch in polled.batches.items():
+                        rows.apply(names[topic], filter(newest.takes, batch) if loading else batch)
+                    _forget_loaded(loading, polled)
                 if not loading and rows is not self._rows:
                     self._rows.become(rows)
                     rows, newest = self._rows, _Newest(topics)
                     self._loaded.set()
-                if time.monotonic() >= next_poll_s:
-                    if self._have_changed(topics):
+                if clock.monotonic_s() >= next_poll_s:
+                    if (yield from self._have_changed(topics)):
                         return
-                    next_poll_s = time.monotonic() + POLL_INTERVAL_S
-        finally:
-            consumer.close()
+                    next_poll_s = clock.monotonic_s() + POLL_INTERVAL_S
+                yield 0
 
-    def _have_changed(self, topics: Mapping[str, TopicIdentity]) -> bool:
+    def _have_changed(self, topics: Mapping[str, TopicIdentity]) -> Generator[float, None, bool]:
         """Whether a topic was deleted, recreated or given more partitions; logs the change."""
         try:
-            now = describe_topics(self._cluster, [table.topic.name for table in self._rows.tables])
+            now = self._view.describe_topics([table.topic.name for table in self._rows.tables])
             if now == topics:
                 return False
-            self._stop.wait(RECHECK_AFTER_S)
-            if describe_topics(self._cluster, now) != now:
+            yield RECHECK_AFTER_S
+            if self._view.describe_topics(now) != now:
                 return False  # a broker that has just started does not know all topics yet
         except ClientError as error:
             log.debug("cannot check the topics of global tables: %s", error)
@@ -227,3 +210,11 @@ class GlobalReader:
                     table.name,
                 )
         return True
+
+
+def _forget_loaded(loading: dict[TopicPart, int], polled: Polled) -> None:
+    """A busy partition reports no end, and one with an open transaction too early an end."""
+    reached = [(part, batch[-1].offset() + 1) for part, batch in polled.batches.items()]
+    for part, offset in [*reached, *polled.ends.items()]:
+        if offset >= loading.get(part, 0):
+            loading.pop(part, None)

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import groupby, pairwise
-from queue import Empty, SimpleQueue
+from itertools import pairwise
+from math import inf
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
-from flowlog.client.settings import ClientSettings
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.streams.runtime.ports import ClusterView, TopicPart, Transport, Work
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
@@ -30,16 +30,6 @@ THROTTLED_SLEEP_RATIO: Final = 4.0  # a restore's ratio of sleep to work while t
 IN_ORDER: Final = 0.9
 MANY_RECORDS: Final = 50_000  # bulk load threshold; a bulk load reopens the store twice
 _RETRY_PAUSE_S: Final = 0.2
-RESTORE_SETTINGS: Final = {
-    "enable.auto.commit": False,
-    "auto.offset.reset": "earliest",
-    "enable.partition.eof": True,
-    "isolation.level": "read_committed",
-    "queued.min.messages": 100_000,
-    "fetch.message.max.bytes": 1 << 20,
-    "fetch.wait.max.ms": 50,
-    "fetch.queue.backoff.ms": 5,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,48 +63,45 @@ class RestoreJob:
 class Restorer:
     """Runs restore jobs; `finished_jobs` returns the completed ones."""
 
-    def __init__(self, cluster: Cluster, settings: ClientSettings, group: str) -> None:
-        self._cluster = cluster
-        self._settings = settings
+    def __init__(self, transport: Transport, view: ClusterView, group: str) -> None:
+        self._clock = transport.clock
+        self._view = view
         self._group = group
-        self._waiting: SimpleQueue[Sequence[RestoreJob] | None] = SimpleQueue()
-        self._done: SimpleQueue[RestoreJob] = SimpleQueue()
-        self._thread: threading.Thread | None = None
+        self._waiting: deque[Sequence[RestoreJob] | None] = deque()
+        self._done: deque[RestoreJob] = deque()
         self.has_busy_tasks = False
         """Set by the worker while tasks have input and compete for the interpreter."""
+        self._background = transport.start("flowlog-restore", self._work())
 
     def submit(self, jobs: Sequence[RestoreJob]) -> None:
         """Queue jobs to be restored together."""
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._work, name="flowlog-restore", daemon=True)
-            self._thread.start()
-        self._waiting.put(jobs)
+        self._waiting.append(jobs)
+        self._background.wake()
 
     def finished_jobs(self) -> Iterable[RestoreJob]:
         """The jobs finished since the last call; failed ones have `error` set."""
-        while True:
-            try:
-                yield self._done.get_nowait()
-            except Empty:
-                return
+        while self._done:
+            yield self._done.popleft()
 
     def cancel(self, job: RestoreJob) -> None:
         """Cancel a job and wait until it has released its stores."""
         job.cancelled.set()
         if not job.claim():
-            job.finished.wait()
+            self._background.wait_for(job.finished)
 
     def close(self) -> None:
         """End the thread; jobs must be cancelled before."""
-        if self._thread is not None:
-            self._waiting.put(None)
-            self._thread.join()
-            self._thread = None
+        self._waiting.append(None)
+        self._background.join()
 
-    def _work(self) -> None:
-        while (jobs := self._waiting.get()) is not None:
+    def _work(self) -> Work:
+        while True:
+            while not self._waiting:
+                yield inf
+            if (jobs := self._waiting.popleft()) is None:
+                return
             try:
-                self._restore(jobs)
+                yield from self._restore(jobs)
             except Exception as error:
                 for failed in jobs:
                     failed.error = failed.error or error
@@ -124,84 +111,76 @@ class Restorer:
 
     def _finish(self, job: RestoreJob) -> None:
         job.finished.set()
-        self._done.put(job)
+        self._done.append(job)
 
-    def _ranges(self, jobs: Sequence[RestoreJob]) -> dict[Partition, OffsetRange]:
+    def _ranges(
+        self, jobs: Sequence[RestoreJob]
+    ) -> Generator[float, None, dict[Partition, OffsetRange]]:
         """Retry for as long as any of the jobs is wanted."""
         while jobs := [job for job in jobs if not job.cancelled.is_set()]:
             try:
-                return offset_ranges(self._cluster, [s.changelog for j in jobs for s in j.stores])
+                return self._view.offset_ranges([s.changelog for j in jobs for s in j.stores])
             except ClientError as error:
                 if not is_transient(error):
                     raise
                 log.warning("restore delayed: %s", error)
-                time.sleep(_RETRY_PAUSE_S)
+                yield _RETRY_PAUSE_S
         return {}
 
-    def _restore(self, jobs: Sequence[RestoreJob]) -> None:
-        started = time.monotonic()
-        ranges = self._ranges(jobs)
+    def _restore(self, jobs: Sequence[RestoreJob]) -> Work:
+        started_s = self._clock.monotonic_s()
+        ranges = yield from self._ranges(jobs)
         jobs = [job for job in jobs if not job.cancelled.is_set() and job.claim()]
-        running: dict[Partition, _Running] = {}
+        running: dict[TopicPart, _Running] = {}
         for job in jobs:
             for item in job.stores:
-                one = _Running(job, item, ranges[item.changelog])
+                one = _Running(job, item, ranges[item.changelog], self._clock.now_ms())
                 if one.is_done():
                     one.finish()
                 else:
-                    running[item.changelog] = one
+                    running[item.changelog.topic, item.changelog.number] = one
             job.remaining_count = sum(one.remaining for one in running.values() if one.job is job)
         for job in jobs:
             if not any(one.job is job for one in running.values()):
                 self._finish(job)
         if running:
-            self._read(running)
-        seconds = time.monotonic() - started
+            yield from self._read(running)
+        seconds = self._clock.monotonic_s() - started_s
         count = sum(job.restored_count for job in jobs)
-        if count:
+        if count and seconds:
             log.info("restored %d records in %.2f s (%.0f/s)", count, seconds, count / seconds)
 
-    def _read(self, running: dict[Partition, _Running]) -> None:
-        from confluent_kafka import Consumer, TopicPartition
-
-        own = {**RESTORE_SETTINGS, "group.id": f"{self._group}-restore"}
-        consumer = Consumer(self._settings.librdkafka(own))
-        try:
-            consumer.assign(
-                [
-                    TopicPartition(part.topic, part.number, one.start_offset)
-                    for part, one in running.items()
-                ]
-            )
+    def _read(self, running: dict[TopicPart, _Running]) -> Work:
+        with closing(self._view.open_reader(f"{self._group}-restore", is_strict=True)) as reader:
+            reader.assign({part: one.start_offset for part, one in running.items()})
             while running:
-                started_s = time.thread_time()
+                started_s = self._clock.thread_time_s()
                 limit = THROTTLED_RECORDS if self.has_busy_tasks else BATCH_RECORDS
-                for part, messages in _split(consumer.consume(limit, POLL_S)).items():
-                    if part in running:
-                        running[part].apply(messages)
+                polled = reader.poll(POLL_S, limit=limit)
                 for part, one in list(running.items()):
+                    one.apply(polled.batches.get(part, []), polled.ends.get(part))
                     if one.is_done() or one.job.cancelled.is_set():
-                        consumer.incremental_unassign([TopicPartition(part.topic, part.number)])
+                        reader.unassign(part)
                         del running[part]
                         if not one.job.cancelled.is_set():
                             one.finish()
                         if not any(other.job is one.job for other in running.values()):
                             self._finish(one.job)
-                if self.has_busy_tasks:
-                    # Leave the interpreter lock to the running tasks.
-                    time.sleep((time.thread_time() - started_s) * THROTTLED_SLEEP_RATIO)
-        finally:
-            consumer.close()
+                # Leave the interpreter lock to the running tasks.
+                ratio = THROTTLED_SLEEP_RATIO if self.has_busy_tasks else 0
+                yield (self._clock.thread_time_s() - started_s) * ratio
 
 
 class _Running:
     """One store's restore in progress."""
 
-    def __init__(self, job: RestoreJob, item: StoreToRestore, log_range: OffsetRange) -> None:
+    def __init__(
+        self, job: RestoreJob, item: StoreToRestore, log_range: OffsetRange, now_ms: int
+    ) -> None:
         self.job = job
         self._item = item
         self._end = log_range.end
-        self._started_ms = time.time_ns() // 1_000_000
+        self._started_ms = now_ms
         missing_count = log_range.end - item.store.position().changelog_offset
         if missing_count < 0:
             log.warning("%s ends before its store's offset: rebuilding the store", item.changelog)
@@ -230,11 +209,8 @@ class _Running:
         """Whether the end is reached."""
         return self._at >= self._end
 
-    def apply(self, messages: list[Any]) -> None:
-        """Apply changelog messages; the last may be an EOF event."""
-        records = [message for message in messages if message.error() is None]
-        if len(records) < len(messages):
-            self._note_events([message for message in messages if message.error() is not None])
+    def apply(self, records: list[Any], stable_offset: int | None) -> None:
+        """Apply changelog records. `stable_offset`: the reader has reported this end."""
         if records:
             self._at = max(self._at, records[-1].offset() + 1)
             if self._at > self._end:
@@ -246,18 +222,17 @@ class _Running:
         self._restoring.apply(records)
         self.job.restored_count += len(records)
         self.job.remaining_count = max(0, self.job.remaining_count - len(records))
+        if stable_offset is not None:
+            self._note_end(stable_offset)
 
     def finish(self) -> None:
         """Note the store as complete."""
         self._restoring.finish(self._end, self._started_ms)
         self._item.store.end_load()
 
-    def _note_events(self, events: Sequence[Any]) -> None:
-        """The end that the client reports is the last stable offset: committed rows may follow."""
-        for event in events:
-            if event.error().name() != "_PARTITION_EOF":
-                raise RuntimeError(f"restore of {self._item.changelog}: {event.error().str()}")
-            self._at = max(self._at, event.offset())  # past markers and compacted records
+    def _note_end(self, stable_offset: int) -> None:
+        """Committed rows may follow the last stable offset."""
+        self._at = max(self._at, stable_offset)  # past markers and compacted records
         if not self.is_done():
             log.warning(
                 "restore of %s waits for an open transaction at offset %d; see flowlog txn list",
@@ -270,14 +245,3 @@ def are_in_order(keys: Sequence[bytes | None]) -> bool:
     """Whether the keys mostly ascend; a store writes such keys fast without a bulk load."""
     known = [key for key in keys if key is not None]
     return sum(a < b for a, b in pairwise(known)) >= IN_ORDER * (len(known) - 1)
-
-
-def _split(messages: list[Any]) -> Mapping[Partition, list[Any]]:
-    """Group messages by partition; they arrive in long runs per partition."""
-    from confluent_kafka import Message
-
-    found: dict[Partition, list[Any]] = {}
-    for topic, of_topic in groupby(messages, Message.topic):
-        for number, run in groupby(of_topic, Message.partition):
-            found.setdefault(Partition(topic, number), []).extend(run)
-    return found

@@ -10,28 +10,32 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 from flowlog.assignors.registry import ASSIGNORS
 from flowlog.assignors.spec import Assignor, GroupSpec, MemberSpec, TopicSpec
 from flowlog.assignors.standby_assignment import inheritance
-from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import Partition
-from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.positions import committed_positions
-from flowlog.streams.runtime.tasks.task_set import TopicPart
+from flowlog.streams.runtime.ports import (
+    Background,
+    ClusterView,
+    PartitionReader,
+    Polled,
+    TopicPart,
+    Transport,
+    Work,
+)
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .changelog import Restoring, start_over_if_stale
-from .restorer import RESTORE_SETTINGS
 
 log: Final = logging.getLogger("flowlog.streams.standby")
 
@@ -89,8 +93,8 @@ class Standbys:
 
     def __init__(
         self,
-        cluster: Cluster,
-        settings: ClientSettings,
+        transport: Transport,
+        view: ClusterView,
         topology: Topology,
         open_standby: OpenStandby,
         *,
@@ -99,8 +103,9 @@ class Standbys:
         member_id: Callable[[], str],
         is_running: Callable[[TaskId], bool],
     ) -> None:
-        self._cluster = cluster
-        self._settings = settings
+        self._transport = transport
+        self._clock = transport.clock
+        self._view = view
         self._topology = topology
         self._open_standby = open_standby
         self._member_id = member_id
@@ -110,23 +115,24 @@ class Standbys:
         self._lock = threading.Lock()
         self._standbys: dict[tuple[str, int], _Standby] = {}
         self._by_changelog: dict[TopicPart, tuple[str, int]] = {}
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._work, name="flowlog-standby", daemon=True)
+        self._is_closed = False
+        self._background: Background | None = None
 
     def start(self) -> None:
         """Start the thread."""
-        self._thread.start()
+        self._background = self._transport.start("flowlog-standby", self._work())
 
     def close(self, *, clears: bool = False) -> None:
         """Stop the thread and close all standby stores; `clears`: empty them first."""
-        self._stop.set()
-        if self._thread.is_alive():
-            self._thread.join()
+        self._is_closed = True
+        if self._background is not None:
+            self._background.join()
         for standby in self._standbys.values():
             if clears:
                 standby.store.clear()
             standby.store.close()
         self._standbys.clear()
+        self._by_changelog.clear()
 
     def take(self, node: StoreNode, partition: int) -> Store | None:
         """Remove and return the standby store of a table partition, if there is one."""
@@ -156,34 +162,35 @@ class Standbys:
                 for part, key in self._by_changelog.items()
             }
 
-    def _work(self) -> None:
-        from confluent_kafka import Consumer
-
-        own = {**RESTORE_SETTINGS, "group.id": f"{self._topology.app}-standby"}
-        consumer = Consumer(self._settings.librdkafka(own))
-        next_poll_s = time.monotonic() + POLL_INTERVAL_S
+    def lag(self) -> int | None:
+        """The total lag in changelog records, markers included; None if it is unknown."""
+        offsets = self.offsets()
         try:
-            while not self._stop.is_set():
-                if time.monotonic() >= next_poll_s:
-                    self._refresh(consumer)
-                    next_poll_s = time.monotonic() + POLL_INTERVAL_S
-                if self._by_changelog:
-                    self._apply(consumer.consume(BATCH_RECORDS, POLL_S))
-                    self._note_ends(consumer)
-                else:
-                    self._stop.wait(POLL_S)
-        except Exception:
-            log.exception(
-                "%s: the standby thread failed; standbys are no longer updated", self._topology.app
-            )
-        finally:
-            consumer.close()
+            ends = self._view.end_offsets(offsets)
+        except FlowlogError:
+            return None
+        return sum(max(0, ends[part] - offset) for part, offset in offsets.items())
 
-    def _refresh(self, consumer: Any) -> None:
+    def _work(self) -> Work:
+        app, next_poll_s = self._topology.app, self._clock.monotonic_s() + POLL_INTERVAL_S
+        try:
+            with closing(self._view.open_reader(f"{app}-standby")) as reader:
+                while not self._is_closed:
+                    if self._clock.monotonic_s() >= next_poll_s:
+                        self._refresh(reader)
+                        next_poll_s = self._clock.monotonic_s() + POLL_INTERVAL_S
+                    if self._by_changelog:
+                        self._apply(reader.poll(POLL_S, limit=BATCH_RECORDS))
+                        self._note_ends(reader)
+                    yield 0 if self._by_changelog else POLL_S
+        except Exception:
+            log.exception("%s: the standby thread failed; standbys are no longer updated", app)
+
+    def _refresh(self, reader: PartitionReader) -> None:
         """Open and close standbys to match the current assignment."""
         me = self._member_id()
         try:
-            positions = committed_positions(self._cluster, self._topology.app)
+            positions = self._view.positions(self._topology.app)
         except FlowlogError as error:
             log.debug("cannot read the group's committed offsets: %s", error)
             return
@@ -202,7 +209,7 @@ class Standbys:
         }
         wanted = {
             (node.name, task.partition): node
-            for task in tasks
+            for task in sorted(tasks)
             if not self._is_running(task)
             for node in self._topology.sub_topologies[task.sub_topology].stores
         }
@@ -219,7 +226,7 @@ class Standbys:
                 if (name, partition) in self._standbys
             }
             if set(self._by_changelog) != before:
-                self._assign(consumer)
+                self._assign(reader)
 
     def _open(self, node: StoreNode, partition: int) -> None:
         try:
@@ -228,51 +235,33 @@ class Standbys:
             # For example, two workers share a folder: the active store is already there.
             log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
-        start_over_if_stale(store, node.name, time.time_ns() // 1_000_000)
+        start_over_if_stale(store, node.name, self._clock.now_ms())
         restoring = Restoring(node, store, store.position().stream_time_ms)
         offset = store.position().changelog_offset
         self._standbys[node.name, partition] = _Standby(store, restoring, offset)
 
-    def _assign(self, consumer: Any) -> None:
-        from confluent_kafka import TopicPartition
-
-        consumer.assign(
-            [
-                TopicPartition(topic, partition, self._standbys[key].next_offset)
-                for (topic, partition), key in self._by_changelog.items()
-            ]
-        )
+    def _assign(self, reader: PartitionReader) -> None:
+        reader.assign({p: self._standbys[key].next_offset for p, key in self._by_changelog.items()})
         log.info("%s: keeping standbys of %d partitions", self._topology.app, len(self._standbys))
 
-    def _note_ends(self, consumer: Any) -> None:
+    def _note_ends(self, reader: PartitionReader) -> None:
         """Record the changelog end offsets from the latest fetches."""
-        from confluent_kafka import TopicPartition
-
-        for part, key in list(self._by_changelog.items()):
-            _, end = consumer.get_watermark_offsets(TopicPartition(*part), cached=True)
-            standby = self._standbys.get(key)
-            if standby is not None and end >= 0:  # A failed fetch has none.
+        keys = dict(self._by_changelog)
+        for part, end in reader.seen_ends(keys).items():
+            if (standby := self._standbys.get(keys[part])) is not None:
                 standby.end_offset = end
 
-    def _apply(self, messages: Sequence[Any]) -> None:
-        batches: dict[TopicPart, list[Any]] = {}
-        ends: dict[TopicPart, int] = {}
-        for message in messages:
-            part = message.topic(), message.partition()
-            if message.error() is None:
-                batches.setdefault(part, []).append(message)
-            elif message.error().name() == "_PARTITION_EOF":
-                ends[part] = message.offset()
+    def _apply(self, polled: Polled) -> None:
         with self._lock:
-            for part, batch in batches.items():
+            for part, batch in polled.batches.items():
                 key = self._by_changelog.get(part)
                 if key is not None:
                     standby = self._standbys[key]
                     standby.restoring.apply(batch)
                     standby.next_offset = batch[-1].offset() + 1
-            for part, end in ends.items():
+            for part, end in polled.ends.items():
                 key = self._by_changelog.get(part)
                 if key is not None:
                     self._standbys[key].next_offset = end
                     self._standbys[key].is_complete = True
-                    self._standbys[key].restoring.finish(end, time.time_ns() // 1_000_000)
+                    self._standbys[key].restoring.finish(end, self._clock.now_ms())

@@ -13,12 +13,11 @@ from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import Final
 
-from flowlog.client.cluster import Cluster
-from flowlog.client.committed import OffsetReader, committed_entries
 from flowlog.client.errors import ClientError
-from flowlog.client.offsets import Partition, last_stable_offsets
+from flowlog.client.offsets import Partition
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.runtime.ports import ClusterView
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .task import Task
@@ -33,7 +32,7 @@ HasMore = Callable[[str, int], bool]
 
 
 def detect_backlogs(
-    cluster: Cluster,
+    view: ClusterView,
     topology: Topology,
     partition_counts: Mapping[str, int],
     running: Mapping[TaskId, Task],
@@ -53,9 +52,9 @@ def detect_backlogs(
     repartition_ends: Mapping[Partition, int] = {}
     try:
         # First, so that later marks are trusted.
-        repartition_ends = last_stable_offsets(cluster, repartitions)
-        entries = committed_entries(cluster, topology.app)
-        ends = last_stable_offsets(cluster, read)
+        repartition_ends = view.stable_offsets(repartitions)
+        entries = view.commits(topology.app, [(part.topic, part.number) for part in read])
+        ends = view.stable_offsets(read)
         committed = {Partition(one.topic, one.partition): one.offset for one in entries}
         more = {part for part, end in ends.items() if end > committed.get(part, 0)}
     except ClientError as error:
@@ -108,11 +107,10 @@ class IdleWriters:
     An idle writer sends nothing, so its readers cannot tell when its worker has died or hangs.
     """
 
-    def __init__(self, cluster: Cluster, topology: Topology) -> None:
-        """Nothing connects yet. Requests block the worker, so `cluster` should time out quickly."""
-        self._cluster = cluster
+    def __init__(self, view: ClusterView, topology: Topology) -> None:
+        """Requests block the worker, so `view` should time out quickly."""
+        self._view = view
         self._topology = topology
-        self._offsets: OffsetReader | None = None
         self._next_check_s = -inf
 
     def maybe_check(self, running: Mapping[TaskId, Task], now_s: float) -> None:
@@ -134,11 +132,6 @@ class IdleWriters:
             if writers & behind:
                 task.invalidate_marks(writers & behind, task.received_offsets)
 
-    def close(self) -> None:
-        """Close the connection."""
-        if self._offsets is not None:
-            self._offsets.close()
-
     def _with_input(self, task_ids: Collection[TaskId]) -> set[TaskId]:
         """The tasks whose last commit says that they are idle, but that have records to read."""
         owners = {
@@ -146,11 +139,11 @@ class IdleWriters:
             for task_id in task_ids
             for topic in self._topology.sub_topologies[task_id.sub_topology].topics
         }
-        self._offsets = self._offsets or OffsetReader(self._cluster, self._topology.app)
+        parts = [(part.topic, part.number) for part in owners]
         offsets = {
             Partition(entry.topic, entry.partition): entry.offset
-            for entry in self._offsets.entries([(p.topic, p.number) for p in owners])
+            for entry in self._view.commits(self._topology.app, parts)
             if (position := decode_position(entry.metadata)) is not None and position.is_idle
         }
-        ends = last_stable_offsets(self._cluster, offsets)
+        ends = self._view.stable_offsets(offsets)
         return {owners[part] for part, end in ends.items() if end > offsets[part]}

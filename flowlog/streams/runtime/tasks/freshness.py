@@ -11,11 +11,11 @@ from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import Final
 
+from flowlog.streams.runtime.ports import TopicPart
 from flowlog.streams.topology.stream_time import RECENT_S
 from flowlog.streams.topology.topology import TaskId
 
 from .task import Task
-from .task_set import TopicPart
 
 REBALANCE_PAUSE_S: Final = 1.5  # librdkafka may take a second to resume the partitions that stay
 GAP_S: Final = 1.0

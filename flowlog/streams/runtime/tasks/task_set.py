@@ -9,7 +9,6 @@ assigned to this worker.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +21,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.start_checks import offsets_moved
 from flowlog.streams.runtime.admin.topics import replaced
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
+from flowlog.streams.runtime.ports import Committed, TopicPart
 from flowlog.streams.runtime.queries.query import keys_of
 from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -55,19 +55,8 @@ _COMMITS_LOST: Final = (
 )
 
 OpenStore = Callable[[str, int], Store]
-TopicPart = tuple[str, int]
 TakeCopy = Callable[[StoreNode, int], Store | None]
 """Returns this worker's standby for a store, if there is one."""
-
-
-@dataclass(frozen=True, slots=True)
-class Assigned:
-    """A partition given to this worker, with what was committed for it (-1: nothing)."""
-
-    topic: str
-    partition: int
-    offset: int
-    metadata: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +102,7 @@ class TaskSet:
         *,
         partition_counts: Mapping[str, int],
         topic_ids: Mapping[str, str],
+        wall_clock: Callable[[], int],
         reads_from_start: bool = True,
         cluster_option: str = "",
         memory: StateMemory | None = None,
@@ -124,6 +114,7 @@ class TaskSet:
             reads_from_start: whether topics without a committed offset are read from the first.
             cluster_option: for the commands that a person may try; see `ClientSettings.option`.
         """
+        self._wall_clock = wall_clock
         self._cluster_option = cluster_option
         self._reads_from_start = reads_from_start
         self.restored_count = 0
@@ -163,6 +154,10 @@ class TaskSet:
         found |= {task_id: one.start.topics for task_id, one in self._restoring.items()}
         return [(topic, task_id.partition) for task_id, topics in found.items() for topic in topics]
 
+    def running_parts(self) -> list[TopicPart]:
+        """The partitions of the running tasks."""
+        return [(topic, task.partition) for task in self.running.values() for topic in task.topics]
+
     @property
     def has_incomplete(self) -> bool:
         """Whether any task has only some of its partitions assigned."""
@@ -176,14 +171,14 @@ class TaskSet:
         """Add newly assigned partitions; return all pending ones whose tasks can now start."""
         self._incomplete.update(partitions)
         topics: dict[TaskId, set[str]] = {}
-        for topic, number in self._incomplete:
+        for topic, number in sorted(self._incomplete):
             topics.setdefault(self.task_id_of(topic, number), set()).add(topic)
         for task_id, here in list(topics.items()):
             missing = self._topics_of(task_id) - here
             if missing:
                 log.info("task %s waits for its partition of %s", task_id, ", ".join(missing))
                 del topics[task_id]
-        return [(topic, task_id.partition) for task_id, here in topics.items() for topic in here]
+        return [(name, one.partition) for one, here in topics.items() for name in sorted(here)]
 
     def _topics_of(self, task_id: TaskId) -> set[str]:
         """The topics that the task cannot do without.
@@ -196,10 +191,10 @@ class TaskSet:
             return set()
         return {source.topic.name for source in sub_topology.sources}
 
-    def assign(self, partitions: Sequence[Assigned]) -> None:
+    def assign(self, partitions: Sequence[Committed]) -> None:
         """Start or resume the tasks of these partitions; close suspended ones that went away."""
         self._incomplete -= {(assigned.topic, assigned.partition) for assigned in partitions}
-        by_task: dict[TaskId, list[Assigned]] = {}
+        by_task: dict[TaskId, list[Committed]] = {}
         for assigned in partitions:
             task_id = self.task_id_of(assigned.topic, assigned.partition)
             by_task.setdefault(task_id, []).append(assigned)
@@ -296,7 +291,7 @@ class TaskSet:
             del self._restoring[job.task_id]
         return ready
 
-    def _start(self, task_id: TaskId, parts: Sequence[Assigned]) -> RestoreJob | None:
+    def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
         """Resume or create a task, or return the restore job that must run first."""
         offsets = {part.topic: part.offset for part in parts if part.offset >= 0}
         suspended = self._suspended.pop(task_id, None)
@@ -318,7 +313,7 @@ class TaskSet:
             number = store.position().commit_number
             if positions and all(one.lacks(number) for one in positions.values()):
                 log.error(_COMMITS_LOST, name, task_id.partition)
-                start_over(store, time.time_ns() // 1_000_000)
+                start_over(store, self._wall_clock())
         topics = tuple(part.topic for part in parts)
         start = Start(
             stores,
@@ -344,7 +339,7 @@ class TaskSet:
         self._restoring[task_id] = _Restoring(job, start)
         return job
 
-    def _positions(self, parts: Sequence[Assigned]) -> dict[str, TaskPosition]:
+    def _positions(self, parts: Sequence[Committed]) -> dict[str, TaskPosition]:
         """The committed positions, by topic.
 
         Raises:
@@ -508,7 +503,7 @@ class TaskSet:
             topic_ids=self._topic_ids,
             runner=self._runner,
             global_rows=self._global_rows,
-            wall_clock=lambda: time.time_ns() // 1_000_000,
+            wall_clock=self._wall_clock,
             memory=self._memory,
             pulse=self._pulse,
             placement_check=self._placement_check,

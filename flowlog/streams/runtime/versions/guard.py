@@ -8,36 +8,38 @@ the offset commits report when all earlier ones are processed.
 from __future__ import annotations
 
 import logging
-import time
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
-from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.start_checks import unfinished_reset
-from flowlog.streams.runtime.kafka.group_reader import Polled
-from flowlog.streams.runtime.kafka.positions import committed_positions, decode_position
-from flowlog.streams.runtime.kafka.sender import CommitRefusedError
+from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.runtime.ports import (
+    ClusterView,
+    CommitRefusedError,
+    Polled,
+    TopicPart,
+    Transport,
+)
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sender
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.runtime.tasks.task_set import TopicPart
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
 from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 
-from .log import VersionLog, VersionRole, Versions, role_of
+from .log import VersionRole, Versions, role_of
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
 FOLLOW_S: Final = 0.2
 DRAIN_TIMEOUT_S: Final = 30.0
 """After waiting this long, the live version assumes the rebuild command died, and resumes."""
-_REQUEST_TIMEOUT_S: Final = 1.0
+FOLLOW_RETRY_S: Final = 1.0
 
 
 class HeldBack:
@@ -70,7 +72,7 @@ class HeldBack:
         """
         self._ends.update(polled.ends)
         admitted = Polled()
-        for part in {*self._messages, *polled.batches, *polled.ends}:
+        for part in dict.fromkeys([*self._messages, *polled.batches, *polled.ends]):
             messages = polled.batches.get(part, [])
             if has_task(part):
                 messages = self._below(limit_of(part), part, messages)
@@ -111,13 +113,15 @@ class HeldBack:
 class VersionGuard:
     """Enforces a version's role. Task thread only, except for `query_refusal_reason`."""
 
-    def __init__(self, cluster: Cluster, topology: Topology) -> None:
+    def __init__(self, transport: Transport, view: ClusterView, topology: Topology) -> None:
         """Nothing connects yet."""
         self.running_parts: Callable[[], Collection[TopicPart]] = tuple
         """The partitions of the worker's running tasks, once it has any."""
-        self._cluster = cluster
+        self._transport = transport
+        self._clock = transport.clock
+        self._view = view
         self._app, self._version = name_and_version(topology.app)
-        self._log = VersionLog(cluster, self._app)
+        self._log = transport.open_versions(self._app)
         self._own_topics = {topic.name for topic in topology.internal_topics}
         self._sources = set(topology.source_topics()) - self._own_topics
         self._uses_wall_clock = bool(wall_clock_steps(topology))
@@ -134,7 +138,7 @@ class VersionGuard:
         self._stop_offsets: dict[TopicPart, int] = {}
         """Where the live version stops reading, once it is asked to finish."""
         self._next_follow_s = 0.0
-        self._follower: Any = None
+        self._follower: ClusterView | None = None
 
     # What the version may do
 
@@ -154,12 +158,12 @@ class VersionGuard:
         versions = self._log.refresh()
         if versions.live < self._version != versions.next:
             live = application_id(self._app, versions.live)
-            if not committed_positions(self._cluster, live):  # it has never run, or was reset
-                if reset_topic(live) in self._cluster.topic_names():
+            if not self._view.positions(live):  # it has never run, or was reset
+                if reset_topic(live) in self._view.topic_names():
                     raise unfinished_reset(live)
                 self._log.append(versions.settled(live=self._version))
         self._update_role()
-        if not self._role.is_live and not self._cluster.settings.reads_from_start:
+        if not self._role.is_live and not self._transport.settings.reads_from_start:
             raise ConfigError(
                 "the tables of a new version are computed from the first record on",
                 hint="leave out -X auto.offset.reset",
@@ -250,34 +254,25 @@ class VersionGuard:
 
     def _follow(self) -> None:
         """Periodically fetch the live version's committed offsets."""
-        if time.monotonic() < self._next_follow_s:
+        if self._clock.monotonic_s() < self._next_follow_s:
             return
-        from confluent_kafka import Consumer, KafkaException, TopicPartition
-
-        self._next_follow_s = time.monotonic() + FOLLOW_S
-        if self._follower is None:  # only reads offsets; does not join the group
-            own = {
-                "group.id": application_id(self._app, self._log.versions.live),
-                "enable.auto.commit": False,
-                "isolation.level": "read_uncommitted",  # not to wait for open commits
-            }
-            self._follower = Consumer(self._cluster.settings.librdkafka(own))
-        parts = [TopicPartition(*part) for part in self._limits]
-        if not parts:
-            return
+        self._next_follow_s = self._clock.monotonic_s() + FOLLOW_S
+        self._follower = self._follower or self._transport.open_view(is_quick=True)
+        parts, live = set(self._limits), application_id(self._app, self._log.versions.live)
         try:
-            found = self._follower.committed(parts, timeout=_REQUEST_TIMEOUT_S)
-        except KafkaException as error:
-            log.info("cannot read the live version's offsets: %s", error.args[0].str())
-            self._next_follow_s = time.monotonic() + _REQUEST_TIMEOUT_S
+            found = self._follower.commits(live, parts)
+        except ClientError as error:
+            log.info("cannot read the live version's offsets: %s", error)
+            self._next_follow_s = self._clock.monotonic_s() + FOLLOW_RETRY_S
             return
         for entry in found:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
-            if entry.error is None and (position is None or entry.topic not in position.loading):
-                self._has_limit.add(part)
-            if entry.error is None and entry.offset >= 0 and position is not None:
+            if position is not None:
                 self._limits[part] = entry.offset
                 (self._idle.add if position.is_idle else self._idle.discard)(part)
+                if entry.topic in position.loading:
+                    parts.discard(part)
+        self._has_limit |= parts
 
     def _stop_following(self) -> None:
         if self._follower is not None:
@@ -317,7 +312,7 @@ class VersionGuard:
         if self._role.is_live and self._log.versions.step == "stopping":
             self._choose_stop_offsets()
         if self._role.drain_request and not before.drain_request:
-            self._draining_since_s = self._next_follow_s = time.monotonic()
+            self._draining_since_s = self._next_follow_s = self._clock.monotonic_s()
             log.info("version %d of %s is finishing its in-flight work", self._version, self._app)
 
     def _choose_stop_offsets(self) -> None:
@@ -328,7 +323,7 @@ class VersionGuard:
         """
         parts = [Partition(*part) for part in self.running_parts() if part[0] in self._sources]
         try:
-            ends = end_offsets(self._cluster, parts) if parts else {}
+            ends = self._view.end_offsets(parts) if parts else {}
         except ClientError as error:
             log.warning(
                 "stops reading at once, so records at the switch may be out of order: %s", error
@@ -337,9 +332,9 @@ class VersionGuard:
         self._stop_offsets = {(part.topic, part.number): end for part, end in ends.items()}
 
     def _maybe_resume(self) -> None:
-        if time.monotonic() < self._draining_since_s + DRAIN_TIMEOUT_S:
+        if self._clock.monotonic_s() < self._draining_since_s + DRAIN_TIMEOUT_S:
             return
-        self._draining_since_s = time.monotonic()
+        self._draining_since_s = self._clock.monotonic_s()
         log.warning("the rebuild of %s was abandoned: this version resumes", self._app)
         try:
             self._log.append(self._log.versions.then(step="building"))

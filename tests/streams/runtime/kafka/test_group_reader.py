@@ -11,6 +11,8 @@ from unittest.mock import Mock, patch
 import pytest
 from confluent_kafka import TopicPartition
 
+import flowlog as fl
+from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.kafka.group_reader import GroupReader
@@ -19,19 +21,7 @@ from flowlog.streams.runtime.kafka.group_reader import GroupReader
 def reader(**properties: str) -> GroupReader:
     settings = ClientSettings(bootstrap="127.0.0.1:1", properties=properties)
     protocol: Any = Mock(librdkafka=lambda settings, own: settings.librdkafka(own))
-    return GroupReader(
-        settings,
-        protocol,
-        "app",
-        [],
-        tables=(),
-        before_assigned=Mock(),
-        on_assigned=Mock(),
-        on_revoked=Mock(),
-        on_lost=Mock(),
-        on_no_offsets=Mock(),
-        stop=threading.Event(),
-    )
+    return GroupReader(Cluster(settings), protocol, fl.App("app").topology(), threading.Event())
 
 
 def test_settings_that_the_consumer_refuses_are_named() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import ANY, Mock, call
 
 import pytest
-from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
@@ -24,6 +24,7 @@ from flowlog.streams.runtime.kafka.sender import (
     end_transaction_of,
 )
 from flowlog.streams.runtime.kafka.topic_limits import TopicLimits
+from flowlog.streams.runtime.ports import Committed
 from flowlog.streams.runtime.sandbox import Message
 
 SETTINGS = ClientSettings(bootstrap="127.0.0.1:1")
@@ -72,8 +73,11 @@ def calls(client: Mock) -> str:
     return names
 
 
+OFFSETS = [TopicPartition("in", 0, 7, "position")]
+
+
 def commit(sender: KafkaSender, client: Mock, *, should_give_up: bool = False) -> bool:
-    return sender.commit(["offset"], client, lambda: should_give_up)
+    return sender.commit([Committed("in", 0, 7, "position")], client, lambda: should_give_up)
 
 
 def report(client: Mock, problem: KafkaError | None) -> None:
@@ -90,7 +94,7 @@ def test_a_transaction_has_rows_and_then_offsets(client: Mock) -> None:
     assert calls(client) == "begin_transaction produce poll produce poll"
     assert commit(sender, client)
     assert calls(client) == "flush send_offsets_to_transaction commit_transaction"
-    client.send_offsets_to_transaction.assert_called_with(["offset"], "member", ANY)
+    client.send_offsets_to_transaction.assert_called_with(OFFSETS, "member", ANY)
     sender.roll_back()
     assert sender.commit([], client, bool)
     assert calls(client) == "begin_transaction flush commit_transaction"
@@ -111,7 +115,7 @@ def test_without_transactions_offsets_follow_acknowledged_rows(client: Mock) -> 
     assert sender.commit([], client, bool)
     sender.roll_back()
     assert calls(client) == "create flush flush consumer.commit flush purge flush"
-    client.consumer.commit.assert_called_with(offsets=["offset"], asynchronous=False)
+    client.consumer.commit.assert_called_with(offsets=OFFSETS, asynchronous=False)
 
 
 @pytest.mark.parametrize("full_count", [0, 2])

@@ -11,7 +11,8 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.runtime.restoring import restorer as module
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.restoring.changelog import STALE_AFTER_MS
 from flowlog.streams.runtime.restoring.restorer import (
     RestoreJob,
@@ -52,31 +53,30 @@ def test_a_store_starts_over_if_its_changelog_cannot_update_it(
         [(b"ada", b"row")], StorePosition(10, changelog_id="id", current_ms=now_ms - age_ms)
     )
     item = StoreToRestore(node, store, Partition("changelog", 0))
-    running = _Running(RestoreJob(TaskId(0, 0), -1, [item]), item, OffsetRange(0, end_offset))
+    running = _Running(
+        RestoreJob(TaskId(0, 0), -1, [item]), item, OffsetRange(0, end_offset), now_ms
+    )
     assert (running.start_offset, store.get(b"ada") is not None) == (start_offset, start_offset > 0)
     running.finish()
     assert (store.position().changelog_id, store.position().current_ms >= now_ms) == ("id", True)
 
 
-def test_jobs_can_be_cancelled_while_a_changelog_is_unavailable(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_jobs_can_be_cancelled_while_a_changelog_is_unavailable() -> None:
     app, asked = fl.App("app"), Event()
     app.topic("lines", value=str).count(name="seen")
     [(_, node)] = app.topology().stores()
 
-    def offset_ranges(_: object, parts: list[Partition]) -> dict[Partition, OffsetRange]:
+    def offset_ranges(parts: list[Partition]) -> dict[Partition, OffsetRange]:
         asked.set()
         if any(part.number == 0 for part in parts):
             raise ClientError("no leader", code=TIMED_OUT)
         return dict.fromkeys(parts, OffsetRange(0, 0))
 
-    monkeypatch.setattr(module, "offset_ranges", offset_ranges)
     stuck, beside, behind = (
         RestoreJob(TaskId(0, n), -1, [StoreToRestore(node, MemoryStore(), Partition("log", n))])
         for n in range(3)
     )
-    restorer = Restorer(Mock(), Mock(), "app")
+    restorer = Restorer(KafkaTransport(ClientSettings()), Mock(offset_ranges=offset_ranges), "app")
     restorer.submit([stuck, beside])
     restorer.submit([behind])
     assert asked.wait(30)

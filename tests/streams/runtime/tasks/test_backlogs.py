@@ -15,7 +15,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.sandbox import Sandbox
-from flowlog.streams.runtime.tasks import backlogs, mark_reader
+from flowlog.streams.runtime.tasks import mark_reader
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs, tasks_behind
 from flowlog.streams.runtime.tasks.freshness import Recency
 from flowlog.streams.topology.topology import TaskId
@@ -54,27 +54,24 @@ def test_those_behind_a_task_with_more_to_read_are_behind_too() -> None:
         pytest.param(None, True, id="the cluster does not say"),
     ],
 )
-def test_marks_from_before_a_backlog_are_not_trusted(
-    monkeypatch: pytest.MonkeyPatch, committed: int | None, is_held: bool
-) -> None:
+def test_marks_from_before_a_backlog_are_not_trusted(committed: int | None, is_held: bool) -> None:
     """A worker that died could not take back that there was nothing more."""
 
-    def ends(_: Any, partitions: Iterable[Partition]) -> dict[Partition, int]:
+    def ends(partitions: Iterable[Partition]) -> dict[Partition, int]:
         return {part: 5 * (part.topic == "orders") for part in partitions}
 
-    def entries(_cluster: Any, _group: str) -> list[Any]:
+    def entries(_group: str, _parts: Any) -> list[Any]:
         if committed is None:
             raise ClientError("no answer", code=TIMED_OUT)
         return [SimpleNamespace(topic="orders", partition=p, offset=committed) for p in range(2)]
 
-    monkeypatch.setattr(backlogs, "last_stable_offsets", ends)
-    monkeypatch.setattr(backlogs, "committed_entries", entries)
     sandbox = Sandbox(joined().topology(), partitions=2, now_ms=0)
     sandbox.start()
     sandbox.run()  # all say that they have nothing more
     sandbox.write("customers", (b"ada", b'"Ada"', 7, None, None), partition=1)
-    cluster: Any = None
-    detect_backlogs(cluster, sandbox.topology, COUNTS, sandbox.running())
+    detect_backlogs(
+        Mock(stable_offsets=ends, commits=entries), sandbox.topology, COUNTS, sandbox.running()
+    )
     sandbox.run(commit=False)
     assert any(one.inputs.is_held for one in sandbox.running().values()) == is_held
     sandbox.close()
@@ -176,14 +173,13 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     ],
 )
 def test_time_does_not_pass_an_idle_writer_that_has_input(
-    monkeypatch: pytest.MonkeyPatch, end: int, is_idle: bool, is_local: bool, waits: bool
+    end: int, is_idle: bool, is_local: bool, waits: bool
 ) -> None:
     app = fl.App("app")
     app.topic("in", value=int).by(str, name="rekeyed").count(name="n", window=fl.tumbling(10))
     metadata = encode_position(TaskPosition(is_idle=is_idle))
     entry = SimpleNamespace(topic="in", partition=1, offset=0, metadata=metadata)
-    monkeypatch.setattr(backlogs, "OffsetReader", lambda *_: Mock(entries=lambda _: [entry]))
-    monkeypatch.setattr(backlogs, "last_stable_offsets", lambda _, parts: dict.fromkeys(parts, end))
+    view = Mock(commits=lambda *_: [entry], stable_offsets=lambda parts: dict.fromkeys(parts, end))
     with closing(Sandbox(app.topology(), partitions=2, now_ms=0)) as sandbox:
         sandbox.start()
         sandbox.run()  # Both writers say that they are idle.
@@ -193,7 +189,7 @@ def test_time_does_not_pass_an_idle_writer_that_has_input(
         sandbox.process(here[TaskId(0, 0)], limit=1)
         sandbox.commit()
         sandbox.process(reader, limit=100)
-        IdleWriters(Mock(), sandbox.topology).maybe_check(here, 0.0)
+        IdleWriters(view, sandbox.topology).maybe_check(here, 0.0)
         for _ in range(2):
             reader.settle_time()
         assert reader.stream_time_ms == (-1 if waits else 500)

@@ -9,10 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
+from flowlog.clock import SystemClock
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
+from flowlog.streams.runtime.ports import Committed
 from flowlog.streams.runtime.sandbox import Message
-from flowlog.streams.runtime.tasks.task_set import Assigned, TaskSet
+from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
@@ -69,6 +71,7 @@ def tasks_of(
         nothing,
         partition_counts=dict.fromkeys(app.topology().source_topics(), 2),
         topic_ids={"lines": "new", "app-seen-changelog": "new"},
+        wall_clock=SystemClock().now_ms,
         memory=memory,
     )
 
@@ -86,7 +89,7 @@ def test_text_keys_become_numbers_if_each_of_them_is_one(key: bytes, is_kept: bo
     committed = encode_position(TaskPosition(stores=("seen",), forms=("str json none",)))
     restorer: Any = EndingRestorer()
     tasks = tasks_of(app, restorer, store)
-    tasks.assign([Assigned("lines", 0, 5, committed)])
+    tasks.assign([Committed("lines", 0, 5, committed)])
     if is_kept:
         assert len(tasks.take_restored()) == 1
     else:
@@ -102,7 +105,7 @@ def test_a_state_of_another_changelog_is_not_used(changelog_id: str) -> None:
     store = MemoryStore()
     store.write([(b"ada", pack_value(0, b"1"))], StorePosition(5, changelog_id=changelog_id))
     tasks = tasks_of(app, EndingRestorer(), store)
-    tasks.assign([Assigned("lines", 0, 5, None)])
+    tasks.assign([Committed("lines", 0, 5, None)])
     is_kept = changelog_id == "new"
     assert (store.get(b"ada") is not None) == is_kept
     assert store.position() == StorePosition(5 if is_kept else 0, changelog_id="new")
@@ -116,7 +119,7 @@ def test_tasks_can_be_dropped_when_one_of_them_did_not_start() -> None:
     of_the_old_topic = encode_position(TaskPosition(topic_id="old"))
 
     with pytest.raises(StateError, match="recreated"):
-        tasks.assign([Assigned("lines", 0, -1, None), Assigned("lines", 1, 5, of_the_old_topic)])
+        tasks.assign([Committed("lines", 0, -1, None), Committed("lines", 1, 5, of_the_old_topic)])
 
     tasks.drop()
     assert restorer.cancelled_count == 1
@@ -136,7 +139,7 @@ def test_a_task_runs_while_all_of_its_partitions_are_here() -> None:
 
     assert tasks.whole([("orders", 1)]) == []
     assert sorted(tasks.whole([("names", 1)])) == both
-    tasks.assign([Assigned(topic, number, 0, None) for topic, number in both])
+    tasks.assign([Committed(topic, number, 0, None) for topic, number in both])
     assert sorted(tasks.partitions()) == both
     assert not tasks.has_incomplete
 
@@ -149,12 +152,12 @@ def test_tasks_that_come_back_go_on_and_only_the_others_are_given_up() -> None:
     app = fl.App("app")
     app.topic("lines", value=str).map(str.upper).to("out")
     tasks = tasks_of(app, None)
-    tasks.assign([Assigned("lines", 0, 0, None), Assigned("lines", 1, 0, None)])
+    tasks.assign([Committed("lines", 0, 0, None), Committed("lines", 1, 0, None)])
     before = dict(tasks.running)
     for task in before.values():
         task.written()
     tasks.suspend()
-    tasks.assign([Assigned("lines", 0, 0, None)])
+    tasks.assign([Committed("lines", 0, 0, None)])
     assert tasks.running == {TaskId(0, 0): before[TaskId(0, 0)]}
     assert not tasks.has(TaskId(0, 1))
 
@@ -202,7 +205,7 @@ def test_whatever_partitions_come_and_go_those_tasks_are_here_that_have_all_of_t
             ready = tasks.whole(parts - here)
             here |= parts
             assert set(ready) == parts_of_whole_tasks(here) - before
-            tasks.assign([Assigned(topic, number, 0, None) for topic, number in ready])
+            tasks.assign([Committed(topic, number, 0, None) for topic, number in ready])
         elif step == "go":
             waiting = tasks.close(parts & here)
             here -= parts
@@ -261,7 +264,7 @@ def test_offsets_set_by_others_must_not_count_records_twice(
     read: tuple[str, int], offset: int, runs: bool
 ) -> None:
     tasks = tasks_of(counting_lines(), EndingRestorer(), store_at(read))
-    tasks.assign([Assigned("lines", 0, offset, None)])
+    tasks.assign([Committed("lines", 0, offset, None)])
     if runs:
         [task] = tasks.take_restored()
         assert (task.next_offsets, task.stream_time_ms) == ({"lines": max(0, offset)}, 70)
@@ -280,7 +283,7 @@ def test_a_table_that_missed_records_is_reported(
     tasks = tasks_of(
         counting_lines(), EndingRestorer(), store_at(("new", 5)) if has_state else None
     )
-    tasks.assign([Assigned("lines", 0, 4, encode_position(TaskPosition(90, stores=tables)))])
+    tasks.assign([Committed("lines", 0, 4, encode_position(TaskPosition(90, stores=tables)))])
     [job] = tasks.restoring_jobs()
     job.restored_count = 3
     [task] = tasks.take_restored()
@@ -291,7 +294,7 @@ def test_a_table_that_missed_records_is_reported(
 @pytest.mark.parametrize(("state", "error"), [(b'"text"', None), (b"1", StateError("failed"))])
 def test_a_task_does_not_run_on_unusable_state(state: bytes, error: Exception | None) -> None:
     tasks = tasks_of(counting_lines(), EndingRestorer(), store_at(("new", 5), state))
-    tasks.assign([Assigned("lines", 0, 5, None)])
+    tasks.assign([Committed("lines", 0, 5, None)])
     tasks.restoring_jobs()[0].error = error
     with pytest.raises(StateError):
         tasks.take_restored()
@@ -306,7 +309,7 @@ def test_a_topic_is_not_read_again_into_the_rows_of_its_table(topic_id: str, cod
     app.table("lines", value=str).to("out")
     store.write([(b"ada", pack_value(0, b"1"))], StorePosition(1, inputs={"lines": (topic_id, 1)}))
     tasks = tasks_of(app, EndingRestorer(), store)
-    tasks.assign([Assigned("lines", 0, -1, None)])
+    tasks.assign([Committed("lines", 0, -1, None)])
     with pytest.raises(StateError) as raised:
         tasks.take_restored()
     assert raised.value.code == code
@@ -315,7 +318,7 @@ def test_a_topic_is_not_read_again_into_the_rows_of_its_table(topic_id: str, cod
 def test_a_worker_that_was_paused_does_not_take_newer_state_for_lost_offsets() -> None:
     store = MemoryStore()
     tasks = tasks_of(counting_lines(), EndingRestorer(), store)
-    tasks.assign([Assigned("lines", 0, -1, None)])
+    tasks.assign([Committed("lines", 0, -1, None)])
     store.write([], StorePosition(9, inputs={"lines": ("new", 150)}))  # another worker's
     tasks.is_taken_over = lambda task_id, topics: (task_id, topics) == (TaskId(0, 0), {"lines"})
     assert (tasks.take_restored(), tasks.running) == ([], {})
@@ -328,15 +331,15 @@ def test_a_suspended_task_resumes_only_if_nobody_has_committed_since(
 ) -> None:
     CountedStore.open_count = 0
     tasks = tasks_of(counting_lines(), EndingRestorer())
-    tasks.assign([Assigned("lines", 0, 5, None)])
+    tasks.assign([Committed("lines", 0, 5, None)])
     [task] = tasks.take_restored()
     task.written()
     task.add("lines", [Message("lines", 0, 5, (b"k", b"", 0, None, None))])
-    tasks.assign([Assigned("lines", 1, 5, None)])
+    tasks.assign([Committed("lines", 1, 5, None)])
     tasks.suspend()
     assert (tasks.partitions(), task.inputs.waiting("lines")) == ([], 0)
     for _ in range(2):
-        tasks.assign([Assigned("lines", partition, offset, None)])
+        tasks.assign([Committed("lines", partition, offset, None)])
     assert (task in tasks.running.values()) == ((partition, offset) == (0, 5))
     assert CountedStore.open_count == 1
 
@@ -353,5 +356,5 @@ def test_a_state_with_commits_that_the_cluster_has_lost_is_not_used(
     position = StorePosition(5, changelog_id="new", commit_number=number)
     store.write([(b"ada", pack_value(0, b"1"))], position)
     committed = encode_position(TaskPosition(commit_number=60, jumps=((10, 50),)))
-    tasks_of(app, EndingRestorer(), store).assign([Assigned("lines", 0, 5, committed)])
+    tasks_of(app, EndingRestorer(), store).assign([Committed("lines", 0, 5, committed)])
     assert (store.get(b"ada") is not None) == is_kept

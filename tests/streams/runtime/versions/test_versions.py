@@ -15,8 +15,10 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.group_reader import Polled
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
+from flowlog.streams.runtime.memory.cluster import MemoryCluster
+from flowlog.streams.runtime.memory.transport import MemoryTransport
+from flowlog.streams.runtime.ports import Polled
 from flowlog.streams.runtime.versions.guard import HeldBack, VersionGuard
 from flowlog.streams.runtime.versions.log import VersionRole, Versions, role_of
 from flowlog.streams.runtime.versions.rebuild import (
@@ -228,26 +230,23 @@ def test_entries_are_read_as_they_were_written() -> None:
 def test_a_table_is_not_loaded_before_the_live_versions_offset_is_known() -> None:
     app = fl.App("shop", version=2)
     app.table("orders", value=int)
-    guard = VersionGuard(Mock(), app.topology())
+    guard = VersionGuard(MemoryTransport(MemoryCluster()), Mock(), app.topology())
     guard._role, guard._follower = VersionRole(False, frozenset({"orders"})), Mock()
     polled = Polled({ORDERS_0: [Message(at) for at in range(3)]}, {ORDERS_0: 3})
     assert guard.admit(polled, bool).ends == {}
     for loading, ends in (("orders",), {}), ((), {ORDERS_0: 2}):
         metadata = encode_position(TaskPosition(loading=loading))
         entry = Mock(topic="orders", partition=0, offset=2, error=None, metadata=metadata)
-        guard._follower.committed.return_value, guard._next_follow_s = [entry], 0
+        guard._follower.commits.return_value, guard._next_follow_s = [entry], 0
         guard._follow()
         assert guard.admit(Polled(), bool).ends == ends
 
 
-def test_the_live_version_finishes_with_what_was_written_when_it_was_asked(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_live_version_finishes_with_what_was_written_when_it_was_asked() -> None:
     app = fl.App("shop")
     app.table("orders", value=int)
-    ends = Mock(side_effect=lambda _, parts: dict.fromkeys(parts, 2))
-    monkeypatch.setattr("flowlog.streams.runtime.versions.guard.end_offsets", ends)
-    guard = VersionGuard(Mock(), app.topology())
+    ends = Mock(side_effect=lambda parts: dict.fromkeys(parts, 2))
+    guard = VersionGuard(MemoryTransport(MemoryCluster()), Mock(end_offsets=ends), app.topology())
     guard.running_parts = lambda: [ORDERS_0]
     guard._log = Mock(versions=Versions(live=1).then(next=2, step="stopping"))
     guard.poll()

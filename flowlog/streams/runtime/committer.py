@@ -1,0 +1,202 @@
+"""The order of a commit, and the way back to the last one.
+
+A commit flushes the tasks, writes their outputs, changelogs and offsets in one transaction, and only
+then writes the stores. So the stores never hold more than the cluster has committed.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Sequence
+from math import inf
+from typing import Final
+
+from msgspec.structs import replace
+
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition
+from flowlog.streams.errors import TableMovingError
+from flowlog.streams.runtime.kafka.positions import encode_position
+from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
+from flowlog.streams.runtime.tasks.freshness import Freshness
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.topology.topology import TaskId
+
+from .commit_check import CommitCheck, commits_ahead
+from .intake import Intake
+from .links import Links
+from .ports import OFFSET_UNKNOWN, CommitRefusedError, Committed, GiveUp
+from .step_runner import StepRunner
+from .watchdog import BatchEndedError
+
+log: Final = logging.getLogger("flowlog.streams.worker")
+
+STOP_WAIT_S: Final = 30.0
+STORE_FLUSH_S: Final = 30.0
+REDONE: Final = (BatchEndedError, CommitRefusedError, TableMovingError)
+"""After these the work since the last commit is done again."""
+
+
+class Committer:
+    """Used by the task thread only."""
+
+    def __init__(
+        self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner, freshness: Freshness
+    ) -> None:
+        self.address = ""
+        """Where this worker serves queries; its commits say so."""
+        self.on_commit: Callable[[float], None] = lambda started_s: None
+        """Called when the group has accepted offsets, so the tasks were this worker's at that time."""
+        self.last_commit_s = -inf
+        self.has_new_tasks = False
+        self._links = links
+        self._tasks = tasks
+        self._intake = intake
+        self._steps = steps
+        self._freshness = freshness
+        self._check = CommitCheck(links)
+        self._next_store_flush_s = 0.0
+
+    def maybe_announce(self) -> None:
+        """Commit the new tasks' positions, then their first marks, before there is work to lose."""
+        if not self.has_new_tasks:
+            return
+        self.has_new_tasks = False
+        topics = self._links.topics
+        detect_backlogs(self._links.view, topics.topology, topics.counts, self._tasks.running)
+        self.commit()
+        for task in self._tasks.running.values():
+            task.start_marks()
+        self.commit()
+
+    def commit(self, *, released: Collection[TaskId] = ()) -> bool:
+        """Commit all tasks; False if no broker answered while the worker had to stop.
+
+        Args:
+            released: the tasks that the worker is releasing; the commit records this.
+
+        Raises:
+            CommitRefusedError: the work since the last commit has to be done again.
+        """
+        links, running = self._links, self._tasks.running.values()
+        tasks = [task for task in running if task.is_dirty or task.id in released]
+        if not tasks:
+            return True
+        started_s = links.clock.monotonic_s()
+        give_up = self._patience(started_s, is_releasing=bool(released))
+        self._check_topics(tasks, is_releasing=bool(released))
+        self._check.maybe_check(running, give_up)
+        self._flush(tasks, started_s)
+        offsets = [one for task in tasks for one in self._offsets(task, task.id in released)]
+        if not links.output.commit(offsets, links.input, give_up):
+            log.warning("%s: stopped without the last commit: no response", links.app)
+            self.drop_work()
+            return False
+        for task in tasks:
+            task.written()
+        self.last_commit_s = links.clock.monotonic_s()
+        if offsets:
+            self.on_commit(started_s)
+        links.topics.maybe_trim(tasks)
+        if released:
+            self._note_changelog_ends([task for task in tasks if task.id in released])
+        if links.clock.monotonic_s() >= self._next_store_flush_s:
+            self._flush_stores()
+        return True
+
+    def roll_back(self) -> None:
+        """Start again from the last commit, with the tasks that are still this worker's."""
+        links = self._links
+        links.topics.check()  # else the next commit may fail for the same reason
+        if links.matches.refresh():
+            self.drop_work()
+            return
+        links.output.roll_back()
+        self._tasks.roll_back()
+        self._check.note_refusal()
+        self.has_new_tasks = True  # They do not know which marks are stale.
+        links.guard.forget(self._tasks.partitions())
+        links.input.read_again(
+            {
+                (topic, task.partition): task.next_offsets.get(topic, OFFSET_UNKNOWN)
+                for task in self._tasks.running.values()
+                for topic in task.topics
+            }
+        )
+        self._intake.resume_all()
+
+    def drop_work(self) -> None:
+        """Discard all uncommitted work and close the tasks."""
+        self._intake.forget(self._tasks.partitions())
+        self._tasks.drop()
+        self._links.output.roll_back()
+
+    def _patience(self, started_s: float, *, is_releasing: bool) -> GiveUp:
+        """A commit waits for a broker for ever, unless all tasks are leaving."""
+        links = self._links
+        releases_all = is_releasing and not links.input.is_incremental
+
+        def give_up() -> bool:
+            links.matches.check_commit()  # The broker may refuse a deleted topic's offsets forever.
+            links.topics.maybe_check()  # The producer waits for a deleted topic to come back.
+            now_s = self._steps.watchdog.progress_s = links.clock.monotonic_s()
+            return now_s > started_s + STOP_WAIT_S and (releases_all or links.stop.is_set())
+
+        return give_up
+
+    def _check_topics(self, tasks: Sequence[Task], *, is_releasing: bool) -> None:
+        if is_releasing:  # The rebalance may be that of a worker that saw a change.
+            self._links.matches.refresh()
+        self._links.matches.check_commit()
+        if any(task.next_offsets != task.committed_offsets for task in tasks):
+            self._links.topics.check_before_commit()
+
+    def _flush(self, tasks: Sequence[Task], started_s: float) -> None:
+        """All steps run before anything is sent, so that no transaction waits for them."""
+        for task in tasks:
+            task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
+            with self._steps.calling(task):
+                task.flush()
+        for task in tasks:
+            self._steps.send(task)
+
+    def _offsets(self, task: Task, is_released: bool) -> list[Committed]:
+        links = self._links
+        producer = "" if is_released else links.output.transactional_id
+        member = "" if is_released else links.input.member_id()
+        position = task.position(owner=self.address, producer=producer, member=member)
+        offsets = []
+        for topic, offset in task.next_offsets.items():
+            topic_id = links.topics.ids.get(topic, "")
+            own = replace(position, topic_id=topic_id, offset=offset, at_ms=links.clock.now_ms())
+            offsets.append(Committed(topic, task.partition, offset, encode_position(own)))
+        return offsets
+
+    def _flush_stores(self) -> None:
+        """Flush the stores to bound the restore after a crash: they have no log of their own."""
+        self._next_store_flush_s = self._links.clock.monotonic_s() + STORE_FLUSH_S
+        tasks = list(self._tasks.running.values())
+        self._note_changelog_ends(tasks)
+        for task in tasks:
+            for kept in task.stores.values():
+                kept.flush()
+
+    def _note_changelog_ends(self, tasks: Sequence[Task]) -> None:
+        """Right after a commit, record the changelog ends so that reopening needs no replay."""
+        written = {
+            Partition(topic, task.partition): (task, store)
+            for task in tasks
+            for store, topic in task.written_changelogs().items()
+        }
+        try:
+            ends = self._links.view.end_offsets(written)
+            ahead = commits_ahead(self._links.input, tasks) if written else {}
+            for partition, end in ends.items():
+                task, store = written[partition]
+                if ahead.get(task.id) == 0:  # else somebody else may have written to the changelog
+                    task.note_changelog_end(store, end)
+        except ClientError as error:
+            log.warning(
+                "%s: a restart will restore more than it has to: %s", self._links.app, error
+            )

@@ -1,0 +1,56 @@
+"""Reads a Kafka cluster's topics, offsets and commits for a worker."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from flowlog.client import offsets
+from flowlog.client.cluster import Cluster
+from flowlog.client.committed import OffsetReader
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.topics import TopicIdentity, describe_topics
+from flowlog.streams.runtime.ports import Committed, TopicPart
+
+from .partition_reader import KafkaPartitionReader
+from .positions import TaskPosition, committed_positions
+
+
+class KafkaView:
+    """See `ClusterView`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._readers: dict[str, OffsetReader] = {}
+
+    def topic_names(self) -> Collection[str]:
+        return self._cluster.topic_names()
+
+    def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
+        return describe_topics(self._cluster, names)
+
+    def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:
+        return offsets.offset_ranges(self._cluster, parts)
+
+    def end_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
+        return offsets.end_offsets(self._cluster, parts)
+
+    def stable_offsets(self, parts: Collection[Partition]) -> dict[Partition, int]:
+        return offsets.last_stable_offsets(self._cluster, parts)
+
+    def commits(self, group: str, parts: Collection[TopicPart]) -> list[Committed]:
+        if not parts:
+            return []
+        if group not in self._readers:
+            self._readers[group] = OffsetReader(self._cluster, group)
+        found = self._readers[group].entries(parts)
+        return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
+
+    def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
+        return committed_positions(self._cluster, group)
+
+    def open_reader(self, name: str, *, is_strict: bool = False) -> KafkaPartitionReader:
+        return KafkaPartitionReader(self._cluster.settings, name, is_strict=is_strict)
+
+    def close(self) -> None:
+        while self._readers:
+            self._readers.popitem()[1].close()

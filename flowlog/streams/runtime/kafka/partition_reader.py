@@ -1,0 +1,90 @@
+"""Reads changelogs and the topics of global tables with librdkafka."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Final
+
+from flowlog.client.errors import client_error
+from flowlog.client.settings import ClientSettings
+from flowlog.logs import RARELY
+from flowlog.streams.runtime.ports import Polled, TopicPart
+
+log: Final = logging.getLogger("flowlog.streams.restore")
+
+_SETTINGS: Final = {
+    "enable.auto.commit": False,
+    "auto.offset.reset": "earliest",
+    "enable.partition.eof": True,
+    "isolation.level": "read_committed",
+    "queued.min.messages": 100_000,
+    "fetch.message.max.bytes": 1 << 20,
+    "fetch.wait.max.ms": 50,
+    "fetch.queue.backoff.ms": 5,
+}
+
+
+class KafkaPartitionReader:
+    """See `PartitionReader`."""
+
+    def __init__(self, settings: ClientSettings, name: str, *, is_strict: bool) -> None:
+        """`name`: librdkafka needs a group id, although it joins no group."""
+        from confluent_kafka import Consumer
+
+        self._consumer: Any = Consumer(settings.librdkafka({**_SETTINGS, "group.id": name}))
+        self._is_strict = is_strict
+
+    def assign(self, offsets: Mapping[TopicPart, int]) -> None:
+        from confluent_kafka import TopicPartition
+
+        self._consumer.assign([TopicPartition(*part, offset) for part, offset in offsets.items()])
+
+    def unassign(self, part: TopicPart) -> None:
+        from confluent_kafka import TopicPartition
+
+        self._consumer.incremental_unassign([TopicPartition(*part)])
+
+    def poll(self, timeout_s: float, *, limit: int) -> Polled:
+        from confluent_kafka import Message
+
+        polled, messages = Polled(), self._consumer.consume(limit, timeout_s)
+        records = [message for message in messages if message.error() is None]
+        if len(records) < len(messages):
+            for event in messages:
+                if event.error() is not None:
+                    self._handle_event(event, polled)
+        for topic, of_topic in groupby(records, Message.topic):  # They arrive in long runs.
+            for number, run in groupby(of_topic, Message.partition):
+                polled.batches.setdefault((topic, number), []).extend(run)
+        return polled
+
+    def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
+        return seen_ends(self._consumer, parts)
+
+    def close(self) -> None:
+        self._consumer.close()
+
+    def _handle_event(self, event: Any, polled: Polled) -> None:
+        error, part = event.error(), (event.topic(), event.partition())
+        if error.name() == "_PARTITION_EOF":
+            polled.ends[part] = event.offset()
+        elif self._is_strict or error.fatal():
+            raise client_error(error, f"read {part[0]}-{part[1]}")
+        else:
+            log.warning("%s", error.str(), extra=RARELY)
+
+
+def seen_ends(consumer: Any, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
+    """The high watermarks that a consumer has cached. A failed fetch leaves none."""
+    from confluent_kafka import TopicPartition
+
+    ends = {}
+    for part in parts:
+        with suppress(Exception):  # the partition is being revoked
+            _, end = consumer.get_watermark_offsets(TopicPartition(*part), cached=True)
+            if end >= 0:
+                ends[part] = end
+    return ends

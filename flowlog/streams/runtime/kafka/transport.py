@@ -1,0 +1,80 @@
+"""A worker's way to a Kafka cluster, through librdkafka."""
+
+from __future__ import annotations
+
+import dataclasses
+import threading
+from collections.abc import Sequence
+from typing import Any
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
+from flowlog.clock import SystemClock
+from flowlog.streams.runtime.admin.compaction import CompactionWatch
+from flowlog.streams.runtime.admin.matches import MatchWatch
+from flowlog.streams.runtime.admin.start_checks import check_start
+from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
+from flowlog.streams.runtime.admin.trimming import Trimmer
+from flowlog.streams.runtime.ports import TopicPart, Work
+from flowlog.streams.runtime.threads import WorkThread
+from flowlog.streams.runtime.versions.log import VersionLog
+from flowlog.streams.topology.topology import Topology
+
+from .cluster_view import KafkaView
+from .group_protocol import prepare_group
+from .group_reader import GroupReader
+from .sender import KafkaSender, TransactionalSender
+
+
+class KafkaTransport:
+    """See `Transport`. It connects on first use."""
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self.settings = settings
+        self.clock = SystemClock()
+        self.cluster = Cluster(settings)
+
+    def start(self, name: str, work: Work) -> WorkThread:
+        return WorkThread(name, work)
+
+    def open_view(self, *, is_quick: bool = False) -> KafkaView:
+        return KafkaView(self.cluster.quick() if is_quick else self.cluster)
+
+    def open_versions(self, app: str) -> VersionLog:
+        return VersionLog(self.cluster, app)
+
+    def open_matches(self, topology: Topology) -> MatchWatch:
+        return MatchWatch(self.cluster, topology)
+
+    def prepare_topics(self, topology: Topology, *, partitions: int | None) -> KafkaTopics:
+        inventory = check_start(self.cluster, topology)
+        counts = prepare_topics(self.cluster, topology, partitions=partitions)
+        topology = dataclasses.replace(topology, sorted_before=inventory.sorted_topics)
+        return KafkaTopics(self.cluster, topology, counts)
+
+    def open_output(
+        self, app: str, *, is_transactional: bool, stop: threading.Event
+    ) -> KafkaSender:
+        if is_transactional:
+            return TransactionalSender(self.settings, app, is_stopping=stop.is_set)
+        return KafkaSender(self.settings)
+
+    def open_input(self, topology: Topology, stop: threading.Event) -> GroupReader:
+        return GroupReader(self.cluster, prepare_group(self.cluster, topology), topology, stop)
+
+
+class KafkaTopics(TopicWatch):
+    """See `AppTopics`."""
+
+    def __init__(self, cluster: Cluster, topology: Topology, counts: dict[str, int]) -> None:
+        super().__init__(cluster, topology, counts)
+        self.topology = topology
+        self.counts = counts
+        self._compaction = CompactionWatch(cluster.quick(), topology)
+        self._trimmer = Trimmer(cluster, topology)
+
+    def check_gap(self, part: TopicPart, offset: int, messages: Sequence[Any]) -> None:
+        self._compaction.check(*part, offset, messages)
+
+    def maybe_trim(self, tasks: Sequence[Any]) -> None:
+        self._trimmer.maybe_trim(tasks)

@@ -1,0 +1,146 @@
+"""Starts and ends a worker's tasks as its group gives and takes partitions."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.kafka.positions import decode_position
+from flowlog.streams.runtime.tasks.freshness import Freshness
+from flowlog.streams.runtime.tasks.idleness import Idleness
+from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.topology.topology import TaskId
+
+from .committer import REDONE, Committer
+from .intake import Intake
+from .links import Links
+from .ports import CommitRefusedError, Committed, TopicPart
+
+log: Final = logging.getLogger("flowlog.streams.worker")
+
+
+class Membership:
+    """A worker's `GroupListener`."""
+
+    def __init__(
+        self,
+        links: Links,
+        tasks: TaskSet,
+        intake: Intake,
+        committer: Committer,
+        freshness: Freshness,
+        idleness: Idleness,
+    ) -> None:
+        self._links = links
+        self._tasks = tasks
+        self._intake = intake
+        self._committer = committer
+        self._freshness = freshness
+        self._idleness = idleness
+        self._restart_reason: FlowlogError | None = None
+        tasks.is_taken_over = self._has_commit
+
+    def raise_restart(self) -> None:
+        """Call it after a poll. Raises one of `REDONE` if that poll's messages must be read again."""
+        if self._restart_reason is not None:
+            reason, self._restart_reason = self._restart_reason, None
+            raise reason
+
+    def start_restored(self) -> None:
+        """Start the tasks whose restore has finished."""
+        for task in self._tasks.take_restored():
+            self._note_start(task.id)
+            self._links.input.resume([(topic, task.partition) for topic in task.topics])
+
+    def before_assigned(self, parts: Sequence[TopicPart]) -> Sequence[TopicPart]:
+        if parts:
+            self._links.guard.check()
+            self._links.topics.check()
+            parts = self._links.matches.startable(parts)
+            self._end_open_transactions(parts)
+        if here := self._partitions_of(self._task_ids(parts)):
+            self.on_revoked(here)
+            self._restart_reason = CommitRefusedError("a task was assigned another partition")
+        return self._tasks.whole(parts)
+
+    def on_assigned(self, partitions: Sequence[Committed]) -> list[TopicPart]:
+        self._note_rebalance()
+        self._tasks.assign(partitions)
+        self._freshness.note_new_tasks()
+        self._committer.has_new_tasks = True
+        parts = [(one.topic, one.partition) for one in partitions]
+        for task_id in self._task_ids(parts):
+            self._note_start(task_id)
+        running, restoring_count = self._tasks.running, len(self._tasks.restoring_jobs())
+        log.info(
+            "%s: %d tasks, %d of them to be restored",
+            self._links.app,
+            len(running) + restoring_count,
+            restoring_count,
+        )
+        return [part for part in parts if self._tasks.task_id_of(*part) not in running]
+
+    def on_revoked(self, partitions: Collection[TopicPart]) -> None:
+        gone, is_incremental = self._task_ids(partitions), self._links.input.is_incremental
+        if not gone:
+            return
+        try:
+            if not self._committer.commit(released=gone):
+                return
+        except REDONE as error:
+            log.warning("%s: %s; other workers will redo its work", self._links.app, error)
+            if not is_incremental:
+                self._committer.drop_work()
+                return
+            self._restart_reason = error
+        self._intake.forget(self._partitions_of(gone))
+        if is_incremental:
+            self._links.input.pause(self._tasks.close(partitions))
+            self._note_rebalance()
+        else:
+            self._tasks.suspend()
+
+    def on_lost(self) -> None:
+        log.warning("%s: lost its partitions", self._links.app)
+        self._committer.drop_work()
+
+    def _task_ids(self, parts: Collection[TopicPart]) -> set[TaskId]:
+        return {self._tasks.task_id_of(*part) for part in parts}
+
+    def _partitions_of(self, task_ids: Collection[TaskId]) -> list[TopicPart]:
+        return [p for p in self._tasks.partitions() if self._tasks.task_id_of(*p) in task_ids]
+
+    def _end_open_transactions(self, parts: Sequence[TopicPart]) -> None:
+        """End the transactions of previous owners that did not release these partitions.
+
+        This worker may be one of them. The offsets cannot be read while a transaction holds some.
+        """
+        output = self._links.output
+        if not output.transactional_id:
+            return
+        positions = self._links.view.positions(self._links.app)
+        producers = {positions[part].producer for part in parts if part in positions}
+        try:
+            if not self._tasks.running:
+                output.replace_failed_producer()
+            for producer in sorted(producers - {"", output.transactional_id}):
+                output.end_transaction_of(producer)
+        except CommitRefusedError as error:
+            raise ClientError(str(error), code=TIMED_OUT) from None
+
+    def _note_start(self, task_id: TaskId) -> None:
+        self._committer.has_new_tasks = True
+        self._idleness.note_input(task_id, self._links.clock.monotonic_s() * 1000)
+
+    def _note_rebalance(self) -> None:
+        self._freshness.note_rebalance(self._tasks.running, self._links.clock.monotonic_s())
+
+    def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:
+        try:
+            found = self._links.input.committed([(topic, task_id.partition) for topic in topics])
+        except ClientError:
+            return False
+        return any(decode_position(part.metadata, part.offset) for part in found)

@@ -1,0 +1,109 @@
+"""Producers for a cluster in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from flowlog.streams.errors import RecordTooLargeError
+from flowlog.streams.runtime.ports import CommitRefusedError, Committed, GiveUp
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
+from flowlog.streams.state.entry import ChangelogRow
+
+from .cluster import TRANSACTION_TIMEOUT_S, MemoryCluster
+from .log import Transaction
+from .machine import Machine
+from .readers import MemoryInput
+
+RECORD_BYTES_MAX: Final = 1_000_000
+"""A producer's default size limit."""
+
+
+class MemoryOutput:
+    """See `Output`."""
+
+    def __init__(self, cluster: MemoryCluster, machine: Machine, *, is_transactional: bool) -> None:
+        self.transactional_id = cluster.new_id("producer") if is_transactional else ""
+        self._cluster = cluster
+        self._machine = machine
+        self._epoch = cluster.fence(self.transactional_id) if is_transactional else 0
+        self._transaction: Transaction | None = None
+        self._is_broken = False
+        """Whether it has noticed that it was fenced."""
+
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
+        transaction, refused = self._begin(), []
+        for row in rows:
+            size_bytes = len(row[0] or b"") + len(row[1] or b"")
+            if size_bytes > RECORD_BYTES_MAX:
+                refused.append((RecordTooLargeError(topic, size_bytes), row))
+            else:
+                self._cluster.write(topic, row, partition, transaction)
+        self._machine.at("sent")
+        return refused
+
+    def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
+        for error, _ in self.send(topic, [(*row, None, None) for row in rows], partition):
+            raise error
+
+    def commit(self, offsets: Sequence[Committed], member: MemoryInput, give_up: GiveUp) -> bool:
+        self._begin()
+        self._machine.at("flushed")
+        transaction = self._begin()
+        if offsets and not member.group.may_commit(member.member):
+            raise CommitRefusedError("the group has gone on without this member")
+        if transaction is None:
+            self._cluster.commit_offsets(member.group_id, offsets)
+        else:
+            transaction.group, transaction.offsets = member.group_id, list(offsets)
+            self._machine.at("offsets")
+            self._begin()
+            self._end(is_aborted=False)
+        self._machine.at("committed")
+        return True
+
+    def roll_back(self) -> None:
+        if self._transaction is not None and not self._machine.is_dead:
+            self._is_broken = self._is_fenced
+            self._end(is_aborted=True)
+
+    def replace_failed_producer(self) -> None:
+        if self._is_broken:
+            self._epoch, self._is_broken = self._cluster.fence(self.transactional_id), False
+
+    def end_transaction_of(self, transactional_id: str) -> None:
+        self._cluster.fence(transactional_id)
+
+    def is_expiring(self) -> bool:
+        expiring_s = self._cluster.clock.now_s - TRANSACTION_TIMEOUT_S / 2
+        return self._transaction is not None and self._transaction.started_s < expiring_s
+
+    def close(self) -> None:
+        self.roll_back()
+
+    @property
+    def _is_fenced(self) -> bool:
+        return self._cluster.producers[self.transactional_id].epoch != self._epoch
+
+    def _begin(self) -> Transaction | None:
+        """The open transaction, or a new one. Raises CommitRefusedError if it was fenced."""
+        assert not self._machine.is_dead, "a dead worker writes nothing"
+        if not self.transactional_id:
+            return None
+        if self._transaction is None:
+            self.replace_failed_producer()
+        if self._is_fenced:
+            self._is_broken = True
+            raise CommitRefusedError("the producer was fenced")
+        if self._transaction is None:
+            self._transaction = Transaction(self._cluster.clock.now_s)
+            self._cluster.producers[self.transactional_id].transaction = self._transaction
+        return self._transaction
+
+    def _end(self, *, is_aborted: bool) -> None:
+        self._transaction = None
+        if not self._is_fenced:
+            producer = self._cluster.producers[self.transactional_id]
+            self._cluster.end_transaction_of(producer, is_aborted=is_aborted)

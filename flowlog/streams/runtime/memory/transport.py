@@ -1,0 +1,49 @@
+"""A worker's way to a cluster in memory."""
+
+from __future__ import annotations
+
+import threading
+
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.ports import Work
+from flowlog.streams.topology.topology import Topology
+
+from .cluster import MemoryCluster
+from .machine import Machine, SteppedWork
+from .output import MemoryOutput
+from .readers import MemoryInput
+from .views import MemoryMatches, MemoryTopics, MemoryVersions, MemoryView, create_topics
+
+
+class MemoryTransport:
+    """See `Transport`. One for each life of a worker's process."""
+
+    def __init__(self, cluster: MemoryCluster, settings: ClientSettings | None = None) -> None:
+        self.settings = settings or ClientSettings()
+        self.clock = cluster.clock
+        self.machine = Machine(cluster.clock)
+        self._cluster = cluster
+
+    def start(self, name: str, work: Work) -> SteppedWork:
+        return self.machine.start(work)
+
+    def open_view(self, *, is_quick: bool = False) -> MemoryView:
+        return MemoryView(self._cluster, self.machine)
+
+    def open_versions(self, app: str) -> MemoryVersions:
+        return MemoryVersions(self._cluster, app)
+
+    def open_matches(self, topology: Topology) -> MemoryMatches:
+        return MemoryMatches(MemoryView(self._cluster, self.machine), self._cluster, topology)
+
+    def prepare_topics(self, topology: Topology, *, partitions: int | None) -> MemoryTopics:
+        create_topics(self._cluster, topology, partitions or 1)
+        return MemoryTopics(MemoryView(self._cluster, self.machine), self._cluster, topology)
+
+    def open_output(
+        self, app: str, *, is_transactional: bool, stop: threading.Event
+    ) -> MemoryOutput:
+        return MemoryOutput(self._cluster, self.machine, is_transactional=is_transactional)
+
+    def open_input(self, topology: Topology, stop: threading.Event) -> MemoryInput:
+        return MemoryInput(self._cluster, self.machine, self.settings, topology, stop)

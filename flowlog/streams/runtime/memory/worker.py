@@ -1,0 +1,82 @@
+"""A worker on a cluster in memory. It runs the real `Session`, one step at a time."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.runnable import RunnableApp
+from flowlog.streams.runtime.session import COMMIT_INTERVAL_MS, Session, SessionOptions
+from flowlog.streams.state.budget import StateMemory
+
+from .cluster import MemoryCluster
+from .disk import Disk
+from .machine import Killed
+from .transport import MemoryTransport
+
+
+class MemoryWorker:
+    """One life of a worker's process. It connects at its first step."""
+
+    def __init__(
+        self,
+        app: RunnableApp,
+        cluster: MemoryCluster,
+        disk: Disk,
+        *,
+        commit_interval_ms: int = COMMIT_INTERVAL_MS,
+        standbys: bool = False,
+        settings: ClientSettings | None = None,
+    ) -> None:
+        self.app = app
+        self.disk = disk
+        self.transport = MemoryTransport(cluster, settings)
+        self.machine = self.transport.machine
+        self.session: Session | None = None
+        self._options = SessionOptions(disk.open_store, StateMemory(), commit_interval_ms, standbys)
+        self._stop = threading.Event()
+
+    def step(self) -> None:
+        """One step of the background work and one of the loop. An error ends the session."""
+        self._guarded(self._step)
+
+    def stop(self) -> None:
+        """Commit and leave the group."""
+        self._stop.set()
+        self._guarded(self._finish)
+
+    def kill(self, lost_count: Callable[[int], int] = lambda count: count) -> None:
+        """End the process; see `Disk.crash`. Within a step, raise `Killed` after it."""
+        self.machine.kill()
+        self.disk.crash(lost_count)
+
+    def close(self, error: BaseException | None = None) -> None:
+        """End the session without a commit."""
+        session, self.session = self.session, None
+        if session is not None:
+            error = error or Killed()
+            session.__exit__(type(error), error, None)
+
+    def _guarded(self, action: Callable[[], None]) -> None:
+        try:
+            action()
+        except Killed:
+            self.close()
+        except BaseException as error:
+            self.close(error)
+            raise
+
+    def _step(self) -> None:
+        if self.session is not None and self.session.is_over:
+            self._finish()
+        if self.session is None:
+            self.session = Session(self.app, self.transport, self._options, self._stop)
+        self.machine.run_background()
+        self.session.loop.step()
+
+    def _finish(self) -> None:
+        if self.session is not None:
+            self.session.release()
+            session, self.session = self.session, None
+            session.__exit__(None, None, None)

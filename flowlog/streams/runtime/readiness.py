@@ -1,0 +1,53 @@
+"""Whether a worker is alive and ready. Any thread may ask."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flowlog.client.errors import ClientError
+
+from .session import Session
+
+STALLED_AFTER_S: Final = 60.0
+
+
+def is_stuck(session: Session) -> bool:
+    """Whether the task loop has stalled because a function does not return."""
+    return session.links.clock.monotonic_s() - session.watchdog.progress_s > STALLED_AFTER_S
+
+
+def unready_reason(session: Session) -> str | None:
+    """Why the worker is not ready; None if it is."""
+    tasks = session.tasks
+    if is_stuck(session):
+        return "the task thread is stuck"
+    if reason := session.links.guard.query_refusal_reason():
+        return reason
+    if not session.links.input.is_assigned and not _is_spare(session):
+        return "no partitions yet"
+    if tasks.has_incomplete:
+        return "some tasks have only part of their partitions: do all workers run the same program?"
+    if restoring := tasks.restoring_jobs():
+        return f"{len(restoring)} tasks are being restored"
+    if not all(task.is_loaded for task in list(tasks.running.values())):
+        return "tables are being read from their topics"
+    return None
+
+
+def _is_spare(session: Session) -> bool:
+    """Whether every task already has a worker to itself."""
+    links, topology = session.links, session.topology
+    if not links.input.is_incremental:
+        return False  # the classic protocol delivers empty assignments
+    try:
+        positions = links.view.positions(links.app)
+    except ClientError:
+        return False
+    topics = topology.source_topics()  # An earlier version may have read others.
+    owners = {
+        session.tasks.task_id_of(*part): one.member
+        for part, one in positions.items()
+        if one.member and part[0] in topics
+    }
+    task_count = sum(one.task_count(links.topics.counts) for one in topology.sub_topologies)
+    return len(owners) == len(set(owners.values())) == task_count

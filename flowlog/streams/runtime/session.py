@@ -1,0 +1,177 @@
+"""One membership of a worker in its app's group: opens all that the tasks need, and closes it."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from types import TracebackType
+from typing import Final, Self
+
+from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
+from flowlog.streams.runtime.restoring.restorer import Restorer
+from flowlog.streams.runtime.restoring.standbys import Standbys
+from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
+from flowlog.streams.runtime.tasks.freshness import Freshness
+from flowlog.streams.runtime.tasks.idleness import Idleness
+from flowlog.streams.runtime.tasks.pulse import Pulse
+from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
+from flowlog.streams.runtime.versions.guard import VersionGuard
+from flowlog.streams.state.budget import StateMemory
+
+from .commit_check import CommitsLostError
+from .committer import Committer
+from .idle_checks import IdleChecks
+from .intake import Intake
+from .links import Links
+from .membership import Membership
+from .ports import Transport
+from .runnable import RunnableApp
+from .step_runner import StepRunner
+from .task_loop import TaskLoop
+from .watchdog import Watchdog
+
+COMMIT_INTERVAL_MS: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class SessionOptions:
+    """How a worker runs its tasks; see `Worker`."""
+
+    open_store: OpenStore
+    memory: StateMemory
+    commit_interval_ms: int = COMMIT_INTERVAL_MS
+    keeps_standbys: bool = False
+
+
+class Session:
+    """Use it as a context manager. After an error it commits nothing more."""
+
+    def __init__(
+        self, app: RunnableApp, transport: Transport, options: SessionOptions, stop: threading.Event
+    ) -> None:
+        """Connect and join the group; if that fails, nothing stays open.
+
+        Raises:
+            FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
+        """
+        with ExitStack() as stack:
+            self.links = _connect(stack, app, transport, stop)
+            self.topology = self.links.topics.topology
+            self.global_rows = GlobalRows(self.topology.global_tables)
+            self._start_tasks(stack, transport, options)
+            self._stack = stack.pop_all()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        with self._stack:
+            if error is not None:
+                self.committer.drop_work()
+            if isinstance(error, CommitsLostError) and self.standbys is not None:
+                self.standbys.close(clears=True)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the worker has to stop, or to start again with other topics."""
+        return self.links.stop.is_set() or self.links.matches.has_changed
+
+    def release(self) -> None:
+        """Commit, and end all tasks."""
+        self.membership.on_revoked(self.tasks.partitions())
+
+    def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
+        links, topology, clock = self.links, self.topology, transport.clock
+        global_reader = GlobalReader(transport, links.view, self.global_rows)
+        stack.enter_context(closing(global_reader)).start()
+        pulse = Pulse()
+        runner = stack.enter_context(closing(AsyncRunner(pulse)))
+        restorer = stack.enter_context(closing(Restorer(transport, links.view, topology.app)))
+        tasks = self.tasks = TaskSet(
+            topology,
+            options.open_store,
+            restorer,
+            runner,
+            self.global_rows,
+            partition_counts=links.topics.counts,
+            topic_ids=links.topics.ids,
+            wall_clock=clock.now_ms,
+            reads_from_start=transport.settings.reads_from_start,
+            cluster_option=transport.settings.option,
+            memory=options.memory,
+            pulse=pulse,
+        )
+        stack.callback(tasks.drop)
+        links.guard.running_parts = tasks.running_parts
+        self.standbys = self._start_standbys(stack, transport) if options.keeps_standbys else None
+        stack.callback(links.input.close)  # First: that may still revoke partitions.
+        self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
+
+        freshness = Freshness(links.input.seen_ends, clock.monotonic_s())
+        idleness = Idleness(topology)
+        intake = Intake(links, tasks, freshness, idleness)
+        steps = StepRunner(links, self.watchdog)
+        self.committer = Committer(links, tasks, intake, steps, freshness)
+        self.membership = Membership(links, tasks, intake, self.committer, freshness, idleness)
+        self.loop = TaskLoop(
+            links,
+            tasks,
+            restorer=restorer,
+            membership=self.membership,
+            intake=intake,
+            steps=steps,
+            idle_checks=IdleChecks(links, tasks, steps, freshness, idleness),
+            committer=self.committer,
+            freshness=freshness,
+            commit_interval_s=options.commit_interval_ms / 1000,
+        )
+        links.input.subscribe(self.membership)
+
+    def _start_standbys(self, stack: ExitStack, transport: Transport) -> Standbys:
+        standbys = Standbys(
+            transport,
+            self.links.view,
+            self.topology,
+            self.tasks.open_store,
+            partition_counts=self.links.topics.counts,
+            assignor=self.links.input.assignor,
+            member_id=self.links.input.member_id,
+            is_running=self.tasks.has,
+        )
+        self.tasks.take_copy = standbys.take
+        stack.enter_context(closing(standbys)).start()
+        return standbys
+
+
+def _connect(
+    stack: ExitStack, app: RunnableApp, transport: Transport, stop: threading.Event
+) -> Links:
+    view = stack.enter_context(closing(transport.open_view()))
+    quick_view = stack.enter_context(closing(transport.open_view(is_quick=True)))
+    guard = stack.enter_context(closing(VersionGuard(transport, view, app.topology())))
+    guard.check()
+    matches = stack.enter_context(closing(transport.open_matches(app.topology())))
+    topics = transport.prepare_topics(matches.start(), partitions=app.partitions)
+    is_transactional = app.processing != "at_least_once"
+    output = transport.open_output(
+        topics.topology.app, is_transactional=is_transactional, stop=stop
+    )
+    stack.enter_context(closing(output))
+    return Links(
+        app=topics.topology.app,
+        clock=transport.clock,
+        stop=stop,
+        view=view,
+        quick_view=quick_view,
+        guard=guard,
+        matches=matches,
+        topics=topics,
+        output=output,
+        input=stack.enter_context(closing(transport.open_input(topics.topology, stop))),
+    )

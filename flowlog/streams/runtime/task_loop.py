@@ -1,0 +1,182 @@
+"""A worker's loop: poll, process, and commit when it is time. It starts no threads."""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import Final
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.errors import TableMovingError
+from flowlog.streams.runtime.restoring.restorer import Restorer
+from flowlog.streams.runtime.tasks.freshness import Freshness
+from flowlog.streams.runtime.tasks.inputs import SETTLE_S
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.tasks.task_set import TaskSet
+
+from .committer import REDONE, Committer
+from .idle_checks import IdleChecks
+from .intake import Intake
+from .links import Links
+from .membership import Membership
+from .ports import BATCH_RECORDS, Polled
+from .step_runner import StepRunner
+
+log: Final = logging.getLogger("flowlog.streams.worker")
+
+BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits catch up sooner
+DIRTY_KEYS_MAX: Final = 100_000
+IDLE_POLL_S: Final = 0.1
+JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+WORK_S: Final = 0.5  # processing time between polls
+TABLE_AWAY_MAX_S: Final = 120.0
+
+
+class TaskLoop:
+    """Whoever calls `step` is the task thread."""
+
+    def __init__(
+        self,
+        links: Links,
+        tasks: TaskSet,
+        *,
+        restorer: Restorer,
+        membership: Membership,
+        intake: Intake,
+        steps: StepRunner,
+        idle_checks: IdleChecks,
+        committer: Committer,
+        freshness: Freshness,
+        commit_interval_s: float,
+    ) -> None:
+        self._links = links
+        self._clock = links.clock
+        self._tasks = tasks
+        self._restorer = restorer
+        self._membership = membership
+        self._intake = intake
+        self._steps = steps
+        self._idle_checks = idle_checks
+        self._committer = committer
+        self._freshness = freshness
+        self._commit_interval_s = commit_interval_s
+        has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
+        self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
+        self._last_tick_s = -inf
+        self._next_turn: Task | None = None
+        self._has_more_work = False
+        """Whether buffered messages are ready to process."""
+        self._queries_failing_since_s: float | None = None
+        """When the steps' table queries started failing."""
+
+    def step(self) -> None:
+        """One pass. Work that cannot be committed is rolled back, and redone in the next ones.
+
+        Raises:
+            ProcessingError: a step raised and its policy is to stop.
+            FlowlogError: the session cannot go on.
+        """
+        polled, is_behind = self._poll()
+        try:
+            self._membership.raise_restart()
+            self._committer.maybe_announce()
+            self._intake.deliver(polled, self._clock.monotonic_s())
+            self._work()
+            self._intake.maybe_resume(is_busy=self._has_more_work)
+            self._idle_checks.maybe_check(self._clock.monotonic_s())
+            self._maybe_commit(is_behind=is_behind)
+        except REDONE as error:
+            self._roll_back(error)
+
+    def _poll(self) -> tuple[Polled, bool]:
+        """The new messages, and whether the worker has a backlog."""
+        links = self._links
+        self._steps.watchdog.note_poll()
+        links.guard.poll()
+        links.topics.maybe_check()
+        if links.topics.take_growth():
+            links.input.rejoin()
+        self._membership.start_restored()
+        waiting = 0
+        if self._has_more_work:  # otherwise all buffered messages are waiting for more input
+            running = self._tasks.running.values()
+            waiting = sum(len(topic) for task in running for topic in task.inputs.topics)
+        if waiting >= BATCH_RECORDS:
+            self._intake.share_fetches(self._steps.pace)
+        polled = links.input.poll(0.0 if waiting else self._poll_wait_s(), limit=self._poll_records)
+        count = waiting + sum(map(len, polled.batches.values()))
+        is_behind = count >= BATCH_RECORDS or self._intake.has_stock
+        self._freshness.note_poll(self._clock.monotonic_s(), is_behind=is_behind)
+        self._restorer.has_busy_tasks = is_behind
+        return polled, is_behind
+
+    def _poll_wait_s(self) -> float:
+        tasks = self._tasks.running.values()
+        wait_s = SETTLE_S if any(task.inputs.is_settling for task in tasks) else IDLE_POLL_S
+        if any(task.is_dirty for task in tasks):
+            commit_s = self._committer.last_commit_s + self._commit_interval_s
+            return min(wait_s, max(0.0, commit_s - self._clock.monotonic_s()))
+        return wait_s
+
+    def _work(self) -> None:
+        """Run the tasks in turn until no input is ready or it is time to poll."""
+        end_s = self._clock.monotonic_s() + WORK_S
+        is_busy = self._has_more_work = True
+        while is_busy and not self._links.stop.is_set():
+            is_busy = False
+            for task in self._from_next_turn(self._tasks_to_run()):
+                if self._clock.monotonic_s() >= end_s:
+                    self._next_turn = task
+                    return
+                if self._steps.pace.is_slow(task.id) and any(map(len, task.inputs.topics)):
+                    self._commit()
+                if self._steps.process(task):
+                    is_busy = True
+                    if task.queries_tables:
+                        self._queries_failing_since_s = None
+        self._has_more_work = False
+
+    def _from_next_turn(self, tasks: list[Task]) -> list[Task]:
+        """Go on where the last `_work` ran out of time, so that slow tasks cannot starve the rest."""
+        first, self._next_turn = self._next_turn, None
+        at = tasks.index(first) if first in tasks else 0
+        return tasks[at:] + tasks[:at]
+
+    def _tasks_to_run(self) -> list[Task]:
+        """The running tasks, except those that must wait for others.
+
+        A step that queries a local table that is still loading would deadlock, because loading
+        needs this thread. Writers of repartition topics should not get too far ahead of each other,
+        and one that was idle first commits a mark.
+        """
+        tasks = list(self._tasks.running.values())
+        writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
+        if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
+            tasks = [task for task in tasks if not task.queries_tables or task.inputs.is_loading]
+        return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
+
+    def _maybe_commit(self, *, is_behind: bool) -> None:
+        tasks = self._tasks.running.values()
+        interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
+        now_s = self._clock.monotonic_s()
+        if now_s >= self._last_tick_s + interval_s:
+            self._last_tick_s = now_s
+            for task in tasks:
+                task.upstream.tick(now_s, is_draining=bool(self._links.guard.drain_request))
+        is_due = now_s >= self._committer.last_commit_s + interval_s
+        if is_due or sum(task.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
+            self._commit()
+
+    def _commit(self) -> None:
+        self._has_more_work |= any(task.marks.is_waking for task in self._tasks.running.values())
+        self._committer.commit()
+
+    def _roll_back(self, error: FlowlogError) -> None:
+        """Raises TableMovingError if a table that a step queries has been unavailable for too long."""
+        if isinstance(error, TableMovingError):
+            now_s = self._clock.monotonic_s()
+            self._queries_failing_since_s = self._queries_failing_since_s or now_s
+            if now_s - self._queries_failing_since_s > TABLE_AWAY_MAX_S:
+                raise error
+        log.warning("%s: %s; its tasks restart from the last commit", self._links.app, error)
+        self._committer.roll_back()

@@ -1,0 +1,30 @@
+"""Apps and partitions for the tests of the worker's loop."""
+
+import flowlog as fl
+
+FIRST, SECOND, OTHER = ("in", 0), ("in", 1), ("other", 0)
+
+
+def counting(**options):
+    app = fl.App("app", **options)
+    app.topic("in", value=int).count(name="seen")
+    return app
+
+
+def joining(**options):
+    app = fl.App("app", **options)
+
+    @app.join(app.topic("in", value=int), app.table("other", value=int), to="out")
+    def add(left: int, right: int) -> int:
+        return left + right
+
+    return app
+
+
+def rekeying(topic_count=1):
+    app = fl.App("app")
+    numbers = app.topic("in", value=int)
+    if topic_count == 2:
+        numbers = numbers.merge(app.topic("other", value=int))
+    numbers.by(str, name="keyed").to_table(name="latest")
+    return app

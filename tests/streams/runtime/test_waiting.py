@@ -1,0 +1,465 @@
+"""What a task waits for, when it counts as idle, and what its marks say meanwhile."""
+
+from math import inf
+from unittest.mock import ANY, Mock, call
+
+import pytest
+
+import flowlog as fl
+from flowlog.streams.runtime import intake, step_runner
+from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.tasks import freshness
+from flowlog.streams.runtime.tasks.mark_writer import QUIET_S
+from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
+from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
+
+STOPPING = Versions(number=7, next=2, step="stopping")
+BUILDING = Versions(number=6, next=2, step="building", followed=("in", "other"))
+
+# Idleness
+
+
+@pytest.mark.parametrize("obstacle", ["", "input", "broker error", "rebuild"])
+def test_a_task_is_idle_after_a_second_without_input(start, obstacle):
+    run = start(counting(), FIRST)
+    if obstacle == "broker error":
+        run.input.last_error_s = run.now_s
+    elif obstacle == "rebuild":
+        run.versions = STOPPING
+    run.step({FIRST: int(obstacle == "input")}, after_s=0.75)
+    assert not run.position(FIRST).is_idle
+    run.step(after_s=0.26)
+    assert run.position(FIRST).is_idle == (not obstacle)
+    run.step(after_s=0.75)
+    assert run.position(FIRST).is_idle == (obstacle != "rebuild")
+    assert run.position(FIRST).finished == (7 if obstacle == "rebuild" else 0)
+
+
+@pytest.mark.parametrize("has_state", [True, False])
+def test_idle_time_counts_from_when_a_task_can_run(start, has_state):
+    app = counting() if has_state else fl.App("app")
+    if not has_state:
+        app.topic("in", value=int).to("out")
+    run = start(app)
+    run.assign(FIRST)
+    run.step(after_s=1)
+    run.step(after_s=0.25)
+    assert run.position(FIRST).is_idle != has_state
+
+
+def test_tasks_are_told_the_time_five_times_a_second(start):
+    run = start(counting(), FIRST)
+    note_held = run.task.note_held = Mock()
+    for _ in range(3):
+        run.step(after_s=0.125)
+    assert note_held.mock_calls == [call(pytest.approx(run.now_s - 0.125), is_restoring=False)]
+
+
+def test_windows_close_when_their_task_has_been_idle(start):
+    app = fl.App("app")
+    app.topic("in", value=int).count(
+        name="seen", window=fl.tumbling("1m"), emit="close", idle_close="5s"
+    ).to("out")
+    run = start(app, FIRST)
+    run.step({FIRST: 2})
+    run.step(after_s=4.75)
+    assert run.sent == []
+    run.step(after_s=0.26)
+    assert run.sent == [("out", ANY)]
+
+
+@pytest.mark.parametrize("table", ["at its end", "busy", "behind", "counted"])
+def test_updates_of_a_joined_table_do_not_keep_windows_open(start, table):
+    app = fl.App("app")
+    rows = app.table("other", value=int)
+    sums = app.join(app.topic("in", value=int), rows, name="add")(lambda left, right: left)
+    if table == "counted":
+        sums = sums.merge(app.stream(rows, name="changes")(lambda row: row))
+    sums.count(name="seen", window=fl.tumbling("1m"), emit="close", idle_close="5s").to("out")
+    run = start(app, FIRST, OTHER)
+    run.step({FIRST: 1, OTHER: 1})
+    run.step(after_s=0.1)
+    if table == "behind":
+        run.hide(OTHER)
+    elif table == "busy":  # It never reports its end.
+        run.task.inputs.note_end = Mock()
+    for second in range(8):
+        assert run.sent == [] or second >= 4
+        run.step({OTHER: 1}, after_s=1)
+        if table != "busy":
+            run.step(after_s=0.25)
+    assert len(run.sent) == (table in ("at its end", "busy"))
+
+
+# Wall-clock timers
+
+
+@pytest.mark.parametrize("obstacle", ["", "backlog", "broker", "rebalance", "freeze"])
+def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(start, obstacle, monkeypatch):
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def watch(_: int, ctx: fl.Ctx, _state: fl.State[int]) -> str | None:
+        ctx.timer("silent", after="1s")
+        return None
+
+    watch.on_timer("silent", wall_clock=True)(lambda: "silent")
+    run = start(app, FIRST)
+    run.step({FIRST: 1})
+    run.step(after_s=0.9)
+    abort = run.hide(FIRST) if obstacle == "backlog" else Mock()
+    if obstacle == "broker":
+        run.input.last_error_s = run.now_s
+    elif obstacle == "rebalance":
+        run.assign(SECOND)
+    elif obstacle == "freeze":
+        monkeypatch.setattr(freshness, "GAP_S", 1.0)
+        run.step(after_s=3)
+    for _ in range(2):
+        run.step(after_s=0.22)
+    assert run.sent == ([] if obstacle else [("out", b"silent")])
+    abort(is_aborted=True)
+    for _ in range(4):
+        run.step(after_s=0.9)
+    assert run.sent == [("out", b"silent")]
+
+
+def test_wall_clock_timers_follow_a_task_that_never_catches_up(start, caplog):
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    def watch(_: int, ctx: fl.Ctx, _state: fl.State[int]) -> str | None:
+        run.now_s += 5
+        if ctx.offset == 0:
+            ctx.timer("due", after="1s")
+        return None
+
+    watch.on_timer("due", wall_clock=True)(lambda: "due")
+    run = start(app, FIRST)
+    run.step({FIRST: 10})
+    for _ in range(40):
+        run.step({FIRST: 1})
+        assert run.task.inputs.waiting("in")
+    assert run.sent == [("out", b"due")]
+    assert "they wait for a backlog" in caplog.text
+
+
+# Marks
+
+
+@pytest.mark.parametrize("state", ["not fetched", "at the end", "behind"])
+def test_a_writer_is_recent_if_it_reaches_the_last_known_end(start, state):
+    app = fl.App("app")
+    rekeyed = app.topic("in", value=int).by(str, name="rekeyed")
+    app.join(rekeyed, app.table("other", value=int), name="add")(lambda left, right: left)
+    run = start(app)
+    if state == "not fetched":
+        run.input.cut_off = {FIRST}
+    elif state == "behind":
+        run.hide(FIRST, 9)
+    run.assign(FIRST)
+    for _ in range(6):
+        run.step(after_s=0.25)
+    [task] = run.tasks.values()
+    assert task.marks.is_recent == (state == "at the end")
+
+
+@pytest.mark.parametrize(
+    ("step_s", "state"),
+    [(0, AT_END), (0.5, NEAR_END), (3, BEHIND)],
+    ids=["quick", "slow", "stalls"],
+)
+def test_an_idle_writer_reports_new_input_before_it_starts_on_it(start, step_s, state):
+    """And its next mark says that more may have arrived while the step ran."""
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int))
+    def slow(number: int) -> int:
+        run.now_s += step_s
+        return number
+
+    slow.by(str, name="keyed").to_table(name="latest")
+    run = start(app, FIRST)
+    run.step(after_s=2)
+    assert run.marks()[-1] == IDLE
+    run.step({FIRST: 1}, after_s=QUIET_S)
+    assert (run.sent, run.marks()[-1] == IDLE) == ([], False)
+    run.step(after_s=0.2)
+    assert (len(run.sent), run.marks()[-1]) == (1, state)
+
+
+def test_a_writer_is_not_at_its_end_while_a_rebalance_pauses_its_partition(start):
+    run = start(rekeying(), FIRST)
+    run.step({FIRST: 1})
+    run.assign(SECOND)
+    states = []
+    for _ in range(3):
+        run.step(after_s=0.6)
+        states.append(run.marks()[-1])
+    assert states == [NEAR_END, BEHIND, IDLE]
+
+
+@pytest.mark.parametrize(("count", "state"), [(0, IDLE), (1, BEHIND)])
+def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(start, count, state):
+    run = start(rekeying(), FIRST, SECOND)
+    run.step({FIRST: 1})
+    run.input._reader._turn = 0  # The next poll is full before it comes to the first partition.
+    run.step({FIRST: count, SECOND: 1_000}, after_s=2)
+    assert run.marks()[-1] == state
+
+
+@pytest.mark.parametrize("busy", [OTHER, FIRST], ids=["table", "stream"])
+def test_a_writer_that_gets_only_the_rows_of_a_table_counts_as_idle(start, busy):
+    app = fl.App("app")
+
+    @app.join(app.topic("in", value=int), app.table("other", value=int), history="1d")
+    def nothing(left: int, right: int) -> int | None:
+        return None
+
+    nothing.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
+    run = start(app, FIRST, OTHER)
+    for _ in range(4 * int(QUIET_S) + 4):
+        run.step({busy: 1}, after_s=0.125)
+        run.step(after_s=0.125)
+    assert (run.marks()[-1] == IDLE) == (busy == OTHER)
+
+
+@pytest.mark.parametrize("state", [IDLE, AT_END])
+def test_marks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(start, state):
+    app = fl.App("app")
+    first = app.topic("in", value=int).by(str, name="first").count(name="counts")
+
+    @app.stream(first)
+    def again(count: int) -> int:
+        return count
+
+    again.by(str, name="second").count(name="seen")
+    part = ("app-first-repartition", 0)
+    run = start(app, part)
+    for _ in range(8):
+        for writer in 0, 1:
+            run.write(part, row=(None, pack_mark(writer, 5, state), 5, None, None))
+        run.step(after_s=0.25)
+    assert run.position(part).is_idle == (state == IDLE)
+
+
+@pytest.mark.parametrize("part", [OTHER, FIRST], ids=["table", "stream"])
+def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(start, part):
+    app = fl.App("app")
+
+    @app.join(app.topic("in", value=int), app.table("other", value=int))
+    def add(left: int, right: int) -> int:
+        return left + right
+
+    add.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
+    run = start(app, FIRST, OTHER)
+    for _ in range(4 * int(QUIET_S) + 4):
+        run.step(after_s=0.25)
+    run.step({part: 1}, after_s=0.25)
+    assert (run.marks()[-1] == IDLE) == (part == OTHER)
+
+
+@pytest.mark.parametrize("topic_count", [1, 2])
+def test_a_writer_never_claims_the_end_while_transactions_hide_records(start, topic_count, caplog):
+    run = start(rekeying(topic_count), *[FIRST, OTHER][:topic_count])
+    for _ in range(2):
+        run.step(after_s=QUIET_S)
+    assert run.marks()[-1] == IDLE
+    commits = [run.hide(FIRST) for _ in range(5)]
+    for _ in range(2):
+        run.step(after_s=0.11)
+    assert run.marks()[-1] == NEAR_END
+    for ends_one in (False, False, True) * 4:  # Each ends when the next has been open for long.
+        if ends_one:
+            commits.pop(0)()
+        run.step(after_s=0.3)
+        assert run.marks()[-1] == BEHIND
+    assert (len(run.sent), caplog.text) == (4, "")
+    run.step(after_s=30)
+    assert "waited 33 s for the records of in-0 from offset 4" in caplog.text
+    commits.pop()()
+    for after_s in 0.3, 1, 1:
+        run.step(after_s=after_s)
+    assert run.marks()[-1] == IDLE
+
+
+@pytest.mark.parametrize("was_idle", [True, False])
+def test_a_writer_whose_leader_is_silent_is_behind(start, was_idle):
+    run = start(rekeying(), FIRST)
+    for count in [1, *[0] * (9 if was_idle else 2)]:
+        run.step({FIRST: count}, after_s=0.21)
+    assert run.marks()[-1] == (IDLE if was_idle else AT_END)
+    for cut_off, state in ({FIRST}, BEHIND), (set(), IDLE):
+        run.input.cut_off = cut_off
+        for _ in range(9):
+            run.step(after_s=0.21)
+        assert run.marks()[-1] == state
+
+
+def test_a_task_keeps_up_with_a_partition_that_gets_only_aborted_transactions(start):
+    run = start(rekeying(), FIRST)
+    for _ in range(9):
+        abort = run.hide(FIRST)
+        run.step(after_s=0.21)
+        abort(is_aborted=True)
+    assert run.task.marks.is_recent
+
+
+# Joins
+
+
+def test_a_record_waits_a_moment_for_rows_that_were_written_with_it(start):
+    run = start(joining(), FIRST, OTHER)
+    run.step({FIRST: 1}, after_s=0.1)
+    run.step({OTHER: 1}, after_s=0.04)
+    for _ in range(2):
+        run.step(after_s=0.06)
+    assert run.sent == [("out", b"2")]
+
+
+@pytest.mark.parametrize("is_loaded", [True, False], ids=["later", "at the first start"])
+def test_a_record_waits_for_the_rows_that_a_transaction_hides(start, is_loaded):
+    run = start(joining())
+    run.assign(FIRST, OTHER)
+    if is_loaded:
+        run.step()
+        run.step(after_s=0.2)
+    commit = run.hide(OTHER)
+    run.step({FIRST: 1}, after_s=0.1)
+    for _ in range(3):
+        run.step(after_s=1)
+    assert (run.sent, run.unready_reason() is None) == ([], is_loaded)
+    commit()
+    run.step(after_s=0.1)
+    assert run.sent == [("out", b"2")]
+
+
+def test_a_record_waits_for_a_table_whose_leader_is_silent(start):
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: 1}, after_s=0.1)
+    run.input.cut_off = {OTHER}
+    for count in 1, 0, 0:
+        run.step({FIRST: count}, after_s=0.2)
+    assert run.sent == []
+    run.input.cut_off = set()
+    run.step(after_s=0.2)
+    assert run.sent == [("out", b"2")]
+
+
+def test_a_topic_that_was_not_fetched_yet_has_no_watermark(start):
+    run = start(joining())
+    run.assign(FIRST, OTHER)
+    run.input._reader.unassign(OTHER)
+    run.step(after_s=1)
+    assert [one.watermark.time_s for one in run.task.inputs.topics] == [-inf, run.now_s]
+
+
+def test_a_backlog_does_not_wait_for_transactions_that_began_after_it_was_written(start):
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: 1}, after_s=0.1)
+    run.worker.machine.fetch_limit = lambda _: 0
+    run.step({FIRST: 3}, after_s=0.1)
+    run.step(after_s=0.1)
+    run.hide(OTHER)
+    run.step(after_s=0.1)
+    run.worker.machine.fetch_limit = lambda limit: limit
+    run.step(after_s=0.1)
+    run.step({FIRST: 1}, after_s=0.1)
+    run.step(after_s=1)
+    assert len(run.sent) == 3
+
+
+def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start, monkeypatch):
+    monkeypatch.setattr(step_runner, "EARLY_ROWS", 1)
+    app = fl.App("app")
+    app.table("other", value=int).to("copy")
+    app.topic("in", value=int).to("out")
+    run = start(app)
+    run.write(OTHER)
+    run.write(FIRST)
+    run.assign(FIRST, OTHER)
+    [stream] = run.tasks.values()
+    stream.queries_tables = True
+    run.step(after_s=1)
+    run.step(after_s=1) if not run.sent else None
+    assert run.sent == [("copy", b"1")]
+    run.assign(("other", 1))
+    run.session.loop.step()  # without the restorer
+    assert len(run.sent) == 1
+    run.revoke(("other", 1))
+    run.step()
+    assert run.sent[1:] == [("out", b"1")]
+
+
+# Rebuilds
+
+
+def merging(**options):
+    app = fl.App("app", **options)
+    app.topic("in", value=int).merge(app.topic("other", value=int)).count(name="counts")
+    return app
+
+
+def test_in_a_rebuild_a_topic_waits_for_the_held_records_of_another(start):
+    run = start(merging(version=2), FIRST, OTHER, versions=BUILDING)
+    run.commit_for("app", FIRST, 1, TaskPosition())
+    for other_offset, processed in (0, 0), (1, 2):
+        run.commit_for("app", OTHER, other_offset, TaskPosition())
+        for count in 1 - other_offset, 0, 0:
+            run.step({FIRST: count, OTHER: count}, after_s=0.21)
+        assert run.task.record_count == processed
+
+
+def test_in_a_rebuild_a_partition_is_paused_while_too_many_records_are_held(start, monkeypatch):
+    monkeypatch.setattr(intake, "MANY_MESSAGES", 6)
+    run = start(counting(version=2), FIRST, versions=BUILDING)
+    for count, live_offset, paused in (
+        (6, 0, set()),
+        (1, 0, {FIRST}),
+        (0, 4, {FIRST}),
+        (0, 5, set()),
+    ):
+        run.commit_for("app", FIRST, live_offset, TaskPosition())
+        run.step({FIRST: count}, after_s=0.21)
+        assert run.paused == paused
+
+
+@pytest.mark.parametrize("is_below", [False, True])
+def test_in_a_rebuild_a_task_finishes_when_nothing_is_hidden_below_its_limit(start, is_below):
+    run = start(counting(), FIRST)
+    if is_below:
+        run.hide(FIRST, 3)
+    run.versions = STOPPING
+    run.session.links.guard.poll()
+    run.hide(FIRST, 3)
+    run.step(after_s=1)
+    assert run.position(FIRST).finished == (0 if is_below else 7)
+
+
+def test_in_a_rebuild_a_task_finishes_while_the_held_records_pause_its_partition(
+    start, monkeypatch
+):
+    monkeypatch.setattr(intake, "MANY_MESSAGES", 2)
+    run = start(counting(version=2), FIRST, versions=BUILDING)
+    run.step({FIRST: 3}, after_s=1)
+    assert run.paused == {FIRST}
+    run.versions = BUILDING.then(step="handover")
+    run.step(after_s=1)
+    assert run.position(FIRST).finished == 7
+
+
+def test_after_a_rebuild_records_wait_for_what_is_hidden_beyond_the_old_limit(start):
+    run = start(joining(version=2), FIRST, OTHER, versions=BUILDING)
+    run.commit_for("app", OTHER, 1, TaskPosition())
+    run.step({OTHER: 1}, after_s=0.21)
+    abort = run.hide(OTHER)
+    for count in 1, 0, 0:
+        run.step({FIRST: count}, after_s=0.21)
+    run.versions = BUILDING.settled(live=2)
+    for _ in range(3):
+        run.step(after_s=0.2)
+    assert run.sent == []
+    abort(is_aborted=True)
+    run.step(after_s=0.2)
+    assert run.sent == [("out", b"2")]
