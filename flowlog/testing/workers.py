@@ -1,0 +1,330 @@
+"""Several workers of an app in one thread, with faults. A seed decides everything.
+
+The workers run the real loop on a cluster in memory. They start, stop, die and freeze, also in the
+middle of a commit; commits are refused, and state folders are lost. Time is virtual.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from flowlog.streams.errors import NotHereError, TableMovingError
+from flowlog.streams.runtime.memory.cluster import START_MS, MemoryCluster, VirtualClock
+from flowlog.streams.runtime.memory.disk import Disk
+from flowlog.streams.runtime.memory.log import Transaction
+from flowlog.streams.runtime.memory.machine import Killed, Point
+from flowlog.streams.runtime.memory.views import create_topics
+from flowlog.streams.runtime.memory.worker import MemoryWorker
+from flowlog.streams.runtime.ports import CommitRefusedError
+from flowlog.streams.runtime.queries.local import LocalTables, ReadOptions
+from flowlog.streams.runtime.queries.query import Page, Query
+from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.runnable import RunnableApp
+from flowlog.streams.runtime.session import Session
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+
+WORKERS_MAX: Final = 3
+STEP_S: Final = 0.002
+QUIET_S: Final = 1.5
+"""An app that has written nothing for this long is done: its tasks are idle, and time has settled."""
+SETTLE_MAX_S: Final = 300.0
+FREEZES_S: Final = (0.3, 2.0, 6.0)
+"""Shorter than any wait of a task, shorter than a session's timeout, and longer."""
+
+
+class NotSettledError(AssertionError):
+    """The workers did not come to an end."""
+
+
+@dataclass(slots=True, eq=False)
+class _Slot:
+    """A machine, with or without a running worker."""
+
+    name: str
+    disk: Disk
+    worker: MemoryWorker | None = None
+    due_s: float = -inf
+    is_in_step: bool = False
+
+
+class WorkerSimulation:
+    """Write input, call `disturb` and `settle`, and read the results from `cluster`."""
+
+    def __init__(self, app: RunnableApp, seed: int, *, now_ms: int = START_MS) -> None:
+        """The app's topics exist at once; no worker runs yet."""
+        self.random = random.Random(seed)
+        self.cluster = MemoryCluster(VirtualClock(now_ms), is_incremental=self._chance(0.6))
+        self.events: list[str] = []
+        """What happened, for a report."""
+        self.fault_counts: Counter[str] = Counter()
+        self._app = app
+        self._clock = self.cluster.clock
+        self._clock.on_sleep = self.run_for
+        self._slots = [_Slot(f"worker {number}", Disk()) for number in range(WORKERS_MAX)]
+        self._current: _Slot | None = None
+        self._fault_rate = 0.0
+        self._fetch_limit = self.random.choice((2, 10, 1_000))
+        self._keeps_standbys = self._chance(0.25)
+        self._open: list[tuple[float, Transaction, bool]] = []
+        """The producers' transactions: when each ends, and whether it aborts."""
+        create_topics(self.cluster, app.topology(), app.partitions or 1)
+        app.set_query_service(_AnyWorkersTables(self))
+
+    def close(self) -> None:
+        """End all workers."""
+        self._fault_rate = 0
+        for slot in self._slots:
+            self._kill(slot)
+        self._app.set_query_service(None)
+
+    # Input
+
+    def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> None:
+        """Append a record."""
+        self.cluster.write(topic, row, partition)
+
+    def write_in_transaction(self, topic: str, row: OutRow, partition: int = BY_KEY) -> None:
+        """Append a record in a transaction that stays open for a while; a first attempt may abort."""
+        for is_aborted in (True, False) if self._chance(0.5) else (False,):
+            transaction = Transaction(self._clock.now_s)
+            partition = self.cluster.write(topic, row, partition, transaction).partition()
+            self._open.append(
+                (self._clock.now_s + self.random.uniform(0, 3), transaction, is_aborted)
+            )
+            self.fault_counts["aborted input" if is_aborted else "open input"] += 1
+
+    # Running
+
+    def start_workers(self, count: int) -> None:
+        """Have at least so many workers."""
+        for slot in self._slots[:count]:
+            if slot.worker is None:
+                self._start(slot)
+
+    def stop_workers(self) -> None:
+        """Stop or kill each worker."""
+        for slot in self._slots:
+            if slot.worker is not None:
+                self.random.choice((self._stop, self._kill))(slot)
+
+    def disturb(self, duration_s: float, fault_count: float) -> None:
+        """Run for a while, with about so many faults between steps, and as many within steps."""
+        self._fault_rate = fault_count / 40
+        end_s = self._clock.now_s + duration_s
+        while (left_s := end_s - self._clock.now_s) > 0:
+            pause_s = self.random.expovariate(fault_count / duration_s)
+            self.run_for(min(pause_s, left_s))
+            if pause_s < left_s:
+                self._disturb_a_worker()
+        self._fault_rate = 0
+
+    def settle(self) -> None:
+        """Run without faults until all input is processed and nothing more is written.
+
+        Raises:
+            NotSettledError: that does not happen.
+        """
+        if not self._workers():
+            self.start_workers(1)
+        end_s, quiet_s, count = self._clock.now_s + SETTLE_MAX_S, 0.0, -1
+        while quiet_s < QUIET_S:
+            reason = self._busy_reason()
+            if self._clock.now_s > end_s:
+                raise NotSettledError(
+                    f"the app does not come to rest: {reason or 'it keeps writing'}"
+                )
+            quiet_s = 0 if reason or count != self.cluster.change_count else quiet_s + 0.25
+            count = self.cluster.change_count
+            self.run_for(0.25)
+
+    def run_for(self, duration_s: float) -> None:
+        """Step the workers, each when its poll would return. One that called this is asleep."""
+        clock, end_s = self._clock, self._clock.now_s + duration_s
+        while True:
+            awake = [slot for slot in self._slots if slot.worker and not slot.is_in_step]
+            slot = min(awake, key=lambda one: one.due_s, default=None)
+            due_s = inf if slot is None else slot.due_s
+            clock.now_s = max(clock.now_s, min(due_s, end_s))
+            self._end_transactions()
+            if slot is None or due_s > end_s:
+                return
+            self._step(slot)
+
+    def _step(self, slot: _Slot) -> None:
+        worker = slot.worker
+        assert worker is not None
+        self._thaw(worker)
+        self._within(slot, worker.step)
+        wait_s = max(worker.machine.poll_wait_s, STEP_S)
+        slot.due_s = self._clock.now_s + wait_s * self.random.uniform(1, 1.2)
+
+    def _thaw(self, worker: MemoryWorker) -> None:
+        """Its heartbeats arrive again, unless the group has dropped it meanwhile."""
+        if worker.machine.silent_since_s < inf:
+            self.cluster.expire()
+            worker.machine.silent_since_s = inf
+
+    def _within(self, slot: _Slot, action: Callable[[], None]) -> None:
+        before, self._current, slot.is_in_step = self._current, slot, True
+        try:
+            action()
+        finally:
+            self._current, slot.is_in_step = before, False
+        if slot.worker is not None and slot.worker.machine.is_dead:
+            slot.worker = None
+
+    def _end_transactions(self) -> None:
+        for entry in [entry for entry in self._open if entry[0] <= self._clock.now_s]:
+            self._open.remove(entry)
+            self.cluster.end_transaction(entry[1], is_aborted=entry[2])
+
+    def _busy_reason(self) -> str:
+        sessions = self.sessions()
+        if len(sessions) < len(self._workers()) or self._open:
+            return "a worker is starting, or input is not committed"
+        if not self.cluster.group(self._app.topology().app).is_stable:
+            return "the group is rebalancing"
+        if any(session.tasks.restoring_jobs() for session in sessions):
+            return "a task is being restored"
+        if any(one.transaction for one in self.cluster.producers.values()):
+            return "a transaction is open"
+        parts = {part for session in sessions for part in session.tasks.running_parts()}
+        topics = sessions[0].topology.source_topics()
+        if len(parts) < sum(len(self.cluster.topics[name]) for name in topics):
+            return "a partition has no task"
+        tasks = (task for session in sessions for task in session.tasks.running.values())
+        return next((f"task {task.id} has input" for task in tasks if not task.inputs.is_idle), "")
+
+    # Faults
+
+    def _disturb_a_worker(self) -> None:
+        slot = self.random.choice(self._slots)
+        if slot.worker is None:
+            self._start(slot)
+        elif self._chance(0.25):
+            freeze_s = self.random.choice(FREEZES_S)
+            self._note(slot, "freezes", f"for {freeze_s} s")
+            machine = slot.worker.machine
+            machine.silent_since_s = min(machine.silent_since_s, self._clock.now_s)
+            slot.due_s = self._clock.now_s + freeze_s
+        else:
+            self.random.choice((self._stop, self._kill))(slot)
+            if not self._workers() or self._chance(0.5):
+                self._start(slot)
+
+    def _at(self, slot: _Slot, worker: MemoryWorker, point: Point) -> None:
+        """A worker is at a point within its step."""
+        if not self._fault_rate or not self._chance(
+            self._fault_rate / (4 if point == "sent" else 1)
+        ):
+            return
+        self._fault_rate *= 0.7
+        fault = self.random.choice(("dies", "freezes", "is refused"))
+        if fault == "dies":
+            self._note(slot, fault, f"at {point}")
+            worker.kill(self._some)
+            raise Killed
+        if fault == "freezes":
+            freeze_s = self.random.choice(FREEZES_S)
+            self._note(slot, fault, f"for {freeze_s} s at {point}")
+            worker.machine.silent_since_s = self._clock.now_s
+            self.run_for(freeze_s)
+            self._thaw(worker)
+        elif point in ("sent", "flushed", "offsets"):
+            self._note(slot, fault, f"at {point}")
+            raise CommitRefusedError("a fault of the simulation")
+
+    def _start(self, slot: _Slot) -> None:
+        if self._chance(0.3):
+            self._note(slot, "loses its state folder")
+            slot.disk.wipe()
+        self._note(slot, "starts")
+        worker = MemoryWorker(self._app, self.cluster, slot.disk, standbys=self._keeps_standbys)
+        worker.machine.at = lambda point: self._at(slot, worker, point)
+        worker.machine.fetch_limit = lambda most: min(
+            most, self.random.randint(1, self._fetch_limit)
+        )
+        slot.worker, slot.due_s = worker, self._clock.now_s + self.random.uniform(0, 0.2)
+
+    def _stop(self, slot: _Slot) -> None:
+        assert slot.worker is not None
+        self._note(slot, "stops")
+        self._thaw(slot.worker)
+        self._within(slot, slot.worker.stop)
+        slot.worker = None
+
+    def _kill(self, slot: _Slot) -> None:
+        if (worker := slot.worker) is not None:
+            self._note(slot, "dies")
+            worker.kill(self._some)
+            self._within(slot, worker.close)
+
+    def _note(self, slot: _Slot, event: str, detail: str = "") -> None:
+        self.fault_counts[event] += 1
+        self.events.append(f"{self._clock.now_s:8.2f} s: {slot.name} {event} {detail}".rstrip())
+
+    def _chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def _some(self, count: int) -> int:
+        return self.random.choice((0, count, self.random.randint(0, count)))
+
+    # What runs
+
+    def _workers(self) -> list[MemoryWorker]:
+        return [slot.worker for slot in self._slots if slot.worker is not None]
+
+    def sessions(self) -> list[Session]:
+        """Those of the living workers; that of the worker whose step is running comes last."""
+        slots = sorted(self._slots, key=lambda slot: slot is self._current)
+        return [one.worker.session for one in slots if one.worker and one.worker.session]
+
+
+class _AnyWorkersTables(LocalTables):
+    """Answers a query from the worker that has the task, as forwarding does."""
+
+    def __init__(self, simulation: WorkerSimulation) -> None:
+        super().__init__(_AllWorkers(simulation))
+
+    def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
+        try:
+            return self._read_here(query, partition)
+        except NotHereError as error:
+            raise TableMovingError(str(error)) from None
+
+
+class _AllWorkers:
+    """A `TaskHost` that has the tasks of all workers."""
+
+    def __init__(self, simulation: WorkerSimulation) -> None:
+        self._simulation = simulation
+
+    @property
+    def topology(self) -> Topology:
+        return self._simulation.sessions()[-1].topology
+
+    @property
+    def global_rows(self) -> GlobalRows:
+        return self._simulation.sessions()[-1].global_rows
+
+    def running(self) -> Mapping[TaskId, Task]:
+        """Of two workers that have a task, one is frozen: its last commit is the older one."""
+        tasks = [task for one in self._simulation.sessions() for task in one.tasks.running.values()]
+        tasks.sort(key=lambda task: task.committed_position.commit_number)
+        return {task.id: task for task in tasks}
+
+    def partition_count(self, sub_topology: SubTopology) -> int:
+        return sub_topology.task_count(self._simulation.cluster.partition_counts())
+
+    def known_owner_of(self, task_id: TaskId) -> str | None:
+        return None
+
+    def now_ms(self) -> int:
+        return self._simulation.cluster.clock.now_ms()

@@ -1,0 +1,98 @@
+"""One run of the worker simulation: a random app, its input and the faults, all from one seed."""
+
+import logging
+import re
+from contextlib import closing
+from dataclasses import dataclass
+
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.runtime.memory.cluster import MemoryCluster
+from flowlog.streams.runtime.memory.views import create_topics
+from flowlog.testing.workers import WorkerSimulation
+from tests.streams.random_apps import RandomApp
+
+REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED", "DELETES_LOST")
+APPS_PER_SEED = 1_000_000
+
+
+class Warnings(logging.Handler):
+    """Collects what flowlog logs."""
+
+    def __init__(self):
+        super().__init__(logging.WARNING)
+        self.lines = []
+
+    def __enter__(self):
+        logging.getLogger("flowlog").addHandler(self)
+        return self.lines
+
+    def __exit__(self, *_):
+        logging.getLogger("flowlog").removeHandler(self)
+
+    def emit(self, record):
+        self.lines.append(record.getMessage())
+
+
+def accepted_app(seed):
+    """The seed's first app whose results the guide promises. A refused app is no run."""
+    for number in range(seed, seed + 100 * APPS_PER_SEED, APPS_PER_SEED):
+        app = RandomApp(number)
+        try:
+            with Warnings() as lines:
+                create_topics(MemoryCluster(), app.app.topology(), app.partitions)
+        except TopologyError as error:
+            if error.code not in REFUSALS:
+                raise
+            continue
+        unordered = re.findall(r"(\w+) gets a key's records out of timestamp order", str(lines))
+        if not any(f"{name} = to_table" in str(app) for name in unordered):
+            return app
+    raise AssertionError(f"all apps of seed {seed} are refused")
+
+
+@dataclass
+class Outcome:
+    app: RandomApp
+    simulation: WorkerSimulation
+    differences: list
+    warnings: list
+
+    def __str__(self):
+        return "\n".join(
+            [*self.differences, str(self.app), *self.simulation.events, *self.warnings]
+        )
+
+
+def write(simulation, records, transaction_rate=0.0):
+    for time, topic, key, value in records:
+        row = key.encode(), None if value is None else b"%d" % value, time, None, None
+        is_open = simulation.random.random() < transaction_rate
+        (simulation.write_in_transaction if is_open else simulation.write)(topic, row)
+
+
+def run(seed):
+    """The workers meet the input as a backlog, or in a few parts with a rest after each."""
+    app = accepted_app(seed)
+    with Warnings() as warnings, closing(WorkerSimulation(app.app, seed)) as simulation:
+        pick = simulation.random
+        write(simulation, app.first)
+        simulation.start_workers(pick.randint(1, 3))
+        simulation.settle()
+        simulation.stop_workers()
+        write(simulation, app.inputs, transaction_rate=pick.choice((0, 0.1)))
+        simulation.start_workers(pick.randint(1, 3))
+        simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
+        simulation.settle()
+        for records in app.heartbeats:
+            write(simulation, records)
+            if pick.random() < 0.5:
+                simulation.disturb(1, fault_count=1)
+            simulation.settle()
+
+        def read(topic):
+            return [
+                (m.timestamp()[1], (m.key() or b"").decode(), int(m.value() or 0) or None)
+                for m in simulation.cluster.read(topic)
+            ]
+
+        return Outcome(app, simulation, list(app.differences(read)), list(warnings))
