@@ -16,6 +16,7 @@ from flowlog.streams.records import (
     timestamp_ms_of,
 )
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds
 
 T = TypeVar("T")
 K = TypeVar("K", str, int, bytes)
@@ -138,7 +139,8 @@ class Ctx:
         timers, key = self._timers_and_key(name)
         now_ms = timers.now_ms(name, self.timestamp)
         at_ms = now_ms + to_ms(after or 0) if at is None else timestamp_ms_of(at)
-        if not 0 <= at_ms <= TIMESTAMP_MAX_MS:
+        is_seconds = at_ms < MODERN_MS and is_in_seconds(at_ms, near_ms=now_ms, within_ms=YEAR_MS)
+        if is_seconds or not 0 <= at_ms <= TIMESTAMP_MAX_MS:
             refuse_timestamp(at_ms)
         timers.set(key, name, at_ms, to_ms(every or 0))
 

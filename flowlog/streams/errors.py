@@ -83,6 +83,17 @@ class RecordTimeError(FlowlogError):
         )
 
 
+class TimeAheadError(FlowlogError):
+    """A record's time is far ahead of the wall clock and of its stream. It never stops an app."""
+
+    def __init__(self, time: str, bound: str) -> None:
+        super().__init__(
+            f"its time {time} is more than {bound} ahead of the clock and of the stream. Is its"
+            " producer's clock wrong? If not, raise max_ahead= in fl.App",
+            code="TIME_AHEAD",
+        )
+
+
 class KeyMissingError(FlowlogError):
     """A record has no key, and its topic is compacted."""
 

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Generic, TypeVar
 
+from flowlog.streams.time_units import unit_advice
+
 K = TypeVar("K")
 V = TypeVar("V")
 
@@ -60,12 +62,18 @@ TIMESTAMP_MAX_MS: Final = 253_402_300_799_999
 
 
 def refuse_timestamp(timestamp_ms: int) -> None:
-    """Reject a record whose `ts=` yields an out-of-range timestamp.
+    """Reject a record whose `ts=` yields an out-of-range timestamp, or one in another unit.
 
     Raises:
         ValueError: always.
     """
-    raise ValueError(f"{timestamp_ms} is not a timestamp in ms since 1970")
+    raise ValueError(
+        _with_advice(f"{timestamp_ms} is not a timestamp in ms since 1970", timestamp_ms)
+    )
+
+
+def _with_advice(problem: str, value: object) -> str:
+    return f"{problem}; {advice}" if (advice := unit_advice(value)) else problem
 
 
 def timestamp_ms_of(value: int | datetime) -> int:
@@ -80,7 +88,8 @@ def timestamp_ms_of(value: int | datetime) -> int:
         return (
             round(value.timestamp() * 1e6) // 1000
         )  # Rounding up could cross into the next window.
-    raise TypeError(f"a timestamp is an int (ms) or a datetime, not {type(value).__name__}")
+    problem = f"a timestamp is an int (ms) or a datetime, not {type(value).__name__}"
+    raise TypeError(_with_advice(problem, value))
 
 
 @dataclass(frozen=True)

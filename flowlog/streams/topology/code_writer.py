@@ -22,6 +22,7 @@ _ALWAYS: Final = (
     "moved",
     "pulse",
     "seen",
+    "set_aside",
     "time_in",
     "version",
 )
@@ -34,6 +35,7 @@ class Cursor:
     value is None where it is not decoded; raw is None where the bytes are not at hand.
     may_delete: the value may be `Tombstone`, which only sinks and steps that take deletes get.
     is_shared: a later branch or a table also has the value, so it must not be changed.
+    is_ahead: the variable that says whether the time is too far ahead; None where it cannot be.
     """
 
     value: str | None
@@ -46,6 +48,7 @@ class Cursor:
     message: str
     may_delete: bool = False
     is_shared: bool = False
+    is_ahead: str | None = None
 
 
 class CodeWriter:
@@ -64,6 +67,8 @@ class CodeWriter:
         self._lookups: dict[str, StoreNode | GlobalTableNode] = {}
         self._clocks: dict[str, Topic[Any, Any]] = {}
         self._contexts: dict[str, tuple[Node, Serde[Any]]] = {}
+        self._aheads: dict[str, str | None] = {}
+        self._units: dict[str, Node] = {}
 
     def _loop(self, line: str) -> None:
         """Open a loop that may run for long; see `Pulse`."""
@@ -123,6 +128,16 @@ class CodeWriter:
         self._lookups[name] = table
         return name
 
+    def _ahead_check(self, owner: str | None) -> str:
+        name = self._name_for("ahead")
+        self._aheads[name] = owner
+        return name
+
+    def _unit_check(self, node: Node) -> str:
+        name = self._name_for("unit")
+        self._units[name] = node
+        return name
+
     def _clock_of(self, topic: Topic[Any, Any]) -> str:
         """The variable with the greatest timestamp that was sent to a topic."""
         for clock, known in self._clocks.items():
@@ -159,6 +174,8 @@ class CodeWriter:
             *self._lookups,
             *self._clocks,
             *self._contexts,
+            *self._aheads,
+            *self._units,
         )
         head = f"def make({', '.join(parameters)}):"
         lines = [head, *self._lines, "    return run"]
@@ -174,6 +191,8 @@ class CodeWriter:
             lookups=self._lookups,
             clocks=self._clocks,
             contexts=self._contexts,
+            aheads=self._aheads,
+            units=self._units,
             step_lines=(None, *self._steps, None),
         )
 

@@ -29,6 +29,7 @@ from .delays import (
     waits_for_time,
 )
 from .fuse import Fuser
+from .horizon import TimeRules
 from .lookups import update_joined_tables_at_once
 from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, dlq_topic, repartition_topic
@@ -90,6 +91,7 @@ def compile_topology(
     on_error: OnError,
     declared: Sequence[Topic[Any, Any]] = (),
     global_tables: Sequence[GlobalTableNode] = (),
+    time_rules: TimeRules | None = None,
 ) -> Topology:
     """Compile.
 
@@ -140,6 +142,7 @@ def compile_topology(
             topic: node.name for node, topics in _combining_steps(nodes) for topic in topics
         },
         dead_letter_topics=frozenset(dead_letters),
+        time_rules=time_rules or TimeRules(),
     )
 
 

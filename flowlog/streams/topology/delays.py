@@ -6,7 +6,8 @@ on time must lag by as much: in the same task see `Stage.delay_ms`, in others `R
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
+from typing import Any
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.windows.emit import When
@@ -15,8 +16,12 @@ from flowlog.streams.windows.kinds import SlidingWindow
 from .functions import Form
 from .nodes import (
     AsOfJoinNode,
+    FilterNode,
     FoldNode,
+    JoinInputNode,
+    KeyNode,
     MapNode,
+    MergeNode,
     Node,
     StatefulNode,
     StoreNode,
@@ -24,6 +29,7 @@ from .nodes import (
     TableSourceNode,
 )
 from .rekeying import leads_to_state
+from .topics import Topic
 
 
 def gathers(node: Node) -> bool:
@@ -67,6 +73,25 @@ def depends_on_time(node: Node) -> bool:
 def is_awaited(node: Node) -> bool:
     """Whether a step's results reach a step that depends on stream time, in any task."""
     return any(depends_on_time(child) or is_awaited(child) for child in node.children)
+
+
+def timed_steps(steps: Iterable[Node]) -> Iterator[Node]:
+    """These steps and the next ones, up to those that depend on time; none if no such step follows."""
+    for step in steps:
+        if depends_on_time(step):
+            yield step
+        elif is_awaited(step):
+            yield from timed_steps(step.children)
+            yield step
+
+
+def late_topics(steps: Iterable[Node]) -> Iterator[Topic[Any, Any]]:
+    """The `late=` topics of the steps that get the same values as these do."""
+    for step in steps:
+        if isinstance(step, FoldNode | StreamJoinNode) and step.late_topic is not None:
+            yield step.late_topic
+        elif isinstance(step, FilterNode | JoinInputNode | KeyNode | MergeNode):
+            yield from late_topics(step.children)
 
 
 def check_idle_close(stores: Sequence[StoreNode]) -> None:
@@ -127,11 +152,12 @@ def input_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
 
 def output_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
     """Like `input_delay_ms`, for the step's results."""
-    before_ms, own_ms = input_delay_ms(node, repartitions), _own_delay_ms(node)
+    before_ms, own_ms = input_delay_ms(node, repartitions), own_delay_ms(node)
     return before_ms if own_ms is None else (before_ms or 0) + own_ms
 
 
-def _own_delay_ms(node: Node) -> int | None:
+def own_delay_ms(node: Node) -> int | None:
+    """How long the step itself may hold a result back; None if it emits at once."""
     match node:
         case FoldNode(window=SlidingWindow() as window):
             return window.size_ms + window.grace_ms

@@ -16,7 +16,7 @@ from typing import Any, Final
 from flowlog.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.rows import RIGHT
-from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone, refuse_timestamp
+from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
@@ -24,7 +24,7 @@ from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
 
 from .code_writer import CodeWriter, Cursor
-from .delays import output_delay_ms
+from .delays import is_awaited, late_topics, output_delay_ms, timed_steps
 from .functions import Form
 from .nodes import (
     AsOfJoinNode,
@@ -49,7 +49,7 @@ from .nodes import (
     expiring_tables,
 )
 from .rekeying import grace_behind_ms, leads_to_state
-from .segment import Segment
+from .segment import Gate, Segment
 from .stream_time import with_time
 from .table_rows import regrouper, subscriber
 from .topics import Topic
@@ -64,7 +64,6 @@ _GLOBALS: Final = {
     "Tombstone": Tombstone,
     "UNSET": UNSET,
     "TIMESTAMP_MAX_MS": TIMESTAMP_MAX_MS,
-    "refuse_timestamp": refuse_timestamp,
     "with_time": with_time,
 }
 _SKIPS_DELETES: Final = (
@@ -89,6 +88,8 @@ class Fuser(CodeWriter):
         """The variable with the stream time that decides whether a record is late."""
         self._joined_at = "stream_time"
         """Like `_late_at`, for joins, which use only the task's time."""
+        self._has_rows = False
+        """Whether the records are a table's updates, which must never be left out."""
 
     def fuse_source(
         self,
@@ -137,7 +138,9 @@ class Fuser(CodeWriter):
             self._close()
             if topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
                 cursor = self._decode(cursor)
-            self._source_time(cursor, moved, topic, condition="leads and " * is_repartition)
+            cursor = self._source_time(
+                cursor, moved, source, condition="leads and " * is_repartition
+            )
             self._line("headers = message.headers()")
             if has_times:
                 self._late_at = "late_at"
@@ -148,13 +151,15 @@ class Fuser(CodeWriter):
             self._children(source, cursor)
         self._end_of_record(self._fail)
         if self._has_marks and not is_repartition:
+            check = self._ahead_check(None)
+            self._line(f"{check}.latest_ms = max({check}.latest_ms, latest)")
             self._line("stream_time = seen(latest)")
         self._end_of_run()
         return self._finish()
 
     def fuse_updates(self, table: StoreNode) -> Segment:
         """`run(updates, stream_time)` over what a table emits."""
-        self._step, self._fail = table, _FAIL_WITH_ROW
+        self._step, self._fail, self._has_rows = table, _FAIL_WITH_ROW, True
         may_delete = not (
             isinstance(table, SubscriptionsNode)
             or (isinstance(table, FoldNode) and table.emits_on_close)
@@ -275,7 +280,7 @@ class Fuser(CodeWriter):
         if not takers:
             return
         if source.topic.timestamp_of is None:
-            self._source_time(cursor, clock)
+            cursor = self._source_time(cursor, clock)
         else:  # There is no value to take the time from.
             self._line("time = max(stream_time, 0)")
         self._line("headers = message.headers()")
@@ -348,6 +353,7 @@ class Fuser(CodeWriter):
 
     def _gather_for_results(self, node: MapNode | StatefulNode, value: str, cursor: Cursor) -> None:
         """A row for a step whose results keep the record's time and headers."""
+        self._unless_ahead(cursor, [node])
         append = self._stage(node)
         self._line(
             f"{append}(({cursor.key}, {value}, {cursor.time}, {cursor.message},"
@@ -382,12 +388,17 @@ class Fuser(CodeWriter):
         encode = self._constant("encode", self._rec_key_encoder(node))
         self._line(f"{key} = {encode}({key})")
         self._close()
+        key_serde = node.key_serde or cursor.key_serde
+        result = replace(cursor, key=key, time=time, headers=headers, key_serde=key_serde)
+        if is_awaited(node):
+            result = self._check_rec_time(node, cursor, result)
         self._close()
         self._open("else:")
         self._line(f"{key}, {time}, {headers} = {cursor.key}, {cursor.time}, {cursor.headers}")
+        if result.is_ahead != cursor.is_ahead:
+            self._line(f"{result.is_ahead} = {cursor.is_ahead or False}")
         self._close()
-        key_serde = node.key_serde or cursor.key_serde
-        return replace(cursor, key=key, time=time, headers=headers, key_serde=key_serde)
+        return result
 
     def _rec_key_encoder(self, node: FunctionNode) -> Any:
         if node.function.key_type is not UNSET:
@@ -471,6 +482,7 @@ class Fuser(CodeWriter):
             value = str(self._value_only(cursor).value)
             if not _only_counts(node):
                 self._buffered.add(value)
+        self._unless_ahead(cursor if value == "None" else replace(cursor, value=value), [node])
         append = self._stage(node)
         self._line(
             f"{append}(({cursor.key}, {value}, {cursor.time}, {cursor.message}, {self._late_at}))"
@@ -484,6 +496,7 @@ class Fuser(CodeWriter):
         if isinstance(join, StreamJoinNode):
             cursor = self._own_value(cursor)
             value = str(cursor.value)
+        self._unless_ahead(cursor, [node])
         append = self._stage(join, node.side)
         row = f"{cursor.key}, {value}, {cursor.time}, {cursor.message}, {self._joined_at}"
         self._line(f"{append}(({row}))")
@@ -493,7 +506,7 @@ class Fuser(CodeWriter):
         """Hand a record of a table's topic to the joins that keep its history."""
         if table.as_of_joins and table.topic.timestamp_of is not None:
             self._open("if raw is not None:")
-            self._source_time(self._decode(cursor), None, table.topic)
+            self._source_time(self._decode(cursor), None, table)
             self._close()
         for join in table.as_of_joins:
             self._line(f"{self._stage(join, RIGHT)}((key, raw, time, message, stream_time))")
@@ -516,12 +529,13 @@ class Fuser(CodeWriter):
         self._line(f"keyless({self._constant('step', node.name)})")
         self._close()
         self._open("else:")
-        sent = self._late_at
+        sent, readers = self._late_at, [child for child in node.children if leads_to_state(child)]
+        self._unless_ahead(cursor, readers)
         if not self._has_marks:
             sent = self._clock_of(topic)
-            self._open(f"if {cursor.time} > {sent}:")
-            self._line(f"{sent} = {cursor.time}")
-            self._close()
+            is_ahead = self._move(sent, cursor, topic.name)
+            if not self._has_rows:
+                self._unless_ahead(replace(cursor, is_ahead=is_ahead), readers)
         grace_ms = grace_behind_ms(node)
         if grace_ms is not None and output_delay_ms(node, self._repartitions) is None:
             headers = self._name_for("headers")
@@ -620,27 +634,68 @@ class Fuser(CodeWriter):
             f"None if {cursor.value} is Tombstone else {encoded}" if cursor.may_delete else encoded
         )
 
+    # Times
+
     def _source_time(
         self,
         cursor: Cursor,
         clock: str | None,
-        topic: Topic[Any, Any] | None = None,
+        source: SourceNode | TableSourceNode | None = None,
         *,
         condition: str = "",
-    ) -> None:
+    ) -> Cursor:
         """The record's time; `clock` is the variable that it moves, on a condition."""
-        if topic is None or topic.timestamp_of is None:
+        if source is None or source.topic.timestamp_of is None:
             self._line("time = message.timestamp()[1]")
         else:
-            timestamp_of = self._constant("timestamp_of", topic.timestamp_of)
+            timestamp_of = self._constant("timestamp_of", source.topic.timestamp_of)
             self._line(f"time = {timestamp_of}({cursor.value})")
-            self._open("if not 0 <= time <= TIMESTAMP_MAX_MS:")
-            self._line("refuse_timestamp(time)")
-            self._close()
-        if clock is not None:
-            self._open(f"if {condition}time > {clock}:")
-            self._line(f"{clock} = time")
-            self._close()
+            self._check_unit(source, cursor)
+        if clock is None:
+            return cursor
+        return replace(cursor, is_ahead=self._move(clock, cursor, None, condition))
+
+    def _check_rec_time(self, node: FunctionNode, before: Cursor, cursor: Cursor) -> Cursor:
+        """Check a time that a function has set."""
+        is_ahead, check = self._name_for("is_ahead"), self._ahead_check(node.name)
+        self._line(f"{is_ahead} = {before.is_ahead or False}")
+        self._open(f"if {cursor.time} != {before.time}:")
+        self._check_unit(node, cursor)
+        self._move(f"{check}.latest_ms", cursor, node.name, is_ahead=is_ahead)
+        self._close()
+        return replace(cursor, is_ahead=is_ahead)
+
+    def _check_unit(self, node: Node, cursor: Cursor) -> None:
+        unit = self._unit_check(node)
+        self._open(f"if not {unit}.floor_ms <= {cursor.time} <= TIMESTAMP_MAX_MS:")
+        self._line(f"{unit}.check({cursor.time}, {cursor.message}, {cursor.key})")
+        self._close()
+
+    def _move(
+        self, clock: str, cursor: Cursor, owner: str | None, condition: str = "", is_ahead: str = ""
+    ) -> str:
+        """Move a clock unless the time is too far ahead; return the variable that says so."""
+        check, time = self._ahead_check(owner), cursor.time
+        is_ahead = is_ahead or self._name_for("is_ahead")
+        self._line(f"{is_ahead} = False")
+        self._open(f"if {condition}{time} > {clock}:")
+        self._line(f"if {time} <= {check}.limit_ms: {clock} = {time}")
+        judged = f"{check}.judge({time}, {clock}, {cursor.message}, {cursor.key})"
+        self._line(f"else: {clock}, {is_ahead} = {judged}")
+        self._close()
+        return is_ahead
+
+    def _unless_ahead(self, cursor: Cursor, steps: Sequence[Node]) -> None:
+        """If these steps lead to one that depends on time, open a block for the records in time."""
+        timed = tuple(timed_steps(steps))
+        if cursor.is_ahead is None or not timed:
+            return
+        gate = self._constant(
+            "gate", Gate(timed, tuple(dict.fromkeys(late_topics(steps))), cursor.serde)
+        )
+        row = f"{cursor.key}, {cursor.value}, {cursor.time}, {cursor.message}"
+        self._line(f"if {cursor.is_ahead}: set_aside({gate}, {row})")
+        self._open("else:")
 
 
 def _answers_for(sink: SinkNode) -> Node:

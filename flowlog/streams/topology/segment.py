@@ -16,6 +16,20 @@ Run = Callable[..., int]
 
 
 @dataclass(frozen=True, slots=True)
+class Gate:
+    """A place where records that are too far ahead are kept from the steps that depend on time.
+
+    steps: the steps that would get them, up to those that depend on time.
+    late_topics: the `late=` topics of those that would get their values unchanged.
+    serde: of their values.
+    """
+
+    steps: tuple[Node, ...]
+    late_topics: tuple[Topic[Any, Any], ...]
+    serde: Serde[Any] | None
+
+
+@dataclass(frozen=True, slots=True)
 class Segment:
     """Generated code, and what a task has to pass to its `make`.
 
@@ -26,6 +40,8 @@ class Segment:
     lookups: names of functions from a key to its value in a table.
     clocks: names of the `SentTime`s of repartition topics.
     contexts: names of `Ctx` objects, with their step and the serde of the keys they show.
+    aheads: names of `AheadCheck`s, with the repartition topic or step they are for; None: the input.
+    units: names of `UnitCheck`s, with the source or step whose times they check.
     step_lines: for each line of the source, the step it belongs to.
     """
 
@@ -39,6 +55,8 @@ class Segment:
     lookups: Mapping[str, StoreNode | GlobalTableNode]
     clocks: Mapping[str, Topic[Any, Any]]
     contexts: Mapping[str, tuple[Node, Serde[Any]]]
+    aheads: Mapping[str, str | None]
+    units: Mapping[str, Node]
     step_lines: tuple[Node | None, ...]
 
     @property

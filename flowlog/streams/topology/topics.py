@@ -151,7 +151,8 @@ def _field_reader(field: str, value_type: Any) -> TimestampOf:
     if kind in (str, float) or (typing.get_origin(value_type) or value_type) in _NO_FIELDS:
         raise ConfigError(
             f"{type_name(value_type)} has no field {field!r} that is an int (ms) or a datetime",
-            hint="declare such a field, or pass a function of the value as ts=",
+            hint="declare such a field, or pass a function of the value as ts=; for seconds,"
+            f" lambda value: int(float(value.{field}) * 1000)",
         )
     if is_dict(value_type):
         return lambda value: timestamp_ms_of(value[field])

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
 from .delays import needs_order, reaches
+from .horizon import TimeRules
 from .names import changelog_topic
 from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
 from .segment import Segment
@@ -200,6 +201,11 @@ class Topology:
     sorted_before: frozenset[str] = frozenset()
     dead_letter_topics: frozenset[str] = frozenset()
     matches: Matches = ()
+    time_rules: TimeRules = field(default_factory=TimeRules)
+
+    def for_tests(self) -> Topology:
+        """The topology as `app.test()` runs it."""
+        return replace(self, time_rules=replace(self.time_rules, is_test=True))
 
     @property
     def patterns(self) -> list[TopicPattern]:

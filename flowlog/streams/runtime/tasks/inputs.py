@@ -20,7 +20,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Protocol
 
 from flowlog.streams.topology.progress import EVERYTHING
 
@@ -30,12 +30,21 @@ from .watermark import Watermark, WriteTimes
 TimeOf = Callable[[Any], int]
 
 FEW_MESSAGES: Final = 8
+SOME_MESSAGES: Final = 256
 MANY_MESSAGES: Final = 50_000
 """Fetching a topic pauses when this many of its messages are buffered."""
 SETTLE_S: Final = 0.05
 """Messages that are written to several topics together arrive within this time."""
 SKEW_S: Final = 2.0
 """A message waits this long for a busy topic whose timestamps are behind, perhaps for good."""
+
+
+class TimeLimit(Protocol):
+    """See `AheadCheck`."""
+
+    limit_ms: int
+
+    def is_beyond(self, time_ms: int) -> bool: ...
 
 
 class InputTopic:
@@ -55,6 +64,7 @@ class InputTopic:
         "is_paused",
         "is_table",
         "name",
+        "time_limit",
         "watermark",
         "write_times",
     )
@@ -78,6 +88,7 @@ class InputTopic:
         """From a pause until the next fetch."""
         self.is_cut_off = False
         """Whether the client cannot reach the leader, which may have more records."""
+        self.time_limit: TimeLimit | None = None
         self._time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []
@@ -156,8 +167,15 @@ class InputTopic:
 
     @property
     def head_ms(self) -> int:
-        """The time of the next message."""
-        return self._next_times(1)[0]
+        """The time of the next message. One that is too far ahead does not hold up those after it."""
+        head_ms, limit = self._next_times(1)[0], self.time_limit
+        if limit is None or head_ms <= limit.limit_ms or not limit.is_beyond(head_ms):
+            return head_ms
+        return next((ms for ms in self._next_times(SOME_MESSAGES) if ms <= limit.limit_ms), head_ms)
+
+    def sample(self) -> Sequence[Any]:
+        """Some of the buffered messages, and of those that were just taken."""
+        return self._messages[:: len(self._messages) // SOME_MESSAGES + 1]
 
     @property
     def last_ms(self) -> int:

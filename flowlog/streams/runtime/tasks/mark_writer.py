@@ -134,9 +134,11 @@ class MarkWriter:
         self.note_input(topic)
 
     def note_batch(self, topic: str) -> None:
-        """The task has taken a batch from this input."""
+        """The task has processed a batch from this input."""
         if self.progress_topics:
-            self._processed_ms = self._inputs.last_ms(topic)
+            last_ms, limit = self._inputs.last_ms(topic), self._inputs[topic].time_limit
+            if limit is None or not limit.is_beyond(last_ms):
+                self._processed_ms = last_ms
             self._batch_count += 1
 
     def note_idle(self) -> bool:

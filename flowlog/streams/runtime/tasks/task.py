@@ -9,7 +9,7 @@ recreated from them can redo the work.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -67,6 +67,7 @@ from .stages import (
     TimedStage,
 )
 from .table_input import FoldedInput, TableInput
+from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -104,6 +105,7 @@ class Task:
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
         placement_check: PlacementCheck,
+        tasks: Iterable[Task] = (),
     ) -> None:
         """Build the task on its stores.
 
@@ -111,6 +113,7 @@ class Task:
             offsets: the next offset to read per topic, where known.
             topics: the source topics assigned to this task.
             wall_clock: returns the time in ms since 1970.
+            tasks: a live view of the worker's running tasks.
         """
         self.id = TaskId(sub_topology.number, partition)
         self.app = topology.app
@@ -143,6 +146,7 @@ class Task:
         self.inputs = Inputs(
             [self._input(s, position) for s in sub_topology.sources if s.topic.name in topics]
         )
+        self.times = TimeChecks(self, topology.time_rules, tasks)
         self.marks = MarkWriter(
             topology,
             self.id,
@@ -158,6 +162,8 @@ class Task:
         own_topics = [s.topic.name for s in sub_topology.sources if s.is_repartition]
         self.external_topics = [topic for topic in topics if topic not in own_topics]
         """Its inputs, except repartition topics."""
+        for topic in self.external_topics:
+            self.inputs[topic].time_limit = self.times.input
         self._commit_number = max(position.commit_number + 1, wall_clock())
         """Increases with every commit, across owners. The wall clock stands in if the last number
         is unknown."""
@@ -331,8 +337,7 @@ class Task:
         if topic not in self.upstream.merged:  # offsets of merged inputs are computed at commit
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
-        self.marks.note_batch(topic)
-        run = self._runs[topic]
+        run, before_ms = self._runs[topic], self.stream_time_ms
         if topic in self._one_by_one:
             for message in messages:
                 run((message,))
@@ -341,6 +346,8 @@ class Task:
             run(messages)
             for stage in self._after_turn:
                 stage.process(self.stream_time_ms)
+        self.marks.note_batch(topic)
+        self.times.note_batch(topic, messages, before_ms=before_ms)
         return len(messages)
 
     def note_idle(self) -> None:
@@ -384,7 +391,9 @@ class Task:
             stage, delay_ms = self._stages[step.node], step.delay_ms or 0
             if step.node.name in tables and isinstance(stage, TimedStage):
                 time_ms = stage.table.idle_stream_time_ms()
-                if time_ms is not None and time_ms + delay_ms > self.stream_time_ms:
+                if time_ms is None or not self.times.may_close(step.node, time_ms):
+                    continue
+                if time_ms + delay_ms > self.stream_time_ms:
                     self.stream_time_ms = time_ms + delay_ms
                     if self.upstream.time is not None:
                         self.upstream.time.now_ms = self.stream_time_ms
@@ -661,6 +670,7 @@ class Task:
         arguments["pulse"] = self.pulse
         arguments["dropped"] = self._count_dropped
         arguments["keyless"] = self._count_keyless
+        arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._commit_number)
         arguments["leads"] = self.upstream.time is None
         arguments["moved"] = partial(self.upstream.apply, topic)
@@ -683,6 +693,10 @@ class Task:
                 arguments[parameter] = self.lookup_in(table)
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.send, step))
+        for parameter, owner in bound.aheads.items():
+            arguments[parameter] = self.times.ahead_check(owner)
+        for parameter, step in bound.units.items():
+            arguments[parameter] = self.times.unit_check(step)
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
 
         def run_and_advance(rows: Sequence[Any]) -> None:
