@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
-from flowlog.streams.durations import Duration
+from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.topology.compile import Root, compile_topology
+from flowlog.streams.topology.horizon import TimeRules
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
 from flowlog.streams.topology.nodes import (
     FoldNode,
@@ -75,6 +76,9 @@ class App:
         partitions: the default partition count of new topics; the broker's default if None.
         version: each version has its own tables; `flowlog app rebuild` computes those of a higher
             version while the current one runs.
+        max_ahead: a record further ahead of both the clock and its stream does not move time, and
+            is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
+        future_start: whether a stream may begin further ahead of the clock than that.
     """
 
     def __init__(
@@ -85,6 +89,8 @@ class App:
         processing: Processing = "exactly_once",
         partitions: int | None = None,
         version: int = 1,
+        max_ahead: Duration | None = None,
+        future_start: bool = True,
     ) -> None:
         if processing not in ("exactly_once", "at_least_once"):
             raise ConfigError(
@@ -102,6 +108,7 @@ class App:
         self.version = version
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
+        self._time_rules = TimeRules(None if max_ahead is None else to_ms(max_ahead), future_start)
         self._roots: dict[str, Root] = {}
         self._patterns: dict[str, SourceNode] = {}
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
@@ -780,6 +787,7 @@ class App:
                 on_error=self.on_error,
                 declared=list(self._topics.values()),
                 global_tables=list(self._global_tables.values()),
+                time_rules=self._time_rules,
             )
         return self._topology
 

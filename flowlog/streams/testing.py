@@ -56,7 +56,7 @@ class TopologyTestDriver:
 
     def __init__(self, app: RunnableApp, *, partitions: int = 1, now_ms: int = START_MS) -> None:
         self._app = app
-        self._sandbox = Sandbox(app.topology(), partitions=partitions, now_ms=now_ms)
+        self._sandbox = Sandbox(app.topology().for_tests(), partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
         self._last: Message | None = None
         self._holds = False
