@@ -354,6 +354,7 @@ class Sandbox:
             global_rows=self.global_rows,
             wall_clock=self.now_ms,
             placement_check=self._placement_check,
+            tasks=self._tasks.values(),
         )
         self._idleness.note_input(task_id, self._now_ms)
 

@@ -512,6 +512,7 @@ class TaskSet:
             memory=self._memory,
             pulse=self._pulse,
             placement_check=self._placement_check,
+            tasks=self.running.values(),
         )
         task.inputs.waits_to_settle = True
         task.announce()
