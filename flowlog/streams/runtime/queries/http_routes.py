@@ -340,6 +340,7 @@ def _describe_task(task: Task) -> dict[str, Any]:
         "stream_time": task.stream_time_ms,
         "records": task.record_count,
         "dropped": task.dropped_count,
+        "set_aside": task.times.set_aside_count,
         "skipped": task.failures.skipped_count,
         "dead_letters": task.failures.dead_letter_count,
     }
