@@ -18,7 +18,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.rekeying import leads_to_state
 from flowlog.streams.topology.topology import Topology
 
-from .key_spelling import SpellingCheck
+from .key_spelling import KeySpellings
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -40,7 +40,7 @@ class PlacementCheck:
     def __init__(self, topology: Topology, partition_counts: Mapping[str, int]) -> None:
         self._samples: dict[str, KeySample] = {}
         self._checks: dict[str, CopartitionCheck] = {}
-        self._spellings = {topic.name: SpellingCheck(topic) for topic in topology.external_topics}
+        self._spellings = KeySpellings(topology)
         for sub_topology in topology.sub_topologies:
             sources = [one for one in sub_topology.sources if leads_to_state(one.node)]
             external = [one.topic.name for one in sources if not one.is_repartition]
@@ -55,9 +55,13 @@ class PlacementCheck:
         Raises:
             StateError: topics that are read together place their keys differently.
         """
-        if check := self._checks.get(topic):
-            rows = islice(store.scan(b"", None), KEYS_OF_BATCH)
-            check.add(topic, partition, [key for key, _ in rows])
+        check = self._checks.get(topic)
+        if not check and not self._spellings.wants(topic):
+            return
+        keys = [key for key, _ in islice(store.scan(b"", None), KEYS_OF_BATCH)]
+        self._spellings.sample(topic, keys)
+        if check:
+            check.add(topic, partition, keys)
 
     def sample(self, topic: str, partition: int, messages: Sequence[Any]) -> None:
         """Sample a batch. Warns once per topic if its producers put one key into several partitions.
@@ -66,12 +70,11 @@ class PlacementCheck:
             StateError: topics that are read together place their keys differently.
         """
         sample, check = self._samples.get(topic), self._checks.get(topic)
-        if not sample and not check:
+        if not sample and not check and not self._spellings.wants(topic):
             return
         sampled = messages[:: len(messages) // KEYS_OF_BATCH + 1]
         keys = [key for message in sampled if (key := message.key()) is not None]
-        if spelling := self._spellings.get(topic):
-            spelling.sample(keys)
+        self._spellings.sample(topic, keys)
         if check:
             check.add(topic, partition, keys)
         if sample and (problem := sample.find_problem(partition, keys)):

@@ -1,21 +1,69 @@
-"""Warns of keys that a producer spells differently from the app, such as a UUID in capitals.
+"""Warns of keys that are spelled differently, such as `7` and `{"id": 7}`, or a UUID in capitals.
 
-Keys are compared as bytes, so a join or a query that computes such a key does not find it.
+Keys are compared as bytes, so a join or a query does not find such a key. `SpellingCheck` compares a
+topic's keys with their declared type, `JoinKeys` compares the two sides of a join. Both look only at
+the first keys, and warn at most once.
 """
 
 from __future__ import annotations
 
+import json
 import logging
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
+from uuid import UUID
 
+from flowlog.streams.operators.rows import LEFT, RIGHT
 from flowlog.streams.serdes.serde import BYTES, STR
+from flowlog.streams.topology.join_sides import join_sides
+from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 SAMPLE: Final = 20
+KEYS_MAX: Final = 1_000
+"""How many keys of each side of a join are compared."""
+KEY_BYTES_MAX: Final = 1_000
+FEW: Final = 5
+"""So many different keys of one form show how a side spells them."""
+
+_NUMBER: Final = re.compile(r"\+?0*(\d+)(\.0*)?")
+_FORMS: Final = {"{": "JSON objects", "[": "JSON arrays", '"': "text in quotes"}
+_DIFFERENT: Final = (
+    "%s does not match the key %s of %s with the key %s of %s: %s. Joins compare the bytes of keys:"
+    " declare the type that is written with key=, and give the other side the same keys, with by="
+)
+
+
+class KeySpellings:
+    """All checks of the keys that tasks read. The tasks of a worker share them."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._topics = {topic.name: SpellingCheck(topic) for topic in topology.external_topics}
+        self._joins: dict[str, list[tuple[JoinKeys, int]]] = {}
+        for sub_topology in topology.sub_topologies:
+            for join, *sides in join_sides(sub_topology):
+                left, right = (" and ".join(s.node.name for s in sources) for sources in sides)
+                keys = JoinKeys(join.name, left, right)
+                for side, sources in enumerate(sides):
+                    for source in sources:
+                        self._joins.setdefault(source.topic.name, []).append((keys, side))
+
+    def wants(self, topic: str) -> bool:
+        """Whether a join still compares the keys of this topic."""
+        return any(keys.wants(side) for keys, side in self._joins.get(topic, ()))
+
+    def sample(self, topic: str, keys: Sequence[bytes]) -> None:
+        """Some keys of a topic."""
+        if check := self._topics.get(topic):
+            check.sample(keys)
+        for join, side in self._joins.get(topic, ()):
+            join.add(side, keys)
 
 
 class SpellingCheck:
@@ -46,3 +94,100 @@ class SpellingCheck:
         except Exception:  # a serde may raise anything on invalid input
             return f"which is not of its key type ({self._serde.name})"
         return None if own == key else f"which the app writes as {own!r:.80}"
+
+
+class JoinKeys:
+    """Compares the first keys of a join's two sides, until it has seen one on both."""
+
+    def __init__(self, join: str, left: str, right: str) -> None:
+        """The arguments are names, for the warning."""
+        self._join, self._names = join, (left, right)
+        self._is_done = False
+        self._keys: tuple[set[bytes], set[bytes]] = set(), set()
+        self._by_meaning: tuple[dict[str, bytes], dict[str, bytes]] = {}, {}
+        self._by_form: tuple[dict[str, bytes], dict[str, bytes]] = {}, {}
+
+    def wants(self, side: int) -> bool:
+        """Whether more keys of a side would be looked at."""
+        return not self._is_done and len(self._keys[side]) < KEYS_MAX
+
+    def add(self, side: int, keys: Iterable[bytes]) -> None:
+        """Some keys of one side."""
+        if not self.wants(side):
+            return
+        known, meanings = self._keys[side], []
+        for key in keys:
+            if key not in known and not key.startswith(NO_FOREIGN_KEY):
+                known.add(key := key[:KEY_BYTES_MAX])
+                form, meaning = read_key(key)
+                self._by_form[side].setdefault(form, key)
+                self._by_meaning[side].setdefault(meaning, key)
+                meanings.append(meaning)
+        if meanings:
+            self._is_done = not known.isdisjoint(self._keys[1 - side]) or self._warn(meanings)
+
+    def _warn(self, meanings: Iterable[str]) -> bool:
+        """Return whether there was a reason to."""
+        left, right = self._by_meaning
+        same = next((one for one in meanings if one in left and one in right), None)
+        if same is not None:
+            keys, reason = (left[same], right[same]), "they are spelled differently"
+        elif min(map(len, self._keys)) >= FEW and self._by_form[0].keys().isdisjoint(
+            self._by_form[1]
+        ):
+            # The samples of large topics rarely have a key in common.
+            (form, one), (other_form, other) = (min(forms.items()) for forms in self._by_form)
+            keys, reason = (one, other), f"one side has {form}, the other {other_form}"
+        else:
+            return False
+        left_name, right_name = self._names
+        log.warning(
+            _DIFFERENT, self._join, _shown(keys[0]), left_name, _shown(keys[1]), right_name, reason
+        )
+        return True
+
+
+class MissedKeys:
+    """Compares the keys that a global table does not have with those that it has."""
+
+    def __init__(self, step: str, table: str) -> None:
+        self._keys = JoinKeys(step, "a record", table)
+        self._left = KEYS_MAX
+
+    def add(self, key: bytes, rows: Mapping[bytes, bytes]) -> None:
+        """A key was not found among these rows."""
+        if self._left and rows:
+            if self._left % (KEYS_MAX // 10) == 0:  # The table may have grown.
+                self._keys.add(RIGHT, list(islice(rows, KEYS_MAX)))
+            self._left -= 1
+            self._keys.add(LEFT, (key,))
+
+
+def read_key(key: bytes) -> tuple[str, str]:
+    """The form in which a key is written, and a text that its other spellings have too."""
+    text = key.decode(errors="replace").strip()
+    if "\ufffd" in text or not text.isprintable() or key[:1] == b"\0":
+        if len(key) == 16:
+            return "binary keys", UUID(bytes=key).hex
+        return "binary keys", str(int.from_bytes(key, signed=True)) if len(key) <= 8 else repr(key)
+    form = "plain text"
+    if text[:1] in _FORMS:
+        with suppress(ValueError, RecursionError):
+            form, text = _FORMS[text[0]], _content(json.loads(text)).strip()
+    with suppress(ValueError):
+        return form, UUID(text).hex
+    number = _NUMBER.fullmatch(text)
+    return form, number[1] if number else text.casefold()
+
+
+def _content(value: Any) -> str:
+    """A JSON value as text, without wrappers such as {"id": ...} or Kafka Connect's envelope."""
+    if isinstance(value, dict) and value.keys() == {"schema", "payload"}:
+        return _content(value["payload"])
+    if isinstance(value, dict | list) and len(value) == 1:
+        return _content(*(value.values() if isinstance(value, dict) else value))
+    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+
+
+def _shown(key: bytes) -> str:
+    return repr(key[:80]).removeprefix("b")
