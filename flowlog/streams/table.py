@@ -11,6 +11,7 @@ from flowlog.streams.errors import NotHereError, TopologyError
 from flowlog.streams.records import UNSET, Windowed
 from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.runtime.tasks.key_spelling import MissedKeys
 from flowlog.streams.topology.checks import check_returns
 from flowlog.streams.topology.functions import caller_locals, read_function
 from flowlog.streams.topology.names import checked_name
@@ -403,6 +404,7 @@ class GlobalTable(Generic[K, V]):
     def __init__(self, app: App, node: GlobalTableNode) -> None:
         self._app = app
         self._node = node
+        self._missed = MissedKeys("a lookup", node.name)
 
     @property
     def name(self) -> str:
@@ -427,7 +429,9 @@ class GlobalTable(Generic[K, V]):
         key_serde, value_serde = self._node.key_serde, self._node.value_serde
         assert key_serde is not None
         assert value_serde is not None
-        found = self._rows().get(key_serde.encode(key))
+        found = self._rows().get(encoded := key_serde.encode(key))
+        if found is None:
+            self._missed.add(encoded, self._rows())
         return None if found is None else value_serde.decode(found)
 
     def items(self) -> Iterator[tuple[K, V]]:

@@ -15,7 +15,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
-from flowlog.streams.runtime.tasks.key_spelling import SpellingCheck
+from flowlog.streams.runtime.tasks.key_spelling import MissedKeys, SpellingCheck
 from flowlog.streams.topology.nodes import GlobalTableNode
 
 log: Final = logging.getLogger("flowlog.streams.global")
@@ -44,6 +44,7 @@ class GlobalRows:
         self.tables = tables
         self._rows: dict[str, dict[bytes, bytes]] = {table.name: {} for table in tables}
         self._spellings = {table.name: SpellingCheck(table.topic) for table in tables}
+        self._missed = {table.name: MissedKeys("a join", table.name) for table in tables}
 
     def of(self, table: str) -> Mapping[bytes, bytes]:
         """The rows of a table."""
@@ -53,10 +54,15 @@ class GlobalRows:
         """A function that returns a key's value, or None if the key is absent."""
         assert table.value_serde is not None, table.name
         rows, name, decode = self._rows, table.name, table.value_serde.decode
+        missed = self._missed[name]
 
         def value_of(key: bytes | None) -> Any:
             found = None if key is None else rows[name].get(key)
-            return None if found is None else decode(found)
+            if found is not None:
+                return decode(found)
+            if key is not None:
+                missed.add(key, rows[name])
+            return None
 
         return value_of
 
