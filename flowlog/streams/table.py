@@ -10,8 +10,8 @@ from flowlog.streams.durations import Duration
 from flowlog.streams.errors import NotHereError, TopologyError
 from flowlog.streams.records import UNSET, Windowed
 from flowlog.streams.runtime.queries.texts import Time
-from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.runtime.tasks.key_spelling import MissedKeys
+from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.checks import check_returns
 from flowlog.streams.topology.functions import caller_locals, read_function
 from flowlog.streams.topology.names import checked_name
