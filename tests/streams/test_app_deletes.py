@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import flowlog as fl
-from flowlog.streams.errors import TopologyError
 
 
 @dataclass
@@ -141,16 +141,86 @@ def test_a_tombstone_does_not_pass_a_repartition_that_no_state_follows() -> None
         assert [record.value for record in t.read("all")] == [1, None]
 
 
-def test_deletes_that_a_repartition_topic_would_drop_are_refused() -> None:
+def test_a_table_may_follow_a_step_that_sets_keys() -> None:
     app = fl.App("shop")
 
     @app.stream(app.topic("users", value=User))
     def by_name(user: User) -> fl.Rec[str, User]:
         return fl.rec(user, key=user.name)
 
+    named = by_name.to_table(name="named")
+    with app.test(partitions=2) as t:
+        t.send("users", User("Ada"), key="1")
+        assert dict(t.table(named).items()) == {"Ada": User("Ada")}
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("way", ["step", "topic", "twice", "table", "fold", "step twice"])
+@given(st.lists(st.tuples(st.sampled_from("ab"), st.none() | st.sampled_from(["", "x"]))))
+@settings(max_examples=10)
+def test_deletes_pass_a_repartition_topic_and_empty_values_stay_values(
+    way: str, partitions: int, changes: list[tuple[str, str | None]]
+) -> None:
+    app = fl.App("shop")
+    topic = app.topic("texts", value=str)
+
+    def same_key(text: str | None, ctx: fl.Ctx) -> fl.Rec[str, str | None]:
+        return fl.rec(text, key=ctx.key)
+
+    def changes_of(table: Any) -> Any:
+        @app.stream(table)
+        def copy(text: str | None) -> str | type[fl.Tombstone]:
+            return fl.Tombstone if text is None else text
+
+        return copy.repartition(name="again")
+
+    texts = {
+        "step": lambda: app.stream(topic)(same_key),
+        "topic": lambda: topic.repartition(name="again"),
+        "twice": lambda: topic.repartition(name="once").repartition(name="again"),
+        "table": lambda: changes_of(app.table(topic)),
+        "fold": lambda: changes_of(topic.to_table(name="first")),
+        "step twice": lambda: app.stream(topic)(same_key).repartition(name="again"),
+    }[way]()
+    latest = texts.to_table(name="latest")
+    counts = texts.count(name="counts", window=fl.tumbling("1h"))
+    with app.test(partitions=partitions) as t:
+        for key, text in changes:
+            t.send(topic, text, key=key)
+        rows = {key: text for key, text in dict(changes).items() if text is not None}
+        assert dict(t.table(latest).items()) == rows
+        counted = sum(window.value for key in "ab" for window in t.windows(counts, key))
+        assert counted == sum(text is not None for _, text in changes)
+
+
+def test_a_delete_under_a_new_key_keeps_its_headers() -> None:
+    app = fl.App("shop")
+
+    @app.stream(app.topic("leavers", value=str))
+    def gone(name: str) -> fl.Rec[str, User | None]:
+        return fl.rec(None, key=name, headers=[("why", b"left")])
+
+    @app.stream(gone, to="out")
+    def seen(user: User | None, state: fl.State[int]) -> str:
+        return "gone" if user is None else "here"
+
+    with app.test(partitions=2) as t:
+        t.send("leavers", "Ada", key="1")
+        [record] = t.read("out")
+    assert (record.key, record.value, record.headers) == ("Ada", "gone", [("why", b"left")])
+
+
+def test_a_delete_without_the_new_key_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    app = fl.App("shop")
+
+    @app.stream(app.topic("users", value=User))
+    def by_name(user: User | None) -> fl.Rec[str, User] | type[fl.Tombstone]:
+        return fl.Tombstone if user is None else fl.rec(user, key=user.name)
+
     by_name.to_table(name="named")
-    with pytest.raises(TopologyError, match="named would miss deletes"):
-        app.topology()
+    with app.test() as t:
+        t.send("users", None, key="1")
+    assert "by_name sets keys, but its fl.Tombstone deletes the key that" in caplog.text
 
 
 def test_a_step_that_keeps_deletes_from_a_table_is_reported(

@@ -15,7 +15,7 @@ from tests.wire.samples import examples
 FOUND_BUGS = [(301, 26), (606, 26), (2158, 26)]
 """Seeds that found rare bugs, and how many steps there were to draw from."""
 SEEDS = [*((seed, None) for seed in range(examples(20))), *FOUND_BUGS]
-REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED", "DELETES_LOST")
+REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED")
 
 Drive = Callable[[Sandbox, RandomApp], None]
 

@@ -8,7 +8,7 @@ through.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -25,6 +25,14 @@ from flowlog.streams.windows.kinds import HoppingWindow
 
 from .code_writer import CodeWriter, Cursor
 from .delays import is_awaited, late_topics, output_delay_ms, timed_steps
+from .deletes import (
+    cut_off_from_deletes,
+    is_delete,
+    keeps_deletes,
+    past_merges,
+    sends_deletes,
+    with_delete,
+)
 from .functions import Form
 from .nodes import (
     AsOfJoinNode,
@@ -48,7 +56,7 @@ from .nodes import (
     TableSourceNode,
     expiring_tables,
 )
-from .rekeying import grace_behind_ms, leads_to_state
+from .rekeying import changes_key, grace_behind_ms, leads_to_state
 from .segment import Gate, Segment
 from .stream_time import with_time
 from .table_rows import regrouper, subscriber
@@ -68,6 +76,10 @@ _GLOBALS: Final = {
 }
 _SKIPS_DELETES: Final = (
     "%s skips deletes, so %s does not get them; use a step whose value may be None"
+)
+_DELETES_OLD_KEY: Final = (
+    "%s sets keys, but its fl.Tombstone deletes the key that the record came with; name the key:"
+    " fl.rec(None, key=...)"
 )
 _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
@@ -129,19 +141,26 @@ class Fuser(CodeWriter):
             self._line(f"{append}((key, raw, time, message, stream_time))")
             self._versions(source, cursor)
         else:
-            self._open("if raw is None:")
+            has_deletes = is_repartition and sends_deletes(source)
+            if has_deletes:
+                self._constants["is_delete"] = is_delete
+            self._open("if raw is None" + " and not is_delete(message)" * has_deletes + ":")
             if is_repartition:
                 self._line("dropped(message)")
             else:
                 self._delete(source, cursor, moved)
             self._line("continue")
             self._close()
-            if topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
+            if has_deletes:
+                cursor = self._decode_or_delete(cursor)
+            elif topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
                 cursor = self._decode(cursor)
             cursor = self._source_time(
                 cursor, moved, source, condition="leads and " * is_repartition
             )
             self._line("headers = message.headers()")
+            if has_deletes:
+                self._line("if raw is None: headers = headers[1:] or None")
             if has_times:
                 self._late_at = "late_at"
                 self._line("late_at = stream_time")
@@ -233,7 +252,7 @@ class Fuser(CodeWriter):
 
     def _child(self, child: Node, cursor: Cursor) -> None:
         before, self._step = self._step, child
-        if cursor.may_delete and cursor.value and (taker := _cut_off_from_deletes(child)):
+        if cursor.may_delete and cursor.value and (taker := cut_off_from_deletes(child)):
             warn = partial(log.warning, _SKIPS_DELETES, child.name, taker.name, extra=RARELY)
             self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
         match child:
@@ -266,8 +285,8 @@ class Fuser(CodeWriter):
 
     def _delete(self, source: SourceNode, cursor: Cursor, clock: str | None) -> None:
         """A record without a value goes to topics, and to the functions that take None."""
-        children = list(_past_merges(source))
-        takers = [child for child in children if child.takes_deletes]
+        children = list(past_merges(source))
+        takers = [child for child in children if child.takes_deletes or keeps_deletes(child)]
         sinks = [child for child in children if isinstance(child, SinkNode)]
         for sink in sinks:
             row = "key, None, message.timestamp()[1], message.headers(), message"
@@ -286,7 +305,10 @@ class Fuser(CodeWriter):
         self._line("headers = message.headers()")
         for child in takers:
             with self._on_exception(self._fail):
-                self._child(child, replace(cursor, value="None", raw=None))
+                if child.takes_deletes:
+                    self._child(child, replace(cursor, value="None", raw=None))
+                else:
+                    self._child(child, replace(cursor, value="Tombstone", may_delete=True))
 
     def _filter(self, node: FilterNode, cursor: Cursor) -> None:
         outside = self._indent
@@ -395,6 +417,9 @@ class Fuser(CodeWriter):
         self._close()
         self._open("else:")
         self._line(f"{key}, {time}, {headers} = {cursor.key}, {cursor.time}, {cursor.headers}")
+        if changes_key(node) and sends_deletes(node):
+            warn = partial(log.warning, _DELETES_OLD_KEY, node.name, extra=RARELY)
+            self._line(f"if {value} is Tombstone: {self._constant('warn', warn)}()")
         if result.is_ahead != cursor.is_ahead:
             self._line(f"{result.is_ahead} = {cursor.is_ahead or False}")
         self._close()
@@ -412,8 +437,9 @@ class Fuser(CodeWriter):
 
     def _rekey(self, node: KeyNode, cursor: Cursor) -> None:
         outside = self._indent
-        if node.key_of is None:  # Deletes stop here, whether or not a topic is needed.
-            self._children(node, self._value_only(cursor) if cursor.may_delete else cursor)
+        if node.key_of is None:
+            stops_deletes = cursor.may_delete and not keeps_deletes(node)
+            self._children(node, self._value_only(cursor) if stops_deletes else cursor)
             self._indent = outside
             return
         cursor = self._value_only(cursor)
@@ -521,9 +547,7 @@ class Fuser(CodeWriter):
     def _repartition(self, node: Node, topic: Topic[Any, Any], cursor: Cursor) -> None:
         """Records without a key belong to no task and have no state: they are left out."""
         outside = self._indent
-        if not isinstance(node, KeyNode) or node.key_of is None:
-            _check_needs_no_deletes(node)
-        if cursor.may_delete:
+        if cursor.may_delete and not sends_deletes(node):
             cursor = self._value_only(cursor)
         self._open(f"if {cursor.key} is None:")
         self._line(f"keyless({self._constant('step', node.name)})")
@@ -536,6 +560,8 @@ class Fuser(CodeWriter):
             is_ahead = self._move(sent, cursor, topic.name)
             if not self._has_rows:
                 self._unless_ahead(replace(cursor, is_ahead=is_ahead), readers)
+        if cursor.may_delete:
+            cursor = self._mark_delete(cursor)
         grace_ms = grace_behind_ms(node)
         if grace_ms is not None and output_delay_ms(node, self._repartitions) is None:
             headers = self._name_for("headers")
@@ -548,7 +574,21 @@ class Fuser(CodeWriter):
         self._sink(topic, cursor)
         self._indent = outside
 
+    def _mark_delete(self, cursor: Cursor) -> Cursor:
+        headers, mark = self._name_for("headers"), self._constant("with_delete", with_delete)
+        is_gone = f"{cursor.value} is Tombstone" if cursor.value else f"{cursor.raw} is None"
+        self._line(f"{headers} = {mark}({cursor.headers}) if {is_gone} else {cursor.headers}")
+        return replace(cursor, headers=headers)
+
     # Values
+
+    def _decode_or_delete(self, cursor: Cursor) -> Cursor:
+        """Decode a record of a repartition topic that carries deletes."""
+        self._open("if raw or not is_delete(message):")
+        cursor = self._decode(cursor)
+        self._close()
+        self._line(f"else: raw, {cursor.value} = None, Tombstone")
+        return replace(cursor, may_delete=True)
 
     def _reads_value(self, node: Node, serde: Serde[Any] | None) -> bool:
         """Whether a step that follows needs the value decoded."""
@@ -701,34 +741,6 @@ class Fuser(CodeWriter):
 def _answers_for(sink: SinkNode) -> Node:
     """The step whose error policy applies to a sink: for a partitioner, the one that writes."""
     return sink if sink.topic.partitioner is None else sink.parents[0]
-
-
-def _past_merges(node: Node) -> Iterator[Node]:
-    """The step's children, with those of a merge in place of the merge."""
-    for child in node.children:
-        yield from _past_merges(child) if isinstance(child, MergeNode) else (child,)
-
-
-def _cut_off_from_deletes(node: Node) -> Node | None:
-    """A later step that takes deletes, if this one skips them."""
-    if node.takes_deletes or not isinstance(node, FilterNode | KeyNode | MapNode | StatefulNode):
-        return None
-    takers = (
-        one if one.takes_deletes else _cut_off_from_deletes(one) for one in _past_merges(node)
-    )
-    return next(filter(None, takers), None)
-
-
-def _check_needs_no_deletes(writer: Node) -> None:
-    """Raises TopologyError: a repartition topic does not carry deletes."""
-    for child in _past_merges(writer):
-        if child.takes_deletes and leads_to_state(child):
-            raise TopologyError(
-                f"{child.name} would miss deletes: the repartition topic of {writer.name} drops them",
-                code="DELETES_LOST",
-                hint="send a value that stands for a delete, and fold with a function whose value"
-                " cannot be None. It may return fl.Tombstone",
-            )
 
 
 def _is_grouped_by_hops(node: TableKeyNode) -> bool:
