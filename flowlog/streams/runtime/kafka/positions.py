@@ -40,6 +40,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     progress: which of these tasks have sent everything; see `Progress`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
     sent: the highest timestamps that it has sent to repartition topics.
+    first_times: of streams that have had only one record, far in the future; see `Horizon`.
     stores: the names of its tables.
     forms: the state form of each table; see `state_form`.
     wiring: the facts that each state depends on; see `topology.wiring`.
@@ -65,6 +66,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     progress: dict[str, str] = msgspec.field(default_factory=dict, name="g")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
+    first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     forms: tuple[str, ...] = msgspec.field(default=(), name="f")
     wiring: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="c")
