@@ -220,7 +220,7 @@ def test_a_delete_without_the_new_key_is_reported(caplog: pytest.LogCaptureFixtu
     by_name.to_table(name="named")
     with app.test() as t:
         t.send("users", None, key="1")
-    assert "by_name sets keys, but its fl.Tombstone deletes the key that" in caplog.text
+    assert "by-name sets keys, but its fl.Tombstone deletes the key that" in caplog.text
 
 
 def test_a_step_that_keeps_deletes_from_a_table_is_reported(

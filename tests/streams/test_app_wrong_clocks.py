@@ -14,6 +14,7 @@ import flowlog as fl
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.testing import START_MS as NOW
 from flowlog.streams.topology.horizon import Horizon, TimeRules
+from flowlog.streams.topology.stream_time import read_mark
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
@@ -98,17 +99,29 @@ def test_a_device_that_is_a_year_ahead_is_set_aside_and_named(
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_wrong_device_with_a_partition_of_its_own_is_set_aside(way: str) -> None:
+@pytest.mark.parametrize("start", [NOW, NOW + 2 * YEAR])
+def test_a_wrong_device_with_a_partition_of_its_own_is_set_aside(way: str, start: int) -> None:
+    plant, partition = Plant(way), 0 if "by" in way else None
+    with plant.app.test(partitions=2) as t:
+        plant.report(t, start, partition=partition)
+        for number in range(3):
+            plant.send(t, "wrong", start + YEAR + number, partition=1)
+        plant.report(t, start + 1, partition=partition)
+        assert (plant.counts(t), set_aside_count(t)) == ((20, 20), 3)
+
+
+@pytest.mark.parametrize("way", ["ts by", "timestamp by", "rec by"])
+@pytest.mark.parametrize("partition", [0, 1])
+def test_the_second_record_in_the_future_moves_time_also_after_a_restart(
+    way: str, partition: int
+) -> None:
     plant = Plant(way)
     with plant.app.test(partitions=2) as t:
-        if "by" in way:
-            plant.report(t, NOW, partition=0)
-        else:
-            plant.report(t, NOW)
-        for number in range(3):
-            plant.send(t, "wrong", NOW + YEAR + number, partition=1)
-        plant.report(t, NOW + 1, partition=0 if "by" in way else None)
-        assert (plant.counts(t), set_aside_count(t)) == ((20, 20), 3)
+        plant.send(t, "a", NOW + YEAR, partition=0)
+        t.crash()
+        t.restart(wipe_state=True)
+        plant.send(t, "a", NOW + YEAR + HOUR, partition=partition)
+        assert [window.closed for window in t.windows(plant.hours, "a")] == [True, False]
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -291,6 +304,22 @@ def test_a_join_on_a_backlog_stays_in_order(is_rekeyed: bool) -> None:
                 if at == times[2]:
                     t.send(left, Reading("k", NOW + YEAR), key="k")
         assert [record.value for record in t.read("out")] == times
+
+
+def test_marks_do_not_carry_a_wrong_time() -> None:
+    plant = Plant("ts by")
+    with plant.app.test(partitions=2) as t:
+        with t.backlog():
+            for at in (NOW, NOW + YEAR, NOW + 1):
+                plant.send(t, "a", at, partition=0)
+            sandbox = t._sandbox
+            writer = next(iter(sandbox.running().values()))
+            for _ in range(2):
+                sandbox.process(writer, limit=1)
+                sandbox.commit()
+        marks = [one for one in t.read_raw("plant-by-0-repartition") if one.key is None]
+    assert max(read_mark(mark.value or b"")[1] for mark in marks) == NOW + 1
+    assert max(mark.timestamp for mark in marks) == NOW + 1
 
 
 def test_the_row_of_a_table_is_kept_but_does_not_move_time() -> None:

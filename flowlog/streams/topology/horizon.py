@@ -42,7 +42,7 @@ class Horizon:
 
     def __init__(self, rules: TimeRules) -> None:
         self._rules = rules
-        self._first_ms: int | None = None
+        self.first_ms: int | None = None
         """The time of the stream's first record, if it was far ahead."""
 
     def limit_ms(self, *, stream_ms: int, wall_ms: int) -> int:
@@ -58,10 +58,10 @@ class Horizon:
             return time_ms
         if stream_ms >= 0 or not self._rules.future_start:
             return None
-        if self._first_ms is None:
-            self._first_ms = time_ms
+        if self.first_ms is None:
+            self.first_ms = time_ms
             return -1
-        earlier_ms, later_ms = sorted((self._first_ms, time_ms))
+        earlier_ms, later_ms = sorted((self.first_ms, time_ms))
         if later_ms <= self.limit_ms(stream_ms=earlier_ms, wall_ms=wall_ms):
             return later_ms
         return time_ms if time_ms == earlier_ms else None

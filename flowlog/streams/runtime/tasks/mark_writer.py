@@ -137,7 +137,7 @@ class MarkWriter:
         """The task has processed a batch from this input."""
         if self.progress_topics:
             last_ms, limit = self._inputs.last_ms(topic), self._inputs[topic].time_limit
-            if limit is None or not limit.is_beyond(last_ms):
+            if limit is None or last_ms <= limit.limit_ms or not limit.is_beyond(last_ms):
                 self._processed_ms = last_ms
             self._batch_count += 1
 

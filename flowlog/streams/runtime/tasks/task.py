@@ -146,7 +146,7 @@ class Task:
         self.inputs = Inputs(
             [self._input(s, position) for s in sub_topology.sources if s.topic.name in topics]
         )
-        self.times = TimeChecks(self, topology.time_rules, tasks)
+        self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         self.marks = MarkWriter(
             topology,
             self.id,
@@ -347,7 +347,8 @@ class Task:
             for stage in self._after_turn:
                 stage.process(self.stream_time_ms)
         self.marks.note_batch(topic)
-        self.times.note_batch(topic, messages, before_ms=before_ms)
+        if self.stream_time_ms - before_ms > self.times.ahead_ms:
+            self.times.note_jump(topic, messages)
         return len(messages)
 
     def note_idle(self) -> None:
@@ -489,6 +490,7 @@ class Task:
             own_inputs=tuple(sorted(self._stream_topics & written)),
             loading=self.inputs.loading,
             sent={topic: sent.time_ms for topic, sent in self.marks.sent.items()},
+            first_times=self.times.first_times(),
             commit_number=self._commit_number,
             jumps=self._jumps,
             fingerprints=self._fingerprints,

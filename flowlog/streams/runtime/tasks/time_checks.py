@@ -7,7 +7,7 @@ Generated code compares each time with `floor_ms` and `limit_ms`, and calls a ch
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -54,7 +54,7 @@ _AFTER_WRITING: Final = (
 class AheadCheck:
     """Applies a `Horizon` to one clock of a task."""
 
-    __slots__ = ("_clock", "_horizon", "_name", "_task", "latest_ms", "limit_ms")
+    __slots__ = ("_clock", "_name", "_task", "horizon", "latest_ms", "limit_ms")
 
     def __init__(self, task: Task, name: str, rules: TimeRules, clock: Callable[[], int]) -> None:
         """`name`: that of the same check in other tasks. `clock`: its time as of the last batch."""
@@ -63,7 +63,7 @@ class AheadCheck:
         self.latest_ms = -1
         """The latest time that counted, where the clock does not show it."""
         self._task, self._name, self._clock = task, name, clock
-        self._horizon = Horizon(rules)
+        self.horizon = Horizon(rules)
 
     @property
     def stream_ms(self) -> int:
@@ -74,12 +74,15 @@ class AheadCheck:
         """The clock after a record beyond `limit_ms`, and whether the record is too far ahead."""
         task, wall_ms = self._task, self._task.wall_clock()
         stream_ms = max(clock_ms, self.stream_ms)
-        self.limit_ms = self._horizon.limit_ms(stream_ms=stream_ms, wall_ms=wall_ms)
+        self.limit_ms = self.horizon.limit_ms(stream_ms=stream_ms, wall_ms=wall_ms)
         if time_ms <= max(self.limit_ms, task.times.input.limit_ms):
             self.latest_ms = max(self.latest_ms, time_ms)
             return time_ms, False
         known_ms = self._known_ms(stream_ms)
-        moved_ms = self._horizon.judge(time_ms, stream_ms=known_ms, wall_ms=wall_ms)
+        if known_ms < 0 and self.horizon.first_ms is None:
+            firsts = (peer.times.checks[self._name].horizon.first_ms for peer in task.times.peers())
+            self.horizon.first_ms = next(filter(None, firsts), None)
+        moved_ms = self.horizon.judge(time_ms, stream_ms=known_ms, wall_ms=wall_ms)
         if moved_ms is None:
             return clock_ms, True
         if known_ms < 0 and task.times.is_reported(self._name):
@@ -93,7 +96,7 @@ class AheadCheck:
         """Whether a time is far ahead of the wall clock and of this task's stream."""
         if time_ms > self.limit_ms:
             wall_ms = self._task.wall_clock()
-            self.limit_ms = self._horizon.limit_ms(stream_ms=self.stream_ms, wall_ms=wall_ms)
+            self.limit_ms = self.horizon.limit_ms(stream_ms=self.stream_ms, wall_ms=wall_ms)
         return time_ms > self.limit_ms
 
     def _known_ms(self, stream_ms: int) -> int:
@@ -103,8 +106,6 @@ class AheadCheck:
         """
         peers = self._task.times.peers()
         known_ms = max(stream_ms, *(peer.times.checks[self._name].stream_ms for peer in peers))
-        if stream_ms < 0 and known_ms > self.limit_ms:
-            return TIMESTAMP_MAX_MS  # Partitions of a stream in the future may begin anywhere.
         if known_ms < 0 and self is self._task.times.input:
             waiting = (time_ms for peer in peers for time_ms in peer.times.waiting_ms())
             return next((time_ms for time_ms in waiting if 0 <= time_ms <= self.limit_ms), -1)
@@ -163,9 +164,13 @@ class UnitCheck:
 class TimeChecks:
     """The checks of one task, and the records that they set aside."""
 
-    def __init__(self, task: Task, rules: TimeRules, tasks: Iterable[Task]) -> None:
-        """`tasks`: a live view of the worker's tasks."""
+    def __init__(
+        self, task: Task, rules: TimeRules, tasks: Iterable[Task], first_times: Mapping[str, int]
+    ) -> None:
+        """`tasks`: a live view of the worker's tasks. `first_times`: as of the last commit."""
+        self._first_times = first_times
         self.set_aside_count = 0
+        self.ahead_ms = rules.ahead_ms
         self.checks: dict[str, AheadCheck] = {}
         self._task, self._rules, self._tasks = task, rules, tasks
         self._last: tuple[Any, Any, int] | None = None
@@ -186,7 +191,15 @@ class TimeChecks:
                 return task.stream_time_ms
             return task.marks.sent[name].time_ms if name in task.marks.sent else -1
 
-        return self.checks.setdefault(key, AheadCheck(task, key, self._rules, clock))
+        if key not in self.checks:
+            self.checks[key] = AheadCheck(task, key, self._rules, clock)
+            self.checks[key].horizon.first_ms = self._first_times.get(key)
+        return self.checks[key]
+
+    def first_times(self) -> dict[str, int]:
+        """For a commit: the first time of each stream that the next record has to confirm."""
+        waiting = {name: one.horizon for name, one in self.checks.items() if one.stream_ms < 0}
+        return {name: one.first_ms for name, one in waiting.items() if one.first_ms is not None}
 
     def unit_check(self, node: Node) -> UnitCheck:
         """A new check for the times of a topic or a step."""
@@ -218,13 +231,11 @@ class TimeChecks:
             for message in self._task.inputs[topic].sample():
                 yield _time_of(self._sources[topic], message)
 
-    def note_batch(self, topic: str, messages: Sequence[Any], *, before_ms: int) -> None:
-        """On old data the wall clock cannot tell a wrong time. The record's timestamp can: warn."""
-        task, ahead_ms = self._task, self._rules.ahead_ms
-        if task.stream_time_ms - before_ms <= ahead_ms or not self._is_needed:
-            return
+    def note_jump(self, topic: str, messages: Sequence[Any]) -> None:
+        """A batch has moved time far. On old data only its timestamps can show a wrong clock: warn."""
+        task, ahead_ms = self._task, self.ahead_ms
         written_ms = messages[-1].timestamp()[1]
-        is_early = MODERN_MS <= written_ms < task.stream_time_ms - ahead_ms
+        is_early = self._is_needed and MODERN_MS <= written_ms < task.stream_time_ms - ahead_ms
         if not is_early or topic not in self._sources or task.stream_time_ms > task.wall_clock():
             return
         for message in messages:
@@ -279,7 +290,7 @@ def _encoded(value: Any, serde: Serde[Any] | None, message: Any) -> bytes | None
         return None
     if value is not None and serde is not None:
         return serde.encode(value)
-    return None if message is None else message.value()  # type: ignore[no-any-return]
+    return None if message is None else message.value()
 
 
 def _record_text(message: Any, key: bytes | None) -> str:
