@@ -6,7 +6,7 @@ a killed process; the rest is restored from the changelog.
     b"d" + key -> value          b"p" -> position (msgpack)
 
 A damaged store is deleted when it is opened, and restored from its changelog. Damage that shows only
-while it is read is noted in a file beside it.
+while it is read is noted in a file beside it. Another file there has the store's format.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.streams.errors import StateError, StoreClosedError
+from flowlog.streams.formats import FORMAT, check_format
 
 from .budget import StateMemory
 from .store import Change, StorePosition
@@ -37,6 +38,7 @@ _DATA_END: Final = b"e"
 _POSITION_KEY: Final = b"p"
 _OWNER_FILE: Final = "owner.json"
 _DAMAGED_FILE: Final = "damaged"
+_FORMAT_FILE: Final = "format"
 _FULL_MEMTABLES: Final = "rocksdb.num-immutable-mem-table"
 _NEWEST_FILES: Final = "rocksdb.num-files-at-level0"
 LOCK_WAIT_S: Final = 10.0
@@ -60,19 +62,24 @@ class RocksStore:
 
         Raises:
             StateError: another process holds the store for longer than `lock_wait_s`, or the
-                files may not be read.
+                files may not be read, or a later release has written them.
         """
         from rocksdict import DbClosedError, WriteBatch, WriteOptions
 
         self.path = path
+        self.damage = ""
+        """RocksDB's error, once any thread has met damage."""
         self._closed_error = DbClosedError
         self._write_batch: Any = WriteBatch
         self._write_options = WriteOptions()
         self._write_options.disable_wal = True
+        _check_format(path)
         _make_private(path)
         self._memory = memory or StateMemory()
         self._lock_wait_s = lock_wait_s
         self._db = _open(path / "db", _options(self._memory), lock_wait_s)
+        (path / _FORMAT_FILE).touch(mode=0o600)
+        (path / _FORMAT_FILE).write_text(f"{FORMAT}\n")
         owner = path / _OWNER_FILE
         owner.touch(mode=0o600)
         owner.write_text(json.dumps({"pid": os.getpid(), "host": socket.gethostname()}))
@@ -148,7 +155,8 @@ class RocksStore:
 
     def close(self) -> None:
         try:
-            self.flush()
+            if not self.damage:
+                self.flush()
         finally:
             self._has_unflushed = False
             try:
@@ -156,7 +164,8 @@ class RocksStore:
             except self._closed_error:  # closed before, or reopening failed after a load
                 pass
             except Exception as error:  # what a thread of RocksDB has run into
-                raise self._failure(error, "closed") from error
+                if not self.damage:
+                    raise self._failure(error, "closed") from error
 
     def cache_capacity_bytes(self) -> int:
         """The capacity of the store's block cache, which may be shared."""
@@ -209,11 +218,20 @@ class RocksStore:
             )
         with suppress(FileNotFoundError):  # Its folder was deleted, so the next start restores it.
             (self.path / _DAMAGED_FILE).touch()
+        self.damage = str(error)
         return StateError(
             f"store {self.path} is damaged: {error}",
             code="STATE_DAMAGED",
-            hint="restart the worker: it restores the store from its changelog",
+            hint="the worker restores the store from its changelog; restart it if it has stopped",
         )
+
+
+def _check_format(path: Path) -> None:
+    """Before RocksDB opens the store: it might take a newer one for damaged, which is deleted."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        found = (path / _FORMAT_FILE).read_text(errors="replace").strip()
+        if found.isdecimal():  # A crash may leave the file empty or garbled.
+            check_format(found, f"store {path}")
 
 
 def _make_private(path: Path) -> None:

@@ -12,8 +12,16 @@ from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.client.topics import NewTopic, create_topic, with_new_topic
+from flowlog.streams.formats import FORMAT, check_format
 
 _SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+_FORMAT_HEADER: Final = "flowlog.format"
+
+
+def check_entry(record: ReceivedRecord) -> None:
+    """Raises NewerFormatError if a later release has written the record."""
+    if found := dict(record.headers).get(_FORMAT_HEADER):
+        check_format(found.decode(errors="replace"), f"topic {record.topic}")
 
 
 def read_log(cluster: Cluster, topic: str, offset: int = 0) -> list[ReceivedRecord]:
@@ -34,6 +42,7 @@ def _read_to_end(cluster: Cluster, topic: str, offset: int) -> list[ReceivedReco
             for item in reader.poll(0.2):
                 if isinstance(item, Partition):
                     return records
+                check_entry(item)
                 records.append(item)
     raise ClientError(f"cannot read topic {topic} to its end", code=TIMED_OUT)
 
@@ -51,6 +60,6 @@ def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
             if error.code != "TOPIC_ALREADY_EXISTS":
                 raise
     with with_new_topic(cluster, lambda: RecordWriter(cluster, topic)) as writer:
-        writer.write(OutgoingRecord(None, value, partition=0))
+        writer.write(OutgoingRecord(None, value, ((_FORMAT_HEADER, b"%d" % FORMAT),), partition=0))
     if writer.first_error is not None:
         raise writer.first_error

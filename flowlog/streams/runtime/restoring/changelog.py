@@ -1,7 +1,8 @@
 """Rebuilds a store from the records of its changelog.
 
 The changelog also holds the input offsets at the time of writing, under a reserved key. This
-detects a rewind of the group's offsets, which would count records twice.
+detects a rewind of the group's offsets, which would count records twice. That record also gives
+the changelog's format: it is a msgpack map in format 2, and an array that begins with the number in later ones.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.streams.formats import NewerFormatError
 from flowlog.streams.state.entry import pack_timestamp
 from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.topology.nodes import FoldNode, StoreNode
@@ -27,7 +29,15 @@ Inputs = dict[str, tuple[str, int]]
 """By source topic, its id and the next offset; see `StorePosition`."""
 
 encode_inputs = msgspec.msgpack.Encoder().encode
-decode_inputs = msgspec.msgpack.Decoder(Inputs).decode
+_decode_inputs = msgspec.msgpack.Decoder(Inputs | list[Any]).decode
+
+
+def decode_inputs(value: bytes) -> Inputs:
+    """Raises NewerFormatError."""
+    inputs: Inputs | list[Any] = _decode_inputs(value)
+    if isinstance(inputs, list):
+        raise NewerFormatError("a changelog", inputs[0])
+    return inputs
 
 
 def start_over(store: Store, now_ms: int) -> None:

@@ -21,7 +21,8 @@ from flowlog.client.offsets import Partition
 from flowlog.client.records import ReceivedRecord
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
+from flowlog.streams.formats import NewerFormatError
+from flowlog.streams.runtime.kafka.small_log import append_to_log, check_entry, read_log
 
 log: Final = logging.getLogger("flowlog.streams.versions")
 
@@ -140,6 +141,8 @@ class VersionLog:
                 for item in self._reader.poll(0):
                     if isinstance(item, ReceivedRecord):
                         self._take(item)
+        except NewerFormatError:
+            raise
         except FlowlogError as error:
             log.warning("cannot check topic %s: %s", self.topic, error)
             self.close()
@@ -161,6 +164,7 @@ class VersionLog:
             self._reader = None
 
     def _take(self, record: ReceivedRecord) -> None:
+        check_entry(record)
         try:
             entry = msgspec.json.decode(record.value or b"", type=Versions)
         except msgspec.DecodeError:

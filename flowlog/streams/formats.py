@@ -1,0 +1,32 @@
+"""The version of what apps store: commits, changelogs, marks, small logs and local stores.
+
+Data without a number has format 2, except the commits that `first_format` recognizes. A release that
+changes any of these formats raises `FORMAT`, and adds a migration to `runtime/upgrading`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flowlog.streams.errors import StateError
+
+FORMAT: Final = 2
+UNNUMBERED: Final = 2
+"""The format of data that has no number."""
+
+
+class NewerFormatError(StateError):
+    """Data that a later release has written."""
+
+    def __init__(self, what: str, found: int | str) -> None:
+        super().__init__(
+            f"{what} has format {found}, and this release of flowlog reads formats up to {FORMAT}",
+            code="NEWER_FORMAT",
+            hint="run the release that wrote it, or a later one; the data is unchanged",
+        )
+
+
+def check_format(found: int | str, what: str) -> None:
+    """Raises NewerFormatError unless this release reads that format."""
+    if not str(found).isdecimal() or int(found) > FORMAT:
+        raise NewerFormatError(what, found)
