@@ -9,7 +9,8 @@ for, unless it still holds results back, such as those of open windows.
     value of a mark, whose key is null:   partition of the writing task, uint32 | time ms, int64 | state, uint8
 
 The state is `BEHIND`, `IDLE`, `HOLDING`, `AT_END` or `NEAR_END`. See `progress` and `ReorderDelay`
-for the use of the last two, and of the mark's timestamp.
+for the use of the last two, and of the mark's timestamp. The upper four bits of byte 12, the state,
+count the formats since `UNNUMBERED`.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.formats import UNNUMBERED, check_format
 from flowlog.streams.records import Headers
 
 _MARK: Final = struct.Struct(">IqB")
@@ -40,7 +42,13 @@ _UNKNOWN: Final = 254
 _HOLDING: Final = 128
 
 pack_mark = _MARK.pack
-read_mark = _MARK.unpack
+
+
+def read_mark(mark: bytes) -> tuple[int, int, int]:
+    """Writer, time and state. Raises NewerFormatError."""
+    if newer := mark[12] >> 4:
+        check_format(UNNUMBERED + newer, "a mark in a repartition topic")
+    return _MARK.unpack(mark)
 
 
 def is_idle_mark(message: Any) -> bool:
@@ -125,7 +133,7 @@ class WriterTimes:
 
     def note(self, mark: bytes, offset: int = 0) -> None:
         """Apply a mark."""
-        writer, time_ms, state = _MARK.unpack(mark)
+        writer, time_ms, state = read_mark(mark)
         if writer in self._absent:
             state = IDLE
         if writer >= len(self._times):  # the topic has grown since this worker started
