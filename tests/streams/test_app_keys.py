@@ -69,7 +69,8 @@ def test_a_query_names_such_a_key_by_its_text(key_type: Any, key: Any) -> None:
     ("key_type", "key", "written", "problem"),
     [
         (UUID, ID, str(ID).upper(), "which the app writes as"),
-        (UUID, ID, f'"{ID}"', "not of its key type"),
+        (UUID, ID, f'"{ID}"', "which the app writes as"),
+        (UUID, ID, f"<{ID}>", "not of its key type"),
         (tuple[str, int], ("a", 1), '["a", 1]', "which the app writes as"),
     ],
 )

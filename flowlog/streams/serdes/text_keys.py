@@ -42,6 +42,11 @@ def text_serde(key_type: Any) -> Serde[Any] | None:
         return str.encode(text)
 
     def decode(data: bytes) -> Any:
-        return msgspec.convert(data.decode(), key_type)
+        try:
+            return msgspec.convert(data.decode(), key_type)
+        except msgspec.ValidationError:
+            if not data.startswith(b'"'):
+                raise
+            return msgspec.json.decode(data, type=key_type)  # See `first_keys`.
 
     return Serde(f"text:{type_name(key_type)}", key_type, encode, decode, is_immutable=True)
