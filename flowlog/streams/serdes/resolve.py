@@ -11,6 +11,7 @@ from typing import Any, Final
 from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 
+from .first_keys import with_first_spelling
 from .serde import BYTES, FLOAT, INT, STR, Serde
 from .text_keys import text_serde
 from .typed_json import json_serde, type_name, types_in
@@ -47,9 +48,13 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
             f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",
             hint="use tuple(sorted(...))",
         )
-    serde = serde_for(key_type)
     if isinstance(key_type, Serde):
-        return serde
+        return key_type
+    return with_first_spelling(without_none(key_type), _key_serde)
+
+
+def _key_serde(key_type: Any) -> Serde[Any]:
+    serde = serde_for(key_type)
     if float in types_in(key_type):  # 5 is read back as 5.0.
         encode, decode = serde.encode, serde.decode
         return replace(serde, encode=lambda key: encode(_with_one_zero(decode(encode(key)))))

@@ -18,7 +18,6 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.copying import copy_value
-from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
@@ -391,7 +390,7 @@ class Fuser(CodeWriter):
 
     def _rec_key_encoder(self, node: FunctionNode) -> Any:
         if node.function.key_type is not UNSET:
-            return key_serde_for(node.function.key_type).encode
+            return _known(node.key_serde, node).encode
         name = node.name
 
         def refuse(_key: Any) -> bytes:
