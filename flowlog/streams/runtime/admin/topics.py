@@ -143,6 +143,13 @@ def _warn_of_other_settings(cluster: Cluster, topic: str, declared: Mapping[str,
         )
 
 
+def create_internal_topic(
+    cluster: Cluster, topic: InternalTopic, partitions: int, config: Mapping[str, str]
+) -> None:
+    """Create one topic ahead of `prepare_topics`, with more settings."""
+    _create(cluster, topic.name, partitions, {**topic.config, **config})
+
+
 def _create(cluster: Cluster, name: str, partitions: int, config: Mapping[str, str]) -> None:
     try:
         create_topic(cluster, NewTopic(name, partitions, -1, config))
@@ -319,7 +326,7 @@ def replaced(app: str, topic: str, option: str) -> StateError:
         f"topic {topic} was deleted and recreated while {app} was reading it: the offsets of {app}"
         " are no longer valid",
         code="TOPIC_REPLACED",
-        hint="recompute the app's tables; or keep them and read the topic from the start: flowlog"
-        f" groups reset {app} -t {topic} --to start --force --execute{option}",
-        try_command=f"flowlog app reset {app}",
+        hint="keep the app's tables and read the topic from the start; or recompute them: flowlog"
+        f" app reset {app}{option}",
+        try_command=f"flowlog groups reset {app} -t {topic} --to start --force --execute",
     )

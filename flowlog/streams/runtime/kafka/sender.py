@@ -108,6 +108,15 @@ class CommitRefusedError(FlowlogError):
         super().__init__(f"commit refused: {reason}", code="COMMIT_REFUSED")
 
 
+class MetadataTooLargeError(CommitRefusedError):
+    """The commit exceeds the cluster's `offset.metadata.max.bytes`."""
+
+
+def _check_metadata_size(problem: Any) -> None:
+    if problem.name() == "OFFSET_METADATA_TOO_LARGE":
+        raise MetadataTooLargeError(problem.str())
+
+
 class KafkaSender:
     """One producer of a worker, used by the task thread only."""
 
@@ -205,6 +214,7 @@ class KafkaSender:
             problem = self._commit_offsets(offsets, reader.consumer)
             if problem is None:
                 return True
+            _check_metadata_size(problem)
             if problem.name() in _LOST or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit failed, retrying: %s", problem.str())
@@ -503,6 +513,7 @@ class TransactionalSender(KafkaSender):
                 return True
             except KafkaException as error:
                 problem = error.args[0]
+            _check_metadata_size(problem)
             if not problem.retriable() or problem.txn_requires_abort() or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit delayed: %s", problem.str())
