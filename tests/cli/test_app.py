@@ -22,7 +22,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin import reset
-from flowlog.streams.runtime.admin.start_checks import check_start
+from flowlog.streams.runtime.admin.starting import check_start
 from flowlog.streams.runtime.worker import Worker
 from tests.e2e.waiting import wait_until
 
@@ -164,7 +164,7 @@ def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
 ) -> None:
     ask("groups", "delete", ran.name, "--yes")
     problems = json.loads(ask("app", "describe", ran.file, "-o", "json"))["problems"]
-    assert [row["code"] for row in problems] == 3 * ["OFFSETS_MOVED"]
+    assert [row["code"] for row in problems] == ["OFFSETS_MOVED"]  # The table behind by=.
     plan = json.loads(ask("app", "reset", ran.name, "--yes", "-o", "json"))
     deleted = {row["name"] for row in plan if row["action"] == "delete"}
     assert deleted == {
@@ -415,9 +415,9 @@ def test_the_offsets_of_an_app_are_not_moved_without_its_tables(
     with pytest.raises(FlowlogError, match="was set back to offset 0") as caught:
         ran.run_until_it_stops()
     assert caught.value.code == "OFFSETS_MOVED"
-    ask(*caught.value.try_command.split()[1:], "--yes")
+    ask(*caught.value.try_command.replace("@TIME", "end").split()[1:])
     with ran.worker() as module:
-        wait_until(holds(module.spent, "ada", 300), what="folded anew")
+        wait_until(holds(module.spent, "ada", 300), what="kept")
 
 
 @pytest.fixture
@@ -435,7 +435,7 @@ def test_offsets_of_a_topic_behind_a_new_key_are_not_moved_either(visited: Shop,
     ask("groups", "reset", visited.name, "--to", "start", "-t", visits, "--execute", "--force")
     [problem] = json.loads(ask("app", "describe", visited.file, "-o", "json"))["problems"]
     assert problem["code"] == "OFFSETS_MOVED"
-    with pytest.raises(FlowlogError, match=f"was set to offset 0 of {visits}") as caught:
+    with pytest.raises(FlowlogError, match=f"offsets of {visits} are gone or were set") as caught:
         visited.run_until_it_stops()
     assert caught.value.code == "OFFSETS_MOVED"
     ask("app", "reset", visited.file, "--to", f"@{visited.time_ms}", "--yes")

@@ -317,7 +317,7 @@ def test_state_without_offsets_is_refused_and_with_moved_offsets_kept(words: Wor
     with words.worker("two") as running:
         wait_until(lambda: running.error is not None, what="refused")
         assert isinstance(running.error, StateError)
-        assert "the group has no offsets" in str(running.error)
+        assert f"the offsets of {words.name}-lines are gone" in str(running.error)
     move_offsets_to_end(words, f"{words.name}-lines", f"{words.name}-by-word-repartition")
     with words.worker("two") as running:
         words.send(100)

@@ -38,6 +38,7 @@ class Inventory:
     foreign_offsets: the group's offsets that another program has set.
     taken_topics: internal topics of the code that belong to another app, with that app's name.
     topic_ids: of the topics that the code reads or owns.
+    fresh: the partitions whose offsets a flowlog command has set; see `NOTHING_READ`.
     """
 
     app: str
@@ -48,6 +49,12 @@ class Inventory:
     foreign_offsets: Mapping[Partition, int] = field(default_factory=dict)
     taken_topics: Mapping[str, str] = field(default_factory=dict)
     topic_ids: Mapping[str, str] = field(default_factory=dict)
+    fresh: frozenset[Partition] = frozenset()
+
+    @property
+    def has_first_format(self) -> bool:
+        """Whether a worker has yet to convert the app's state; see `runtime/upgrading`."""
+        return any(position.format == 1 for position in self.positions.values())
 
     @property
     def is_resetting(self) -> bool:
@@ -115,6 +122,7 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
         commits.foreign,
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},
         {name: one.topic_id for name, one in described.items()},
+        frozenset(commits.fresh),
     )
 
 

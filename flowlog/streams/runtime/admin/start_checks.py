@@ -46,23 +46,23 @@ from flowlog.streams.topology.topology import (
 )
 from flowlog.streams.topology.wiring import code_checksums, derived_from, is_other_code, wiring
 
-from .inventory import Inventory, kind_of, members_of, take_inventory
+from .inventory import Inventory, kind_of, members_of
+from .lost_offsets import may_resume, offsets_moved
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
-RESET_RECHECK_S: Final = 1.0
+_UNDO_OR_REBUILD: Final = (
+    "undo the change to keep the tables; or recompute them, with a new version= and flowlog app"
+    " rebuild, or in place"
+)
 
 
-def check_start(cluster: Cluster, topology: Topology) -> Inventory:
+def check_inventory(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
     """Compare the app with what it has on the cluster; topics that nothing uses are logged.
 
     Raises:
         StateError, TopologyError: the first of `problems`, or records would count twice.
     """
-    inventory = take_inventory(cluster, topology.app, topology)
-    if inventory.is_resetting:
-        time.sleep(RESET_RECHECK_S)  # This broker may not know yet that the reset has finished.
-        inventory = take_inventory(cluster, topology.app, topology)
     for problem in problems(topology, inventory):
         raise problem
     for problem in _foreign_offsets(cluster, topology, inventory):
@@ -88,7 +88,6 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
             names,
             cluster.settings.option,
         )
-    return inventory
 
 
 def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
@@ -365,6 +364,8 @@ def _deleted(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
 
 def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Errors for new tables that are derived from old ones: they would only see later changes."""
+    if inventory.has_first_format:
+        return  # Its commits name too few tables; this is checked after the upgrade.
     known = inventory.tables
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
@@ -401,7 +402,7 @@ def _rewired(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
             yield StateError(
                 f"{node.name} has changed, but its state was computed with {fact}",
                 code="STEP_CHANGED",
-                hint="undo the change, or recompute the app's tables",
+                hint=_UNDO_OR_REBUILD,
                 try_command=f"flowlog app reset {topology.app}",
             )
 
@@ -431,7 +432,7 @@ def _reinterpreted(topology: Topology, inventory: Inventory) -> Iterator[StateEr
             yield StateError(
                 f"table {node.name}: its {change}, but its stored state has the old format",
                 code="STATE_TYPE_CHANGED",
-                hint="undo the change, or recompute the app's tables",
+                hint=_UNDO_OR_REBUILD,
                 try_command=f"flowlog app reset {topology.app}",
             )
 
@@ -444,8 +445,12 @@ def moved_offsets(
     A worker finds out more when it has restored the table; see `TaskSet`.
     """
     committed = {topic for topic, _ in inventory.positions}
+    has_offsets = inventory.positions or inventory.foreign_offsets or inventory.fresh
     for sub_topology in topology.sub_topologies:
         topics = [source.topic.name for source in sub_topology.sources]
+        is_direct = not any(source.is_repartition for source in sub_topology.sources)
+        if not has_offsets and is_direct and may_resume(sub_topology):
+            continue  # The next worker recovers them.
         for node in sub_topology.stores:
             changelog = topology.changelog_of(node)
             if changelog not in inventory.partition_counts:
@@ -458,6 +463,7 @@ def moved_offsets(
                     topology.app,
                     f"table {node.name} has state, but the offsets of {', '.join(topics)} are gone"
                     " or were set by another program",
+                    topics[0],
                 )
     yield from _foreign_offsets(cluster, topology, inventory)
 
@@ -481,7 +487,7 @@ def _deleted_offsets(
 ) -> dict[Partition, int]:
     """Offset 0 for the topics that the app has read, and that have no offsets any more."""
     committed = {topic for topic, _ in inventory.positions}
-    committed |= {part.topic for part in inventory.foreign_offsets}
+    committed |= {part.topic for part in (*inventory.foreign_offsets, *inventory.fresh)}
     topics = [t for t in topology.stream_topics() - committed if inventory.is_same_topic(t)]
     if not topics or not cluster.settings.reads_from_start or members_of(cluster, topology.app):
         return {}  # A worker that has just joined has yet to commit.
@@ -517,8 +523,10 @@ def counted_again(
             if tables and moved:
                 yield offsets_moved(
                     topology.app,
-                    f"the group was set to offset {offsets[moved[0]]} of {source.topic.name} by"
-                    f" another program, and table {tables[0]} may already include later records",
+                    f"the offsets of {source.topic.name} are gone or were set by another program:"
+                    f" table {tables[0]} may already include records from offset"
+                    f" {offsets[moved[0]]} on",
+                    source.topic.name,
                 )
 
 
@@ -533,13 +541,3 @@ def _state_behind(topology: Topology, start: SubTopology) -> Iterator[StoreNode]
             left += (
                 topology.sub_topology_of(written.topic.name) for written in sub_topology.writes
             )
-
-
-def offsets_moved(app: str, message: str) -> StateError:
-    """The error for offsets that would replay records a table has already counted."""
-    return StateError(
-        message,
-        code="OFFSETS_MOVED",
-        hint="recompute the app's tables; its output is written again",
-        try_command=f"flowlog app reset {app}",
-    )

@@ -21,6 +21,10 @@ from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import topic_ids
 from flowlog.logs import RARELY
+from flowlog.streams.errors import StateError
+from flowlog.streams.formats import FORMAT, UNNUMBERED, check_format
+
+from .first_format import decode_first_commit
 
 log: Final = logging.getLogger(__name__)
 
@@ -58,6 +62,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
     is_idle: it has had no input for a while, so downstream tasks do not wait for it.
+    format: the one that it was read in. No task may start from format 1; see `runtime/upgrading`.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
@@ -82,6 +87,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
+    format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
     def lacks(self, commit_number: int) -> bool:
         """Whether this position does not follow from that commit, as after a broker's power cut."""
@@ -89,34 +95,88 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         return is_skipped or commit_number > self.commit_number
 
 
+class _Numbered(msgspec.Struct):
+    """The one field that every later format keeps."""
+
+    format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
+
+
 def fingerprint(topic: str, topic_id: str) -> str:
     """A short form of a topic's name and, after the first eight characters, of its id."""
     return f"{crc32(topic.encode()):08x}{topic_id[:8]}"
 
 
-def encode_position(position: TaskPosition) -> str:
-    """The metadata of a commit; if too long, without `wiring` and field names, then `forms`."""
-    encoded = msgspec.json.encode(position)
-    if len(encoded) > METADATA_BYTES_MAX:
+def encode_position(position: TaskPosition, bytes_max: int = METADATA_BYTES_MAX) -> str:
+    """The metadata of a commit. If it is too long, what only detects changes of the app is left out."""
+    encoded = _encode(position)
+    if len(encoded) > bytes_max:
         log.warning(
             "a task has too many tables to record their definitions in %d bytes: incompatible"
             " changes to them will not be detected",
-            METADATA_BYTES_MAX,
+            bytes_max,
             extra=RARELY,
         )
         forms = tuple(" ".join(form.split()[:3]) for form in position.forms)
-        encoded = msgspec.json.encode(structs.replace(position, forms=forms, wiring={}, code={}))
-    if len(encoded) > METADATA_BYTES_MAX:
-        bare = structs.replace(position, forms=(), wiring={}, code={}, fingerprints=())
-        encoded = msgspec.json.encode(bare)
+        encoded = _encode(structs.replace(position, forms=forms, wiring={}, code={}))
+    if len(encoded) > bytes_max:
+        encoded = _encode(structs.replace(position, forms=(), wiring={}, code={}, fingerprints=()))
     return encoded.decode()
 
 
+def _encode(position: TaskPosition) -> bytes:
+    """The format comes first, and is written although it is the default."""
+    rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED))[1:]
+    return b'{"flowlog":%d%s%s' % (FORMAT, b"" if rest == b"}" else b",", rest)
+
+
+class PositionEncoder:
+    """Fits a worker's positions into the cluster's `offset.metadata.max.bytes`.
+
+    Not every cluster lets a client read that setting, so the limit is found by its refusals.
+    """
+
+    def __init__(self) -> None:
+        self._bytes_max = METADATA_BYTES_MAX
+        self._longest = 0
+        """Since the last refusal."""
+
+    def encode(self, position: TaskPosition) -> str:
+        """See `encode_position`."""
+        metadata = encode_position(position, self._bytes_max)
+        self._longest = max(self._longest, len(metadata))
+        return metadata
+
+    def note_refusal(self) -> None:
+        """The cluster found a commit too large: try the next lower power of two.
+
+        Raises:
+            StateError: METADATA_TOO_LARGE, nothing more can be left out.
+        """
+        longest, self._longest = self._longest, 0
+        if longest > self._bytes_max:
+            raise StateError(
+                f"a task needs {longest} bytes of commit metadata, which the cluster refuses",
+                code="METADATA_TOO_LARGE",
+                hint="raise the brokers' offset.metadata.max.bytes, or give the app's tables and"
+                " steps shorter names",
+            )
+        while 0 < longest <= self._bytes_max:
+            self._bytes_max //= 2
+
+
 def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosition | None:
-    """What `encode_position` wrote; None if somebody else committed that offset (a tool, a reset)."""
+    """What `encode_position` wrote; None if somebody else committed that offset (a tool, a reset).
+
+    Raises:
+        NewerFormatError: a later release has committed it.
+    """
     if not metadata or metadata == NOTHING_READ:
         return None
+    if first := decode_first_commit(metadata):
+        stores = tuple(first.changelog_ends)
+        return TaskPosition(first.stream_time_ms, stores=stores, owner=first.owner, format=1)
     try:
+        check_format(msgspec.json.decode(metadata, type=_Numbered).format, "the app's last commit")
         position = msgspec.json.decode(metadata, type=TaskPosition)
     except msgspec.DecodeError:
         log.warning("commit metadata of another program ignored: %.80r", metadata)

@@ -17,15 +17,17 @@ from typing import Any, Final
 
 from msgspec import structs
 
+from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin.start_checks import offsets_moved
+from flowlog.streams.runtime.admin.lost_offsets import offsets_moved
 from flowlog.streams.runtime.admin.topics import replaced
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.queries.query import keys_of
 from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
+from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.rocks import RocksStore
@@ -58,6 +60,16 @@ OpenStore = Callable[[str, int], Store]
 TopicPart = tuple[str, int]
 TakeCopy = Callable[[StoreNode, int], Store | None]
 """Returns this worker's standby for a store, if there is one."""
+
+
+class DamagedStoreError(StateError):
+    """A query has met damage in a store. It is restored when the worker starts its tasks again."""
+
+    def __init__(self, store: RocksStore) -> None:
+        super().__init__(
+            f"store {store.path} is damaged ({store.damage}); restoring it from its changelog",
+            code="STATE_DAMAGED",
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,7 +289,12 @@ class TaskSet:
         Raises:
             Exception: what a restore failed with.
             StateError: the group's offsets do not fit the state.
+            DamagedStoreError: a running task needs a restore.
         """
+        for task in self.running.values():
+            for store in task.stores.values():
+                if isinstance(store, RocksStore) and store.damage:
+                    raise DamagedStoreError(store)
         ready = []
         for job in self._restorer.finished_jobs():
             restoring = self._restoring.get(job.task_id)
@@ -349,11 +366,18 @@ class TaskSet:
 
         Raises:
             StateError: TOPIC_REPLACED, the offset is one of an older topic of that name.
+            ClientError: retriable; the worker has to start again, and convert the state.
         """
         positions = {}
         for part in parts:
             position = decode_position(part.metadata, part.offset)
             if position is not None:
+                if position.format == 1:
+                    raise ClientError(
+                        f"a worker of an earlier release has committed {part.topic}",
+                        code="OLD_WORKERS_RUN",
+                        retriable=True,
+                    )
                 if position.topic_id not in ("", self._topic_ids.get(part.topic, "")):
                     raise replaced(self._topology.app, part.topic, self._cluster_option)
                 positions[part.topic] = position
@@ -363,12 +387,13 @@ class TaskSet:
         """Open a store; clear it if its state came from a different changelog topic."""
         store = self._open_store(node.name, partition)
         changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
+        adopt_first_store(node, store, changelog_id, time.time_ns() // 1_000_000)
         position = store.position()
         if position.changelog_id != changelog_id:
             if position != StorePosition():
                 log.warning(
-                    "table %s, partition %d: the local state belongs to another cluster or to a"
-                    " deleted changelog; restoring it from scratch",
+                    "table %s, partition %d: the local state belongs to another cluster, a deleted"
+                    " changelog or an earlier release; restoring it from scratch",
                     node.name,
                     partition,
                 )
@@ -476,6 +501,7 @@ class TaskSet:
                 app,
                 f"table {table} includes the records of {topic} up to offset {read_to}, but"
                 f" {reason}",
+                topic,
             )
 
     def _check_same_topic(self, topic: str, read: tuple[str, int]) -> None:

@@ -262,15 +262,21 @@ class Rebuild:
             role_of(self.app, self.version, versions)
         refuse(self._topology)
         live = application_id(self.app, versions.live)
-        check_same_timing(self._topology, committed_positions(self._cluster, live).values())
+        positions = committed_positions(self._cluster, live).values()
+        if any(position.format == 1 for position in positions):
+            raise StateError(
+                f"the state of {live} is that of an earlier release, which cannot hand over",
+                code="CANNOT_REBUILD",
+                hint="run the live version with this release first",
+            )
+        check_same_timing(self._topology, positions)
         followed = self._topics_read_by(live)
         if not followed:
             raise StateError(
                 f"no worker of version {versions.live} of {self.app} is running",
                 code="APP_NOT_RUNNING",
                 hint="start one: it has to finish its in-flight work. Or recompute all tables"
-                " without it, and write all results again",
-                try_command=f"flowlog app reset {live}",
+                f" without it, and write all results again: flowlog app reset {live}",
             )
         own = {topic.name for topic in self._topology.internal_topics}
         sources = set(self._topology.source_topics()) - own

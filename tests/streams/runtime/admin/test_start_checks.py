@@ -106,8 +106,10 @@ def test_records_are_not_sent_again_to_a_table_behind_a_new_key(topic: str) -> N
     """The task that reads them has no state that would tell what it has read."""
     part = Partition(topic, 0)
     [error] = counted_again(counting_names(), {part: 3}, {part: 5}, FILLED)
-    assert (error.code, error.try_command) == ("OFFSETS_MOVED", "flowlog app reset app")
-    assert f"set to offset 3 of {topic}" in str(error)
+    assert error.code == "OFFSETS_MOVED"
+    assert error.try_command.startswith("flowlog groups reset app -t ")
+    assert f"offsets of {topic} are gone or were set" in str(error)
+    assert "from offset 3 on" in str(error)
     assert "table lengths" in str(error)
 
 

@@ -26,7 +26,7 @@ def test_a_position_with_very_many_tables_still_fits_into_a_commit() -> None:
 
 
 def test_a_fresh_position_is_short() -> None:
-    assert encode_position(TaskPosition()) == "{}"
+    assert encode_position(TaskPosition()) == '{"flowlog":2}'
 
 
 @pytest.mark.parametrize("metadata", [None, ""])

@@ -1,0 +1,75 @@
+"""What a worker does before it joins its group: bring the app's stored state up to date, and check it."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.streams.runtime.kafka.positions import committed_positions
+from flowlog.streams.runtime.upgrading.from_first import upgrade
+from flowlog.streams.runtime.upgrading.key_spelling import (
+    choose_spelling,
+    keep_first_spelling,
+)
+from flowlog.streams.topology.topology import Topology
+
+from .inventory import Inventory, take_inventory
+from .lost_offsets import (
+    offsets_moved,
+    read_changelog_ends,
+    recover_offsets,
+    warn_of_repeated_results,
+)
+from .start_checks import check_inventory, problems
+
+RESET_RECHECK_S: Final = 1.0
+
+
+def check_start(cluster: Cluster, topology: Topology) -> Inventory:
+    """Convert state of an earlier release, recover lost offsets, and compare the app with its state.
+
+    Raises:
+        StateError, TopologyError: see `check_inventory` and `upgrade`.
+        ClientError: the cluster does not respond, or refuses.
+    """
+    inventory = _inventory(cluster, topology)
+    if inventory.is_resetting:
+        time.sleep(RESET_RECHECK_S)  # This broker may not know yet that the reset has finished.
+        inventory = _inventory(cluster, topology)
+    for problem in problems(topology, inventory):  # An app that is refused changes nothing.
+        raise problem
+    if inventory.has_first_format:
+        upgrade(cluster, topology)
+        inventory = _inventory(cluster, topology)
+    elif not inventory.positions and _start_without_commits(cluster, topology, inventory):
+        inventory = _inventory(cluster, topology)
+    check_inventory(cluster, topology, inventory)
+    return inventory
+
+
+def _inventory(cluster: Cluster, topology: Topology) -> Inventory:
+    inventory = take_inventory(cluster, topology.app, topology)
+    choose_spelling(cluster, topology, inventory)
+    return inventory
+
+
+def _start_without_commits(cluster: Cluster, topology: Topology, inventory: Inventory) -> bool:
+    """Returns whether the app has state, and the inventory may have changed."""
+    has_offsets = bool(inventory.foreign_offsets or inventory.fresh)
+    ends = read_changelog_ends(cluster, topology, inventory)
+    if not ends:
+        if not has_offsets:
+            warn_of_repeated_results(cluster, topology, inventory)
+        return False
+    if committed_positions(cluster, topology.app):  # Another worker is writing these rows.
+        return True
+    is_first_format = not any(end.inputs for end in ends.values())
+    if is_first_format and not has_offsets:
+        message = f"{topology.app} has tables of an earlier release, but the group has no offsets"
+        raise offsets_moved(topology.app, message, topology.source_topics()[0])
+    if is_first_format:
+        keep_first_spelling(cluster, topology)
+    elif not has_offsets:
+        recover_offsets(cluster, topology, inventory, ends)
+    return True

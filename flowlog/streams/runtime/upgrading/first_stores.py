@@ -1,0 +1,17 @@
+"""Local stores of format 1, whose position has only an offset and a time."""
+
+from __future__ import annotations
+
+from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
+
+
+def adopt_first_store(node: StoreNode, store: Store, changelog_id: str, now_ms: int) -> None:
+    """Keep a topic's table, and have its new changelog applied on top of it.
+
+    Retention may have deleted its rows from the topic. Other tables are whole in their changelogs.
+    """
+    position = store.position()
+    is_first = position == StorePosition(position.changelog_offset, position.stream_time_ms)
+    if is_first and position.changelog_offset and isinstance(node, TableSourceNode):
+        store.write((), StorePosition(changelog_id=changelog_id, current_ms=now_ms))

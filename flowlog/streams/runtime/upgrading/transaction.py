@@ -1,0 +1,87 @@
+"""The one transaction in which a migration writes its records and the app's new commits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from typing import Any, Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError, client_error
+from flowlog.client.offsets import Partition
+from flowlog.client.records import Headers
+
+INTERRUPTED: Final = "UPGRADE_INTERRUPTED"
+_CALL_S: Final = 30.0
+_TIMEOUT_MS: Final = 900_000
+"""The most that brokers allow by default. If the worker dies, the next one aborts it sooner."""
+_RECORD_BYTES_MAX: Final = 100 << 20
+
+
+class Transaction:
+    """Workers that start together share its id, so the last one to begin fences the others."""
+
+    def __init__(self, producer: Any, group: Any) -> None:
+        self._producer = producer
+        self._group = group
+
+    def write(
+        self,
+        part: Partition,
+        key: bytes | None,
+        value: bytes | None,
+        timestamp_ms: int,
+        headers: Headers = (),
+    ) -> None:
+        """Queue a record, blocking while the queue is full."""
+        place = {"partition": part.number, "timestamp": max(1, timestamp_ms)}  # 0 would be "now".
+        while True:
+            try:
+                self._producer.produce(part.topic, value, key, headers=list(headers), **place)
+                return
+            except BufferError:
+                self._producer.poll(0.05)
+
+    def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
+        """Commit the records, and the group's offsets with their metadata."""
+        from confluent_kafka import TopicPartition
+
+        entries = [TopicPartition(p.topic, p.number, *entry) for p, entry in offsets.items()]
+        self._producer.send_offsets_to_transaction(entries, self._group, _CALL_S)
+        self._producer.commit_transaction(_CALL_S)
+
+
+@contextmanager
+def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
+    """Begin it, which aborts an earlier attempt. It is aborted unless the block commits it.
+
+    Raises:
+        ClientError: `INTERRUPTED` if another worker has begun it, or the cluster's error.
+    """
+    from confluent_kafka import Consumer, KafkaException, Producer
+
+    own = {
+        "transactional.id": f"{app}-upgrade",
+        "transaction.timeout.ms": _TIMEOUT_MS,
+        "delivery.report.only.error": True,
+        "message.max.bytes": _RECORD_BYTES_MAX,  # The topic decides.
+    }
+    producer = Producer(cluster.settings.librdkafka(own))
+    try:
+        with closing(Consumer(cluster.settings.librdkafka({"group.id": app}))) as consumer:
+            producer.init_transactions(_CALL_S)
+            producer.begin_transaction()
+            yield Transaction(producer, consumer.consumer_group_metadata())
+    except (KafkaException, SystemError) as error:  # A SystemError wraps a fatal error.
+        problem = (error.__cause__ or error).args[0]
+        if problem.name() in ("_FENCED", "_FATAL", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH"):
+            raise ClientError(
+                f"the upgrade of {app} was interrupted: {problem.str()}",
+                code=INTERRUPTED,
+                hint="start one worker alone, and the others when it runs",
+                retriable=True,
+            ) from None
+        raise client_error(problem, f"upgrade the state of {app}") from None
+    finally:
+        with suppress(KafkaException, SystemError):  # It is committed, or the next attempt ends it.
+            producer.abort_transaction(1.0)
