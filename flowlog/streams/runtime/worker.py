@@ -31,7 +31,7 @@ from flowlog.logs import configure_logging
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.runtime.admin.compaction import CompactionWatch
 from flowlog.streams.runtime.admin.matches import MatchWatch, may_pass
-from flowlog.streams.runtime.admin.start_checks import check_start
+from flowlog.streams.runtime.admin.starting import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
 from flowlog.streams.runtime.kafka.abandoned_commits import end_abandoned_commits
@@ -47,13 +47,14 @@ from flowlog.streams.runtime.kafka.group_reader import (
 )
 from flowlog.streams.runtime.kafka.leader_watch import LeaderWatch
 from flowlog.streams.runtime.kafka.positions import (
+    PositionEncoder,
     committed_positions,
     decode_position,
-    encode_position,
 )
 from flowlog.streams.runtime.kafka.sender import (
     CommitRefusedError,
     KafkaSender,
+    MetadataTooLargeError,
     TransactionalSender,
     end_transaction_of,
 )
@@ -74,6 +75,7 @@ from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import (
     Assigned,
+    DamagedStoreError,
     OpenStore,
     TaskSet,
     TopicPart,
@@ -202,6 +204,7 @@ class Worker:
         self._idleness = Idleness(self._topology)
         self._freshness = Freshness(lambda parts: self._reader.seen_ends(parts), time.monotonic())
         self._pace = Pace()
+        self._positions = PositionEncoder()
         self._early_rows: float = 1 if app.processing == "at_least_once" else EARLY_ROWS
         """A task sends its results before the commit once it has this many. That opens a transaction,
         which a long batch may outlast, so after the first long batch nothing is sent early."""
@@ -344,6 +347,9 @@ class Worker:
             self._drop_work()
             if self._standbys is not None:
                 self._standbys.close(clears=True)
+        except DamagedStoreError as error:
+            log.error("%s: %s", self._topology.app, error)
+            self._drop_work()
         except CallTooLongError as error:
             log.warning("%s: %s", self._topology.app, error)
             self._drop_work()
@@ -668,7 +674,9 @@ class Worker:
         for topic, offset in task.next_offsets.items():
             topic_id = self._topics.ids.get(topic, "")
             own = replace(position, topic_id=topic_id, offset=offset, at_ms=self.now_ms())
-            offsets.append(TopicPartition(topic, task.partition, offset, encode_position(own)))
+            offsets.append(
+                TopicPartition(topic, task.partition, offset, self._positions.encode(own))
+            )
         return offsets
 
     def _flush_stores(self) -> None:
@@ -705,6 +713,8 @@ class Worker:
         Raises:
             TableMovingError: a table that a step queries has been unavailable for too long.
         """
+        if isinstance(error, MetadataTooLargeError):
+            self._positions.note_refusal()
         if isinstance(error, TableMovingError):
             self._queries_failing_since_s = self._queries_failing_since_s or time.monotonic()
             if time.monotonic() - self._queries_failing_since_s > TABLE_AWAY_MAX_S:
