@@ -1,0 +1,73 @@
+"""Runs brokers and workers of a released commit, or of the working tree."""
+
+import os
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+from flowlog.ports import free_ports
+from flowlog.testing.broker_process import BrokerProcess
+
+FIRST, SECOND, TREE = "f987fd9", "b95a1ce7", "tree"
+WAIT_S = 120
+QUICK = {
+    "offsets.topic.num.partitions": "2",
+    "transaction.state.log.num.partitions": "2",
+    "group.initial.rebalance.delay.ms": "0",
+}
+
+
+def command(release):
+    if release == TREE:
+        return str(Path(sys.executable).with_name("flowlog"))
+    return str(Path(os.environ["FLOWLOG_RELEASES"], release, "bin", "flowlog"))
+
+
+def broker(release, data_dir, properties=QUICK, port=0):
+    instead_of_python = ["sh", "-c", 'shift 3; exec "$0" "$@"', command(release)]
+    process = BrokerProcess(data_dir, properties, prefix=instead_of_python)
+    process.port = port
+    return process
+
+
+class WorkerProcess:
+    def __init__(self, release, program, bootstrap, folder, env):
+        folder.mkdir(exist_ok=True)
+        self.http = f"127.0.0.1:{free_ports(1)[0]}"
+        self._log = folder / f"{time.time_ns()}.log"
+        arguments = [program, "-b", bootstrap, "--state-dir", folder / "state", "--http", self.http]
+        with self._log.open("w") as log:
+            self.process = subprocess.Popen(
+                [command(release), "worker", *arguments],
+                cwd=folder,
+                env=os.environ | env,
+                stderr=log,
+            )
+
+    @property
+    def log(self):
+        return self._log.read_text()
+
+    def wait_until(self, get, wanted=True):
+        deadline = time.monotonic() + WAIT_S
+        while (found := get()) != wanted:
+            assert self.process.poll() is None, self.log
+            if time.monotonic() > deadline:
+                assert found == wanted, self.log
+            time.sleep(0.2)
+
+    def stop(self):
+        self.process.terminate()
+        assert self.process.wait(WAIT_S) == 0, self.log
+
+
+@contextmanager
+def worker(*arguments):
+    running = WorkerProcess(*arguments)
+    try:
+        yield running
+    finally:
+        running.process.kill()
+        running.process.wait()
