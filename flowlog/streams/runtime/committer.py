@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.runtime.kafka.positions import encode_position
+from flowlog.streams.runtime.kafka.positions import PositionEncoder
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.task import Task
@@ -26,7 +26,7 @@ from flowlog.streams.topology.topology import TaskId
 from .commit_check import CommitCheck, commits_ahead
 from .intake import Intake
 from .links import Links
-from .ports import OFFSET_UNKNOWN, CommitRefusedError, Committed, GiveUp
+from .ports import OFFSET_UNKNOWN, CommitRefusedError, Committed, GiveUp, MetadataTooLargeError
 from .step_runner import StepRunner
 from .watchdog import BatchEndedError
 
@@ -56,6 +56,7 @@ class Committer:
         self._steps = steps
         self._freshness = freshness
         self._check = CommitCheck(links)
+        self._positions = PositionEncoder()
         self._next_store_flush_s = 0.0
 
     def maybe_announce(self) -> None:
@@ -89,7 +90,12 @@ class Committer:
         self._check.maybe_check(running, give_up)
         self._flush(tasks, started_s)
         offsets = [one for task in tasks for one in self._offsets(task, task.id in released)]
-        if not links.output.commit(offsets, links.input, give_up):
+        try:
+            is_committed = links.output.commit(offsets, links.input, give_up)
+        except MetadataTooLargeError:
+            self._positions.note_refusal()
+            raise
+        if not is_committed:
             log.warning("%s: stopped without the last commit: no response", links.app)
             self.drop_work()
             return False
@@ -170,7 +176,7 @@ class Committer:
         for topic, offset in task.next_offsets.items():
             topic_id = links.topics.ids.get(topic, "")
             own = replace(position, topic_id=topic_id, offset=offset, at_ms=links.clock.now_ms())
-            offsets.append(Committed(topic, task.partition, offset, encode_position(own)))
+            offsets.append(Committed(topic, task.partition, offset, self._positions.encode(own)))
         return offsets
 
     def _flush_stores(self) -> None:

@@ -62,6 +62,10 @@ class CommitRefusedError(FlowlogError):
         super().__init__(f"commit refused: {reason}", code="COMMIT_REFUSED")
 
 
+class MetadataTooLargeError(CommitRefusedError):
+    """The commit exceeds the cluster's `offset.metadata.max.bytes`."""
+
+
 class Clock(Protocol):
     """The time, as a worker sees it."""
 

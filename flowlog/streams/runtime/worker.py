@@ -24,7 +24,12 @@ from flowlog.streams.runtime.queries.owners import Owners
 from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet, rocks_opener
+from flowlog.streams.runtime.tasks.task_set import (
+    DamagedStoreError,
+    OpenStore,
+    TaskSet,
+    rocks_opener,
+)
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -117,7 +122,7 @@ class Worker:
         while True:
             try:
                 self._run_session(stop)
-            except CommitsLostError as error:
+            except (CommitsLostError, DamagedStoreError) as error:
                 log.error("%s: %s", self._name, error)
             except CallTooLongError as error:
                 log.warning("%s: %s", self._name, error)

@@ -23,7 +23,12 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.runtime.ports import CommitRefusedError, Committed, GiveUp
+from flowlog.streams.runtime.ports import (
+    CommitRefusedError,
+    Committed,
+    GiveUp,
+    MetadataTooLargeError,
+)
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
@@ -99,6 +104,11 @@ class SendError(FlowlogError):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="SEND_FAILED")
+
+
+def _check_metadata_size(problem: Any) -> None:
+    if problem.name() == "OFFSET_METADATA_TOO_LARGE":
+        raise MetadataTooLargeError(problem.str())
 
 
 class KafkaSender:
@@ -198,6 +208,7 @@ class KafkaSender:
             problem = self._commit_offsets(offsets, member.consumer)
             if problem is None:
                 return True
+            _check_metadata_size(problem)
             if problem.name() in _LOST or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit failed, retrying: %s", problem.str())
@@ -499,6 +510,7 @@ class TransactionalSender(KafkaSender):
                 return True
             except KafkaException as error:
                 problem = error.args[0]
+            _check_metadata_size(problem)
             if not problem.retriable() or problem.txn_requires_abort() or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit delayed: %s", problem.str())

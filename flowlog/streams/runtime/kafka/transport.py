@@ -12,7 +12,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
 from flowlog.streams.runtime.admin.compaction import CompactionWatch
 from flowlog.streams.runtime.admin.matches import MatchWatch
-from flowlog.streams.runtime.admin.start_checks import check_start
+from flowlog.streams.runtime.admin.starting import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
 from flowlog.streams.runtime.ports import TopicPart, Work
