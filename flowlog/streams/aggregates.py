@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, TypeVar, overload
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.streams.serdes.numbers import json_decoder, plain_number
 from flowlog.streams.serdes.serde import Serde
 
 from .records import UNSET
@@ -266,10 +267,12 @@ class _Generator:
 
     def _encoder(self) -> Callable[[Any], bytes]:
         """MessagePack's own form of a datetime has no UTC offset, so those are written as text."""
-        encode = msgspec.msgpack.Encoder().encode
+        encode = msgspec.msgpack.Encoder(enc_hook=plain_number).encode
         if all(kind in (Any, bool, int, float, *_TEXT) for _, kind in self._reads.values()):
             return encode
-        return lambda state: encode(msgspec.to_builtins(state, builtin_types=(bytes,)))
+        return lambda state: encode(
+            msgspec.to_builtins(state, builtin_types=(bytes,), enc_hook=plain_number)
+        )
 
     def _needs_a_value(self) -> tuple[str, ...]:
         """The columns that are None for no values, although the result class does not allow that."""
@@ -286,7 +289,7 @@ class _Generator:
         """Reads results by their columns' types: in JSON, a Decimal or a datetime is text."""
         fields = {name: self._type_of(column) for name, column in self._aggregation.columns.items()}
         typed = typing.TypedDict("typed", fields, total=False)  # type: ignore[misc]  # made at run time
-        return replace(serde_for(dict[str, Any]), decode=msgspec.json.Decoder(typed).decode)
+        return replace(serde_for(dict[str, Any]), decode=json_decoder(typed))
 
     # Columns
 

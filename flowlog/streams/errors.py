@@ -64,11 +64,15 @@ class TableMovingError(NotHereError):
 class RecordTooLargeError(FlowlogError):
     """A record is too large for its topic."""
 
-    def __init__(self, topic: str, size_bytes: int) -> None:
+    def __init__(self, topic: str, size_bytes: int, key: bytes | None = None) -> None:
+        what = "a state" if topic.endswith("-changelog") else "a record"
+        of_key = "" if key is None else f" with the key {key[:100].decode(errors='replace')!r}"
         super().__init__(
-            f"a record of {size_bytes} bytes is too large for topic {topic}",
+            f"{what} of {size_bytes} bytes{of_key} is too large for topic {topic}",
             code="RECORD_TOO_LARGE",
-            hint="raise the topic's max.message.bytes and the worker's -X message.max.bytes",
+            hint="raise the topic's max.message.bytes; beyond 64 MiB, the worker's"
+            " -X message.max.bytes too",
+            try_command=f"flowlog topics alter {topic} -s max.message.bytes={2 * size_bytes}",
         )
 
 

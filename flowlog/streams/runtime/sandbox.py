@@ -243,11 +243,11 @@ class Sandbox:
     ) -> Sequence[Refused]:
         if topic not in self._logs:
             self._create(topic, self._default_partitions)
-        refused = []
+        refused, bytes_max = [], self._bytes_max(topic)
         for row in rows:
             size_bytes = len(row[0] or b"") + len(row[1] or b"")
-            if size_bytes > RECORD_BYTES_MAX:
-                refused.append((RecordTooLargeError(topic, size_bytes), row))
+            if size_bytes > bytes_max:
+                refused.append((RecordTooLargeError(topic, size_bytes, row[0]), row))
             else:
                 self._uncommitted.append((topic, partition, row))
         return refused
@@ -275,6 +275,10 @@ class Sandbox:
         return self._now_ms
 
     # Internals
+
+    def _bytes_max(self, name: str) -> int:
+        configs = {topic.name: topic.config for topic in self._topology.external_topics}
+        return int(configs.get(name, {}).get("max.message.bytes", RECORD_BYTES_MAX))
 
     def _create(self, name: str, partitions: int) -> None:
         self._logs[name] = [[] for _ in range(partitions)]

@@ -1,104 +1,77 @@
-"""Finds the parts of a value that JSON does not bring back, such as a date in a bare `dict`.
+"""Serdes for what an app stores and reads back: each value comes back the same, or is refused.
 
-Such a loss would show only after a restart, or behind a repartition topic.
+A loss would otherwise show only after a restart, or behind a repartition topic.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator
-from dataclasses import fields, is_dataclass, replace
-from decimal import Decimal
-from functools import cached_property
+from dataclasses import replace
 from typing import Any, Final
 
 import msgspec
 
 from flowlog.streams.errors import StateError
 
+from .exact import proof_for
+from .losses import losses
 from .serde import Serde
+from .shapes import reshape, shape_of, split_shape, with_shape
 
-CHECKED_BYTES_MAX: Final = 10_000
+ENCODING_ERRORS: Final = (
+    TypeError,
+    ValueError,
+    OverflowError,
+    RecursionError,
+    msgspec.MsgspecError,
+)
+_HINT: Final = (
+    "make the value and its annotation agree. Use a dataclass with a typed field for every value, and"
+    " no subclasses: dict(counter) instead of a Counter. Validators run on every read"
+)
 
 
-def with_round_trips(serde: Serde[Any], what: str, step: str) -> Serde[Any]:
-    """A serde that reads a sample of what it writes back, and raises StateError on a change.
+class NotStorableError(StateError):
+    """A value would not be read back as it is. `on_error` applies to the record that made it."""
 
-    The sample has the first values, and the first of each class. `what`: "state" or "value".
+    def __init__(self, what: str, step: str, reason: object) -> None:
+        code = "STATE_INVALID" if what == "state" else "VALUE_INVALID"
+        super().__init__(f"a {what} of {step} cannot be stored: {reason}", code=code, hint=_HINT)
+
+
+def with_round_trips(
+    serde: Serde[Any], what: str, step: str, *, keeps_shapes: bool = False
+) -> Serde[Any]:
+    """A serde that checks every value, and raises `NotStorableError` for one that would change.
+
+    Args:
+        what: "state" or "value".
+        keeps_shapes: see `shapes`; for stores, whose bytes no other program reads.
     """
     if not serde.name.startswith(("json:", "agg:")):
         return serde
     encode = (serde.encode_in_flight if what == "value" else None) or serde.encode
-    classes, count = set[type](), 0
+    is_exact, decode = proof_for(serde.type), serde.decode
+    keeps_shapes = keeps_shapes and serde.name.startswith("json:")
 
     def encode_and_check(value: Any) -> bytes:
-        nonlocal count
-        count += 1
-        encoded = encode(value)
-        is_sampled = count <= 20 or count % 500 == 0 or type(value) not in classes
-        if is_sampled and len(encoded) <= CHECKED_BYTES_MAX:
-            for loss in losses(value, serde.decode(encoded), what):
-                raise StateError(
-                    f"a {what} of {step} cannot be stored: {loss}",
-                    code=f"{what.upper()}_INVALID",
-                    hint="use a dataclass with a typed field for every value, and no subclasses:"
-                    " dict(counter) instead of a Counter. JSON has no inf or nan. Validators run on every read",
-                )
-            classes.add(type(value))
+        try:
+            encoded = encode(value)
+            if is_exact(value):
+                return encoded
+            after = decode(encoded)
+            if keeps_shapes and (shape := shape_of(value, after)):
+                encoded, after = with_shape(encoded, shape), reshape(after, shape)
+            loss: object = next(losses(value, after, what), None)
+        except ENCODING_ERRORS as error:
+            loss = error
+        if loss is not None:
+            raise NotStorableError(what, step, loss)
         return encoded
 
-    return replace(serde, encode=encode_and_check)
+    def decode_shaped(stored: bytes) -> Any:
+        if 0 not in stored:
+            return decode(stored)
+        encoded, shape = split_shape(stored)
+        return decode(encoded) if shape is None else reshape(decode(encoded), shape)
 
-
-def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
-    """Describe how the decoded `after` differs from `before`.
-
-    A tuple may become a list, except within a state, where it would stay a tuple until a restart.
-    """
-    old, new = _parts(before), _parts(after)
-    if old is None or new is None:
-        is_plain = isinstance(after, str | int | float | Decimal | list | set | None)
-        if is_plain and before != after and repr(before) != repr(after):  # A NaN is not equal.
-            yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
-        return
-    is_strict = path.startswith("state[") and isinstance(after, list)
-    is_sequence = isinstance(before, list if is_strict else list | tuple)
-    if not is_sequence and _class_of(before) != _class_of(after):
-        yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
-    for name, part in old.items():
-        if name in new:
-            yield from losses(part, new[name], f"{path}[{name!r}]")
-        elif not _is_derived(before, name):
-            yield f"{path}[{name!r}] would not be read back"
-
-
-def _is_derived(value: Any, name: Any) -> bool:
-    """Whether an attribute is not data: a cached property, or the type of a generic class."""
-    declared = getattr(type(value), str(name), None)
-    return name == "__orig_class__" or isinstance(declared, cached_property)
-
-
-def _class_of(value: Any) -> str:
-    """By name, because a notebook may have defined the class again."""
-    return type(value).__name__
-
-
-def _parts(value: Any) -> dict[Any, Any] | None:
-    if isinstance(value, dict):
-        return value
-    if isinstance(value, list | tuple):
-        return dict(enumerate(value))
-    if isinstance(value, msgspec.Struct):
-        return msgspec.structs.asdict(value)
-    if isinstance(value, deque):
-        return {**dict(enumerate(value)), "maxlen": value.maxlen}
-    if hasattr(value, "get_secret_value"):
-        return {"secret": hash(repr(value.get_secret_value()))}
-    if hasattr(value, "__pydantic_private__"):
-        return {**vars(value), **(value.__pydantic_private__ or {}), **(value.model_extra or {})}
-    declared = fields(value) if is_dataclass(value) else getattr(value, "__attrs_attrs__", None)
-    if declared is None:
-        return None
-    return getattr(
-        value, "__dict__", {one.name: getattr(value, one.name, None) for one in declared}
-    )
+    return replace(serde, encode=encode_and_check, decode=decode_shaped if keeps_shapes else decode)

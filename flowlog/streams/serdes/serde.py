@@ -37,7 +37,8 @@ class Serde(Generic[T]):
         return hash(self.name)
 
 
-BYTES: Final[Serde[bytes]] = Serde("bytes", bytes, bytes, bytes, is_immutable=True)
+BYTES: Final[Serde[bytes]] = Serde("bytes", bytes, b"".__add__, bytes, is_immutable=True)
+"""Its `encode` takes any buffer, and no number: `bytes(5)` would be five zeros."""
 STR: Final[Serde[str]] = Serde("str", str, str.encode, bytes.decode, is_immutable=True)
 
 

@@ -47,14 +47,26 @@ def json_serde(value_type: Any) -> Serde[Any]:
         raise ConfigError(
             f"{type_name(value_type)} cannot be written as JSON: {error}", hint=hint
         ) from None
-    encoder = msgspec.json.Encoder()
+    from .numbers import encode_json, json_decoder, plain_number
+
+    encode, decode = msgspec.json.Encoder(enc_hook=plain_number).encode, decoder.decode
+    if _may_hold_floats(value_type):
+        encode, decode = encode_json, json_decoder(value_type)  # type: ignore[assignment]  # alike
     return Serde(
         f"json:{type_name(value_type)}",
         value_type,
-        encoder.encode,
-        decoder.decode,
+        encode,
+        decode,
         is_immutable=_is_immutable(value_type),
     )
+
+
+def _may_hold_floats(value_type: Any) -> bool:
+    """Only such types pay for NaN, with one more call per value."""
+    import msgspec.inspect
+
+    described = repr(msgspec.inspect.type_info(value_type))
+    return "FloatType(" in described or "AnyType(" in described
 
 
 def _is_immutable(value_type: Any, *around: Any) -> bool:
@@ -85,6 +97,8 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     """Aliases are written, unless one of them would not be read back."""
     from pydantic import PydanticUserError, TypeAdapter
 
+    from .numbers import keep_not_finite
+
     _check_tags(value_type)
     try:
         adapter = TypeAdapter(value_type)
@@ -99,7 +113,14 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     decode: Any = adapter.validate_json
     if "by_name" in inspect.signature(decode).parameters:  # since pydantic 2.11
         decode = partial(decode, by_name=True)
-    encode = partial(adapter.dump_json, by_alias=by_alias)
+
+    def encode(value: Any, exclude: Any = None) -> bytes:
+        encoded = adapter.dump_json(value, by_alias=by_alias, exclude=exclude)
+        if b"null" not in encoded:
+            return encoded
+        plain = adapter.dump_python(value, mode="json", by_alias=by_alias, exclude=exclude)
+        return keep_not_finite(plain, encoded)
+
     return Serde(
         f"json:{type_name(value_type)}",
         value_type,

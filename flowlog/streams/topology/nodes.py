@@ -11,6 +11,7 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.foreign_key_join import result_key, result_of
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.kinds import WindowKind
@@ -143,7 +144,12 @@ class StoreNode(Node):
 
     def result_of(self, state: bytes) -> bytes:
         """Convert a stored state to the encoded value that readers see."""
-        return state
+        return without_shape(state) if self.may_have_shapes else state
+
+    @property
+    def may_have_shapes(self) -> bool:
+        """Whether its stored states may be more than their JSON; see `shapes`."""
+        return self.state_serde.name.startswith("json:")
 
     def stored_key(self, key: bytes) -> bytes:
         """The store key for a key or a key prefix."""
@@ -242,7 +248,7 @@ class FoldNode(StoreNode):
 
     def result_of(self, state: bytes) -> bytes:
         if self.aggregation is None:
-            return state
+            return super().result_of(state)
         value = self.aggregation.result(self.state_serde.decode(state))
         return self.aggregation.result_serde.encode(value)
 

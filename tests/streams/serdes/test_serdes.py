@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
+from flowlog.streams.serdes.losses import losses
 from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.serdes.round_trip import losses
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.serdes.windowed import windowed_serde
 

@@ -38,9 +38,10 @@ log: Final = logging.getLogger("flowlog.streams.commit")
 
 SILENT_BROKER_MS: Final = 10_000
 """After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
-BATCH_BYTES: Final = 1 << 20
+BATCH_BYTES: Final = 1_000_000
 _SETTINGS: Final = {
     "socket.timeout.ms": SILENT_BROKER_MS,
+    "message.max.bytes": 64 << 20,  # The topic decides; see `topic_limits`.
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # same as Java, so that joined topics are co-partitioned
     "delivery.report.only.error": True,
@@ -345,7 +346,7 @@ class KafkaSender:
         problem = error.args[0] if error.args else None
         name = getattr(problem, "name", str)()
         if name == "MSG_SIZE_TOO_LARGE":
-            return RecordTooLargeError(topic, len(row[1] or b""))
+            return RecordTooLargeError(topic, len(row[1] or b""), row[0])
         if name in _TRANSIENT:
             self._serve(self._producer.poll, 0)
             self._raise_error()

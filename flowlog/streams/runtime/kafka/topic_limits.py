@@ -50,7 +50,7 @@ class TopicLimits:
         for name, content in headers or ():
             size_bytes += _HEADER_BYTES + len(name.encode()) + len(content or b"")
         if size_bytes > self.batch_bytes:
-            return RecordTooLargeError(self._topic, size_bytes)
+            return RecordTooLargeError(self._topic, size_bytes, key)
         ahead_ms = timestamp_ms - time.time_ns() // 1_000_000
         if ahead_ms > self._after_ms - self._slack or -ahead_ms > self._before_ms - self._slack:
             return RecordTimeError(self._topic, timestamp_ms)

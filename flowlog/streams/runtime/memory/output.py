@@ -38,7 +38,7 @@ class MemoryOutput:
         for row in rows:
             size_bytes = len(row[0] or b"") + len(row[1] or b"")
             if size_bytes > RECORD_BYTES_MAX:
-                refused.append((RecordTooLargeError(topic, size_bytes), row))
+                refused.append((RecordTooLargeError(topic, size_bytes, row[0]), row))
             else:
                 self._cluster.write(topic, row, partition, transaction)
         self._machine.at("sent")

@@ -39,6 +39,7 @@ from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.functions import Form, Function
@@ -180,8 +181,9 @@ def build_side_store(task: Task, node: SideStoreNode, store: Store) -> Schedule 
 def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
     context, state = Ctx(node.state_key_serde, partial(task.send, node)), State[Any]()
     maps = {name: task.side_stores[one] for name, one in node.maps.items()}
+    check = _state_serde(task, node).encode if _goes_on(task, node) else None
     inject = partial(
-        _with_injected, node, pulse=task.pulse, context=context, state=state, maps=maps
+        _with_injected, node, pulse=task.pulse, context=context, state=state, maps=maps, check=check
     )
     call, timers, wall_timers = inject(node.function), None, None
     if node.schedule is not None:
@@ -225,8 +227,12 @@ def _with_injected(
     context: Ctx,
     state: State[Any],
     maps: Mapping[str, StateMaps],
+    check: Callable[[Any], object] | None,
 ) -> Callable[..., Sequence[Any]]:
-    """Wrap a function to inject its context and state, and to return a list of results."""
+    """Wrap a function to inject its context and state, and to return a list of results.
+
+    `check`: raises for a state that cannot be stored.
+    """
     injected = [
         StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
         if p.origin is StateMap
@@ -252,6 +258,8 @@ def _with_injected(
                 results: Sequence[Any] = list(map(copy_value, given) if needs_copy else given)
             else:
                 results = (copy_value(given) if needs_copy else given,)
+            if check is not None and state.value is not None:
+                check(state.value)
             if maps:  # All are encoded first, because that may fail.
                 for one, changes in [(one, one.changes()) for one in maps.values()]:
                     one.apply(changes)
@@ -270,7 +278,7 @@ def _stream_join(task: Task, node: StreamJoinNode, then: Continue, now_ms: int) 
 
 
 def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
-    left, right = (_value_serde(task, node, serde) for serde in node.side_serdes)
+    left, right = (_value_serde(task, node, one, keeps_shapes=True) for one in node.side_serdes)
     if isinstance(node, AsOfJoinNode):
         return AsOfJoin(
             task.stores[node.name],
@@ -348,8 +356,12 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
     return SubscriptionsStage(subscriptions, then, sides=2)
 
 
-def _value_serde(task: Task, node: StoreNode, serde: Serde[Any]) -> Serde[Any]:
-    return task.pulse.before_serde(with_round_trips(serde, "value", node.name))
+def _value_serde(
+    task: Task, node: StoreNode, serde: Serde[Any], *, keeps_shapes: bool = False
+) -> Serde[Any]:
+    return task.pulse.before_serde(
+        with_round_trips(serde, "value", node.name, keeps_shapes=keeps_shapes)
+    )
 
 
 def _state_serde(task: Task, node: UserStateNode) -> Serde[Any]:
@@ -358,7 +370,8 @@ def _state_serde(task: Task, node: UserStateNode) -> Serde[Any]:
 
 def stored_state_serde(app: str, node: UserStateNode) -> Serde[Any]:
     """A table's serde for stored states, which an older version may have written."""
-    decode = node.state_serde.decode
+    checked = with_round_trips(node.state_serde, "state", node.name, keeps_shapes=True)
+    decode = checked.decode
 
     def decode_stored(state: bytes) -> Any:
         try:
@@ -372,17 +385,6 @@ def stored_state_serde(app: str, node: UserStateNode) -> Serde[Any]:
                 try_command=f"flowlog app reset {app}",
             ) from error
 
-    def encode_dict(state: dict[Any, Any]) -> bytes:
-        if not all(isinstance(key, str) for key in state):
-            raise StateError(
-                f"a state of {node.name} has keys that would be read back as text",
-                code="STATE_INVALID",
-                hint="annotate the key type, as in dict[int, float]",
-            )
-        return node.state_serde.encode(state)
-
-    encode = encode_dict if node.state_serde.type is dict else node.state_serde.encode
-    checked = with_round_trips(replace(node.state_serde, encode=encode), "state", node.name)
     return replace(checked, decode=decode_stored)
 
 
@@ -398,6 +400,10 @@ def columns_not_in(node: UserStateNode, state: bytes) -> list[str]:
 def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage:
     fold = _fold(task, node)
     state_serde = _state_serde(task, node)
+    if node.may_have_shapes:
+        then = _without_shapes(then)
+    if _goes_on(task, node) and node.function is not None:
+        fold = replace(fold, function=_with_check(fold.function, state_serde))
     on_failure = _on_failure(task, node)
     store = task.stores[node.name]
     if node.window is None:
@@ -434,6 +440,33 @@ def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage
     return WindowStage(windows, then, late, partly_late=partly_late, now_ms=now_ms)
 
 
+def _without_shapes(then: Continue) -> Continue:
+    """Updates carry the stored bytes of the new and the old state, which topics get as they are."""
+
+    def emit(updates: Sequence[Any]) -> None:
+        if any(0 in (row[3] or b"") or 0 in (row[4] or b"") for row in updates):
+            updates = [
+                (*row[:3], *(one and without_shape(one) for one in row[3:])) for row in updates
+            ]
+        then(updates)
+
+    return emit
+
+
+def _with_check(
+    function: Callable[[Any, Any], Any], serde: Serde[Any]
+) -> Callable[[Any, Any], Any]:
+    """Fail the record that makes a state which cannot be stored. A commit could only stop the worker."""
+
+    def call(state: Any, value: Any) -> Any:
+        state = function(state, value)
+        if state is not None and state is not Tombstone:
+            serde.encode(state)
+        return state
+
+    return call
+
+
 def emits_old_values(node: StoreNode) -> bool:
     """Whether a step downstream of a table needs a row's old value."""
     return any(isinstance(child, TableKeyNode | SubscribeNode) for child in node.children)
@@ -467,14 +500,18 @@ def _fold(task: Task, node: FoldNode) -> Fold:
         context = Ctx(node.state_key_serde, partial(task.send, node))
         function, bind = _with_context(function, context), context.bind
     if node.input_value_serde in (None, node.state_serde) and not node.state_serde.is_immutable:
-        function = _with_own_state(function, node.state_serde)
+        function = _with_own_state(function, _state_serde(task, node))
     function, guard = task.pulse.before(function), _needs_guard(task, node)
     return Fold(node.name, function, node.init, needs_guard=guard, bind=bind, merge=node.merge)
 
 
 def _needs_guard(task: Task, node: FoldNode | StatefulNode) -> bool:
-    policy = node.on_error or task.failures.default
-    return policy != STOP and not node.state_serde.is_immutable
+    return _goes_on(task, node) and not node.state_serde.is_immutable
+
+
+def _goes_on(task: Task, node: FoldNode | StatefulNode) -> bool:
+    """Whether the step goes on after a record has failed."""
+    return (node.on_error or task.failures.default) != STOP
 
 
 def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable[[Any, Any], Any]:

@@ -21,9 +21,10 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.streams.errors import ProcessingError, StateError
-from flowlog.streams.on_error import SKIP, Dlq, OnError
+from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.records import Tombstone, Windowed
+from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, SourceNode
@@ -63,9 +64,10 @@ class Failures:
             ProcessingError: the step's policy is to stop.
             StateError: no record is to blame: the state cannot be read.
         """
-        if isinstance(error, ProcessingError | StateError):
-            raise error
         policy = self._policy(step)
+        goes_on = isinstance(error, NotStorableError) and policy != STOP
+        if isinstance(error, ProcessingError | StateError) and not goes_on:
+            raise error
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
         if policy == SKIP or (message is None and row is None and isinstance(policy, Dlq)):

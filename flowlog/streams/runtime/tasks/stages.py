@@ -6,29 +6,23 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import wraps
 from itertools import islice
-from typing import Any, Final, Protocol
-
-import msgspec
+from typing import Any, Protocol
 
 from flowlog.streams.context import Ctx, Send
-from flowlog.streams.errors import StateError, TableMovingError
+from flowlog.streams.errors import TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, OnFailure, Row
 from flowlog.streams.operators.timers import StreamTimers, WallClockTimers
 from flowlog.streams.operators.window_rows import ExpiredRows
-from flowlog.streams.serdes.round_trip import CHECKED_BYTES_MAX
+from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.serdes.serde import STR
-from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.topology.nodes import FoldNode, MapNode, Node, UserStateNode
+from flowlog.streams.topology.nodes import MapNode, Node, UserStateNode
 from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend
-from .pulse import Pulse
-
-SMALL_STATE_BYTES: Final = 1_000
 
 Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""
@@ -68,10 +62,10 @@ class StoreStage:
                     self.keyless = next((row[3] for row in rows if row[0] is None), None)
                 rows.clear()
 
-    def flush(self, node: Node, pulse: Pulse) -> Flushed:
+    def flush(self, node: Node) -> Flushed:
         """Emit updates, and return the changes for the commit to write."""
         flushed: Flushed = (
-            _flush_states(self.table, node, pulse)
+            _flush_states(self.table, node)
             if isinstance(node, UserStateNode)
             else self.table.flush()
         )
@@ -96,29 +90,12 @@ class StoreStage:
             self._then(results)
 
 
-def _flush_states(table: Any, node: UserStateNode, pulse: Pulse) -> Flushed:
-    """Flush, and decode the first state and, in a table without windows, all small ones.
-
-    An unreadable one, once committed, would fail every restart.
-
-    Raises:
-        StateError: a function gave a state that does not fit its annotation.
-    """
+def _flush_states(table: Any, node: UserStateNode) -> Flushed:
+    """Raises NotStorableError if a function gave a state that does not fit its annotation."""
     try:
         flushed: Flushed = table.flush()
-        decode, bytes_max = pulse.before_serde(node.state_serde).decode, CHECKED_BYTES_MAX
-        has_windows = isinstance(node, FoldNode) and node.window is not None
-        checks_all = node.state_serde.name.startswith(("json:", "agg:")) and not has_windows
-        for _, state, _ in flushed.changelog if checks_all else flushed.changelog[:1]:
-            if state is not None and len(state) <= bytes_max:
-                decode(state)
-            bytes_max = SMALL_STATE_BYTES
-    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
-        raise StateError(
-            f"a state of {node.name} cannot be stored as {type_name(node.state_serde.type)}: {error}",
-            code="STATE_INVALID",
-            hint="make the function and its annotation agree; JSON has no inf or nan, use None",
-        ) from error
+    except ENCODING_ERRORS as error:
+        raise NotStorableError("state", node.name, error) from error
     return flushed
 
 
@@ -191,8 +168,8 @@ class WindowRowsStage(TableStage):
         self._expired = expired
         self._expired_keys: list[bytes] = []
 
-    def flush(self, node: Node, pulse: Pulse) -> Flushed:
-        flushed = super().flush(node, pulse)
+    def flush(self, node: Node) -> Flushed:
+        flushed = super().flush(node)
         for key in self._expired_keys:  # They may stay in the cache: nothing asks for them again.
             flushed.changes.append((key, None))
             flushed.changelog.append((key, None, self._stream_time_ms))

@@ -432,7 +432,7 @@ class Task:
                 if stage.keyless is not None:
                     self._warn_of_keyless(node, stage.keyless.topic())
                     stage.keyless = None
-                flushed = stage.flush(node, self.pulse)
+                flushed = stage.flush(node)
                 self._flushed[node.name] = flushed
                 if flushed.changelog:
                     self._written_changelogs.add(node.name)

@@ -152,7 +152,7 @@ def test_a_row_that_cannot_be_queued_is_returned_but_a_state_raises(
     too_large = failure("MSG_SIZE_TOO_LARGE")
     client.produce.side_effect = [too_large, None, TypeError(), too_large]
     large, invalid = sender.send("out", [ROW] * 3)
-    assert (str(large[0]), large[1]) == (str(RecordTooLargeError("out", 5)), ROW)
+    assert (str(large[0]), large[1]) == (str(RecordTooLargeError("out", 5, ROW[0])), ROW)
     assert isinstance(invalid[0], TypeError)
     with pytest.raises(RecordTooLargeError):
         sender.send_to("log", 0, [(b"key", None, 5)])

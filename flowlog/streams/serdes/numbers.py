@@ -1,0 +1,66 @@
+"""Numbers that JSON libraries do not take: NaN, the infinities, and NumPy's scalars.
+
+msgspec and pydantic write the first as `null`, which is another value. flowlog writes and reads `NaN`,
+`Infinity` and `-Infinity`, as Python's `json` does. Other values keep the libraries' fast paths.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+_NOT_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
+"""How such a float begins in MessagePack."""
+
+
+def plain_number(value: Any) -> Any:
+    """msgspec's `enc_hook`: a NumPy scalar or array as Python's own types."""
+    if hasattr(value, "__array_interface__") and type(plain := value.tolist()) is not type(value):
+        return plain
+    raise TypeError(f"a value of type {type(value).__name__} cannot be encoded")
+
+
+_to_json: Final = msgspec.json.Encoder(enc_hook=plain_number).encode
+_to_msgpack: Final = msgspec.msgpack.Encoder(enc_hook=plain_number).encode
+
+
+def encode_json(value: Any) -> bytes:
+    """Like `msgspec.json.encode`."""
+    encoded = _to_json(value)
+    if b"null" not in encoded:
+        return encoded
+    with suppress(OverflowError):  # an integer beyond 64 bits
+        if not _NOT_FINITE.search(_to_msgpack(value)):
+            return encoded
+    return keep_not_finite(
+        msgspec.to_builtins(value, str_keys=True, enc_hook=plain_number), encoded
+    )
+
+
+def keep_not_finite(plain: Any, encoded: bytes) -> bytes:
+    """The JSON of lists, dicts and atoms if they hold such a number; else `encoded`."""
+    try:
+        json.dumps(plain, allow_nan=False)
+    except ValueError:
+        return json.dumps(plain, separators=(",", ":"), ensure_ascii=False).encode()
+    return encoded
+
+
+def json_decoder(value_type: Any) -> Callable[[bytes], Any]:
+    """Like `msgspec.json.Decoder(value_type).decode`."""
+    decode = msgspec.json.Decoder(value_type).decode
+
+    def decode_any_number(data: bytes) -> Any:
+        try:
+            return decode(data)
+        except msgspec.DecodeError:
+            if b"NaN" not in data and b"Infinity" not in data:
+                raise
+        return msgspec.convert(json.loads(data), value_type, str_keys=True)
+
+    return decode_any_number
