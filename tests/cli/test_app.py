@@ -164,7 +164,7 @@ def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
 ) -> None:
     ask("groups", "delete", ran.name, "--yes")
     problems = json.loads(ask("app", "describe", ran.file, "-o", "json"))["problems"]
-    assert [row["code"] for row in problems] == ["OFFSETS_MOVED"]  # The table behind by=.
+    assert [row["code"] for row in problems] == 3 * ["OFFSETS_MOVED"]
     plan = json.loads(ask("app", "reset", ran.name, "--yes", "-o", "json"))
     deleted = {row["name"] for row in plan if row["action"] == "delete"}
     assert deleted == {
@@ -370,7 +370,8 @@ def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
         1,
         f"error[APP_NOT_RUNNING]: no worker of version 1 of {ran.name} is running",
     )
-    assert err.endswith(f"try: flowlog app reset {ran.name} -b {ran.bootstrap}\n")
+    assert "hint: start one" in err
+    assert "try:" not in err
     code, _out, err = run("-b", ran.bootstrap, "app", "reset", ran.file, "--yes")
     assert (code, err.partition(":")[0]) == (1, "error[VERSION_NOT_LIVE]")
     ask("app", "reset", ran.name, "--yes")
@@ -417,7 +418,7 @@ def test_the_offsets_of_an_app_are_not_moved_without_its_tables(
     assert caught.value.code == "OFFSETS_MOVED"
     ask(*caught.value.try_command.replace("@TIME", "end").split()[1:])
     with ran.worker() as module:
-        wait_until(holds(module.spent, "ada", 300), what="kept")
+        wait_until(holds(module.spent, "ada", 210), what="kept")
 
 
 @pytest.fixture
@@ -451,7 +452,7 @@ def test_a_topic_made_anew_can_be_read_into_the_tables_as_they_are(visited: Shop
     with pytest.raises(FlowlogError, match="was deleted and recreated") as caught:
         visited.run_until_it_stops(replace)
     visited.send("visits", 1)
-    _, _, command = caught.value.hint.partition(": flowlog ")
+    command = caught.value.try_command.removeprefix("flowlog ")
     for _ in range(2):  # as somebody does who is not sure
         ask(*command.split())
     with visited.worker() as module:
