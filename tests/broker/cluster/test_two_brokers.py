@@ -17,7 +17,7 @@ from flowlog.broker.admin.features import FeatureUpdate, UpgradeType
 from flowlog.broker.admin.topics import NewTopic
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import UNASSIGNED_DIRECTORY, ResourceType
-from flowlog.broker.controller.leadership import give_up_absent_replicas
+from flowlog.broker.controller.leadership import give_up_absent_replicas, prefer_first_replicas
 from flowlog.broker.controller.reassignment import decide_reassignment
 from flowlog.broker.controller.records import ConfigRecord, PartitionChangeRecord, RemoveTopicRecord
 from flowlog.broker.handlers.common.context import Services
@@ -110,7 +110,7 @@ async def pair(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Pair]:
                 "listeners": f"127.0.0.1:{port}",
                 "log.dirs": str(tmp_path_factory.mktemp("pair")),
                 "controller.quorum.voters": f"1@127.0.0.1:{ports[0]}",
-                "leader.imbalance.check.interval.seconds": "1",
+                "auto.leader.rebalance.enable": "false",  # Leaders stay where a test puts them.
                 "log.cleaner.enable": "false",
             }
             servers.append(await stack.enter_async_context(BrokerServer(BrokerConfig(settings))))
@@ -204,7 +204,10 @@ async def test_a_throttled_move_waits_while_others_end(pair: Pair, side: str, no
     await until(lambda: topic.partitions[0].replicas == (2,))
 
 
-async def test_the_first_replica_leads_again_by_itself(pair: Pair) -> None:
+async def test_the_first_replica_leads_again_by_itself(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pair.first.cluster, "_balance_s", 0)
     await pair.create("preferred", (1, 2))
     topic = pair.first.metadata.topics["preferred"]
     await pair.write(PartitionChangeRecord(0, topic.topic_id, leader=2))
@@ -315,21 +318,34 @@ async def test_metadata_names_no_controller_that_it_does_not_list(
     assert (await pair.client.call(METADATA, 12, request)).controller_id == -1
 
 
+@pytest.mark.parametrize(
+    ("name", "is_rebalanced", "hint"),
+    [
+        pytest.param("queued", False, (-1, -1), id="nor does a broker that refuses name itself"),
+        pytest.param("returned", True, (2, 2), id="a leader that is back has its new epoch"),
+    ],
+)
 async def test_a_response_that_had_to_wait_names_no_former_leader(
-    pair: Pair, stalled: set[str]
+    pair: Pair, stalled: set[str], name: str, is_rebalanced: bool, hint: tuple[int, int]
 ) -> None:
-    await pair.create("queued", (1, 2), (2, 1), (1,))
-    stalled.add("queued-0")
-    await pair.send("queued", 0)
-    await pair.send("queued", 1, 2)
-    witness = pair.first.partitions.find("queued", 2)
+    await pair.create(name, (1, 2), (2, 1), (1,))
+    request = messages.api_versions.ApiVersionsRequest(
+        client_software_name="apache-kafka-java", client_software_version="1"
+    )
+    await pair.client.call(API_VERSIONS, 3, request)  # Not every client gets hints.
+    stalled.add(f"{name}-0")
+    await pair.send(name, 0)
+    await pair.send(name, 1, 2)
+    witness = pair.first.partitions.find(name, 2)
     await until(lambda: witness.log.log_end_offset)
     await pair.write(PartitionChangeRecord(1, witness.topic_id, leader=1))
+    if is_rebalanced:
+        await pair.first.controller.change(prefer_first_replicas)
     stalled.clear()
     assert await pair.outcomes() == [(ErrorCode.none, 0)]
     refused = (await pair.receive()).responses[0].partition_responses[0]
     assert refused.error_code == ErrorCode.not_leader_or_follower
-    assert refused.current_leader.leader_id == -1, "nor does a broker that refuses name itself"
+    assert (refused.current_leader.leader_id, refused.current_leader.leader_epoch) == hint
 
 
 async def test_a_share_group_does_not_start_at_a_new_leaders_stale_high_watermark(
