@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
 import stat
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from queue import SimpleQueue
 from typing import Final
 
@@ -57,6 +58,20 @@ _FILE_MODE = 0o600
 _DIRECTORY_MODE = 0o700
 SPARE_DESCRIPTORS: Final = 16
 _sync_data = getattr(os, "fdatasync", os.fsync)
+_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
+
+
+def _sync(fd: int, plain_sync: Callable[[int], None]) -> None:
+    """Sync to the disk itself. On macOS, fsync leaves the data in the drive's cache."""
+    if _FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(fd, _FULL_SYNC)
+            return
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # Network file systems may have only fsync.
+                raise
+    plain_sync(fd)
 
 
 class OsFile:
@@ -108,7 +123,7 @@ class OsFile:
             return False
 
     def sync(self) -> None:
-        _sync_data(self._fd)
+        _sync(self._fd, _sync_data)
 
     def close(self) -> None:
         os.close(self._fd)
@@ -261,7 +276,7 @@ class OsFiles:
     def sync_dir(self, path: str) -> None:
         fd = self._open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(fd)
+            _sync(fd, os.fsync)
         finally:
             os.close(fd)
 
