@@ -9,10 +9,13 @@ frame counts as corrupt: librdkafka silently skips the former, and stalls at the
 
 from __future__ import annotations
 
+import mmap
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from io import BytesIO
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from flowlog.lazy import LazyModule
 
@@ -36,9 +39,14 @@ def compress_lz4(data: Buffer) -> bytes:
     return b"".join((LZ4_HEADER, *map(compress_lz4_block, blocks), LZ4_END_MARK))
 
 
-def compress_lz4_block(block: bytes | memoryview) -> bytes:
+def compress_lz4_block(block: bytes | memoryview, level: int | None = None) -> bytes:
     """One block of the frame, at most `BLOCK_BYTES` of data."""
-    packed = bytes(cramjam.lz4.compress_block(block, store_size=False))
+    mode: Literal["default", "high_compression"] = (
+        "default" if level is None else "high_compression"
+    )
+    packed = bytes(
+        cramjam.lz4.compress_block(block, mode=mode, compression=level, store_size=False)
+    )
     if len(packed) < len(block):
         return len(packed).to_bytes(4, "little") + packed
     return (len(block) | STORED_BIT).to_bytes(4, "little") + bytes(block)
@@ -89,6 +97,9 @@ def decompress_gzip_chunks(data: memoryview, *, max_bytes: int) -> Iterator[byte
 SNAPPY_MAGIC: Final = b"\x82SNAPPY\x00"
 SNAPPY_HEADER: Final = SNAPPY_MAGIC + bytes((0, 0, 0, 1, 0, 0, 0, 1))
 SNAPPY_BLOCK_BYTES: Final = 32 * 1024
+SNAPPY_LARGE_BYTES: Final = 1024 * 1024
+SNAPPY_CHUNK_BYTES: Final = 64 * 1024
+"""A multiple of every page size."""
 LENGTH: Final = Struct(">i")
 EXPANSION_MAX: Final = 22
 """Snappy's maximum expansion ratio: its densest element encodes 64 bytes in 3."""
@@ -106,21 +117,21 @@ def compress_snappy_block(block: bytes | memoryview) -> bytes:
     return LENGTH.pack(len(packed)) + packed
 
 
-def decompress_snappy(data: memoryview, *, max_bytes: int) -> bytes:
-    """Expand framed or raw snappy; same errors as `compression.decompress`."""
-    return b"".join(decompress_snappy_blocks(data, max_bytes=max_bytes))
-
-
-def decompress_snappy_blocks(data: memoryview, *, max_bytes: int) -> Iterator[bytearray]:
-    """As `decompress`, block by block; data without framing is one block."""
-    if bytes(data[: len(SNAPPY_MAGIC)]) != SNAPPY_MAGIC:
-        yield _expand_block(data, max_bytes, max_bytes)
-        return
+def decompress_snappy_chunks(data: memoryview, *, max_bytes: int) -> Iterator[bytes]:
+    """As `decompress`, in chunks. Data without framing is one block, of any size."""
+    is_framed = bytes(data[: len(SNAPPY_MAGIC)]) == SNAPPY_MAGIC
     room = max_bytes
-    for block in _framed_blocks(data):
-        expanded = _expand_block(block, room, max_bytes)
-        yield expanded
-        room -= len(expanded)
+    for block in _framed_blocks(data) if is_framed else (data,):
+        size = _size_of(block)
+        if size > room:
+            raise DecompressedTooLargeError("snappy", max_bytes=max_bytes)
+        room -= size
+        if size > SNAPPY_LARGE_BYTES:
+            yield from _expand_large_block(block, size)
+        else:
+            output = bytearray(size)
+            _expand_block(block, output)
+            yield bytes(output)
 
 
 def check_snappy_start(data: memoryview, *, size_min: int) -> None:
@@ -166,19 +177,24 @@ def _size_of(block: memoryview) -> int:
     return size
 
 
-def _expand_block(block: memoryview, room: int, max_bytes: int) -> bytearray:
-    """Decompress one raw block, after checking its declared size against `room`."""
-    size = _size_of(block)
-    if size > room:
-        raise DecompressedTooLargeError("snappy", max_bytes=max_bytes)
-    output = bytearray(size)
+def _expand_large_block(block: memoryview, size: int) -> Iterator[bytes]:
+    """A block expands only as a whole. Each chunk's pages are freed as the chunk is handed out."""
+    with mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE) as output:
+        _expand_block(block, output)
+        for start in range(0, size, SNAPPY_CHUNK_BYTES):
+            chunk = output[start : start + SNAPPY_CHUNK_BYTES]
+            output.madvise(mmap.MADV_DONTNEED, start, len(chunk))
+            yield chunk
+
+
+def _expand_block(block: memoryview, output: bytearray | mmap.mmap) -> None:
+    """Decompress one raw block into `output`, which has the block's declared size."""
     try:
         written = cramjam.snappy.decompress_raw_into(block, output)
     except cramjam.DecompressionError as error:
         raise CorruptBatchError(f"snappy: {error}") from None
-    if written != size:
+    if written != len(output):
         raise CorruptBatchError("snappy: block is shorter than it says")
-    return output
 
 
 FIRST_GUESS_MIN_BYTES: Final = 64 * 1024
@@ -202,22 +218,28 @@ def compress(codec: Codec, data: Buffer) -> bytes:
             return bytes(cramjam.zstd.compress(data))
 
 
-def compress_chunks(codec: Codec, chunks: Iterable[Buffer], *, max_bytes: int) -> bytes:
-    """Like `compress`, for chunked input; only the compressed output is kept in memory.
+def compress_chunks(
+    codec: Codec,
+    chunks: Iterable[Buffer],
+    *,
+    max_bytes: int,
+    level: int | None = None,
+    prefix: Buffer = b"",
+) -> bytearray:
+    """Like `compress`, for chunked input; only `prefix` and the output after it are kept in memory.
 
     Raises:
-        DecompressedTooLargeError: the output would exceed `max_bytes`.
+        DecompressedTooLargeError: the two together would exceed `max_bytes`.
     """
-    parts, size_bytes = [], 0
-    for part in _compressed(codec, chunks):
-        size_bytes += len(part)
-        if size_bytes > max_bytes:
+    output = bytearray(prefix)
+    for part in _compressed(codec, chunks, level):
+        if len(output) + len(part) > max_bytes:
             raise DecompressedTooLargeError(codec.name.lower(), max_bytes=max_bytes)
-        parts.append(part)
-    return b"".join(parts)
+        output += part
+    return output
 
 
-def _compressed(codec: Codec, chunks: Iterable[Buffer]) -> Iterator[Buffer]:
+def _compressed(codec: Codec, chunks: Iterable[Buffer], level: int | None) -> Iterator[Buffer]:
     match codec:
         case Codec.NONE:
             yield from chunks
@@ -226,11 +248,13 @@ def _compressed(codec: Codec, chunks: Iterable[Buffer]) -> Iterator[Buffer]:
             yield from map(compress_snappy_block, _blocks(chunks, SNAPPY_BLOCK_BYTES))
         case Codec.LZ4:
             yield LZ4_HEADER
-            yield from map(compress_lz4_block, _blocks(chunks, LZ4_BLOCK_BYTES))
+            yield from map(
+                partial(compress_lz4_block, level=level), _blocks(chunks, LZ4_BLOCK_BYTES)
+            )
             yield LZ4_END_MARK
         case Codec.GZIP | Codec.ZSTD:
             stream = cramjam.gzip if codec is Codec.GZIP else cramjam.zstd
-            compressor = stream.Compressor()
+            compressor = stream.Compressor(level)
             for block in _blocks(chunks, FLUSHED_BYTES):
                 compressor.compress(block)
                 yield bytes(compressor.flush())
@@ -261,14 +285,21 @@ def decompress(codec: Codec, data: memoryview, *, max_bytes: int) -> bytes | mem
         case Codec.NONE:
             return data
         case Codec.SNAPPY:
-            return decompress_snappy(data, max_bytes=max_bytes)
+            return _joined(decompress_snappy_chunks(data, max_bytes=max_bytes))
         case Codec.GZIP:
-            return b"".join(decompress_gzip_chunks(data, max_bytes=max_bytes))
+            return _joined(decompress_gzip_chunks(data, max_bytes=max_bytes))
         case Codec.LZ4:
             check_single_lz4_frame(data)
             return _expand(codec, cramjam.lz4.decompress_into, data, max_bytes)
         case Codec.ZSTD:
             return _expand(codec, cramjam.zstd.decompress_into, data, max_bytes)
+
+
+def _joined(chunks: Iterable[bytes]) -> bytes:
+    """Unlike `bytes.join`, this does not keep the chunks beside the result."""
+    output = BytesIO()
+    output.writelines(chunks)
+    return output.getvalue()
 
 
 def _expand(
@@ -290,4 +321,5 @@ def _expand(
             return memoryview(output)[:size]
         if capacity >= max_bytes:
             raise DecompressedTooLargeError(codec.name.lower(), max_bytes=max_bytes)
+        del output  # before the larger one is allocated
         capacity = min(max_bytes, capacity * GROWTH_FACTOR)

@@ -61,7 +61,7 @@ def conform(
         return batch
     max_bytes = rules.limits.max_message_bytes
     try:
-        return recompressed(batch, rules.codec, expand(), max_bytes=max_bytes)
+        return recompressed(batch, rules.codec, expand(), max_bytes=max_bytes, level=rules.level)
     except DecompressedTooLargeError:
         raise KafkaError(
             ErrorCode.message_too_large,
@@ -70,15 +70,20 @@ def conform(
 
 
 def recompressed(
-    batch: RecordBatchView, codec: Codec, chunks: Iterable[Buffer], *, max_bytes: int
+    batch: RecordBatchView,
+    codec: Codec,
+    chunks: Iterable[Buffer],
+    *,
+    max_bytes: int,
+    level: int | None = None,
 ) -> RecordBatchView:
     """The batch with its records, uncompressed in `chunks`, compressed by `codec`.
 
     Raises:
         DecompressedTooLargeError: it would have more than `max_bytes`.
     """
-    encoded = bytearray(batch.encoded[:HEADER_BYTES])
-    encoded += compress_chunks(codec, chunks, max_bytes=max_bytes - HEADER_BYTES)
+    header = batch.encoded[:HEADER_BYTES]
+    encoded = compress_chunks(codec, chunks, max_bytes=max_bytes, level=level, prefix=header)
     _INT32.pack_into(encoded, LENGTH_POSITION, len(encoded) - LENGTH_PREFIX_BYTES)
     _INT16.pack_into(encoded, ATTRIBUTES_POSITION, batch.attributes & ~CODEC_MASK | codec)
     seal(encoded)

@@ -78,6 +78,8 @@ class RecordRules:
     needs_keys: bool = False
     codec: Codec | None = None
     """None keeps the producer's."""
+    level: int | None = None
+    """The compression level; None is the codec's usual one."""
 
 
 def validate_batch(

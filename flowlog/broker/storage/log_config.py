@@ -10,6 +10,9 @@ from flowlog.records.validation import BatchLimits, RecordRules
 
 DAY_MS = 24 * 60 * 60 * 1000
 UNLIMITED = 2**63 - 1
+USUAL_GZIP_LEVEL, USUAL_LZ4_LEVEL, USUAL_ZSTD_LEVEL = -1, 9, 3
+ZSTD_LEVEL_MAX = 19
+"""Higher levels take a window above 8 MiB, which RFC 8878 allows a consumer to refuse."""
 
 
 @dataclass(frozen=True)
@@ -22,6 +25,7 @@ class LogConfig:
 
     segment_bytes: int = 1024 * 1024 * 1024
     segment_ms: int = 7 * DAY_MS
+    segment_jitter_ms: int = 0
     segment_index_bytes: int = 10 * 1024 * 1024
     index_interval_bytes: int = 4096
     retention_ms: int = 7 * DAY_MS
@@ -42,8 +46,9 @@ class LogConfig:
     max_compaction_lag_ms: int = UNLIMITED
     min_cleanable_dirty_ratio: float = 0.5
     compression_type: str = "producer"
-    preallocate: bool = False
-    """Accepted for Kafka's sake; flowlog's segments grow as they are written."""
+    compression_gzip_level: int = USUAL_GZIP_LEVEL
+    compression_lz4_level: int = USUAL_LZ4_LEVEL
+    compression_zstd_level: int = USUAL_ZSTD_LEVEL
     max_decompressed_bytes: int = 100 * 1024 * 1024
     """Bound on what one batch may expand to where its records have to be read."""
     producer_id_expiration_ms: int = DAY_MS
@@ -62,13 +67,34 @@ class LogConfig:
         ]
 
     @cached_property
+    def compression_level(self) -> int | None:
+        """The level for `codec`; None for its usual one. As in Kafka, LZ4's is the fast mode."""
+        if self.codec is Codec.GZIP and self.compression_gzip_level != USUAL_GZIP_LEVEL:
+            return self.compression_gzip_level
+        if self.codec is Codec.LZ4 and self.compression_lz4_level != USUAL_LZ4_LEVEL:
+            return self.compression_lz4_level
+        if self.codec is Codec.ZSTD and self.compression_zstd_level != USUAL_ZSTD_LEVEL:
+            return min(self.compression_zstd_level, ZSTD_LEVEL_MAX)
+        return None
+
+    @cached_property
+    def compresses_slowly(self) -> bool:
+        """Whether even a small batch may take too long to compress on the event loop."""
+        return (self.compression_level or 0) > 6
+
+    @cached_property
     def is_compacted(self) -> bool:
         return "compact" in self.cleanup_policy
 
     @cached_property
     def record_rules(self) -> RecordRules:
         """The validation rules for the records of a client's batch, if they are decoded."""
-        return RecordRules(self.batch_limits, needs_keys=self.is_compacted, codec=self.codec)
+        return RecordRules(
+            self.batch_limits,
+            needs_keys=self.is_compacted,
+            codec=self.codec,
+            level=self.compression_level,
+        )
 
     @cached_property
     def may_read_records(self) -> bool:
@@ -91,6 +117,11 @@ class LogConfig:
         if not self.is_compacted:
             return self.segment_ms
         return min(self.segment_ms, self.max_compaction_lag_ms)
+
+    @cached_property
+    def max_jitter_ms(self) -> int:
+        """How much earlier than `max_segment_ms` a segment may roll."""
+        return min(self.segment_jitter_ms, self.max_segment_ms)
 
     @cached_property
     def batch_limits(self) -> BatchLimits:

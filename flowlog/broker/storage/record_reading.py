@@ -49,7 +49,7 @@ WINDOW_MAX_BYTES: Final = 8 * 1024 * 1024
 WIDE_WINDOW_CONTENT_MAX_BYTES: Final = 16 * 1024 * 1024
 """The decompressed size limit for wider windows; a window fills only as content is decoded."""
 
-Chunks = Generator[bytes | bytearray, None, None]
+Chunks = Generator[bytes, None, None]
 
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 
@@ -66,7 +66,7 @@ def expanded(codec: Codec, data: memoryview, *, max_bytes: int) -> Chunks:
         for start in range(0, len(data), CHUNK_BYTES):
             yield bytes(data[start : start + CHUNK_BYTES])
     elif codec is Codec.SNAPPY:
-        yield from compression.decompress_snappy_blocks(data, max_bytes=max_bytes)
+        yield from compression.decompress_snappy_chunks(data, max_bytes=max_bytes)
     elif codec is Codec.GZIP:
         yield from compression.decompress_gzip_chunks(data, max_bytes=max_bytes)
     else:
@@ -196,9 +196,11 @@ def conform_inline(batch: RecordBatchView, config: LogConfig, now_ms: int) -> Re
     """`rewriting.conform` for a small batch.
 
     Raises:
-        NeedsThreadError: the batch is not small.
+        NeedsThreadError: the batch is not small, or the topic's compression level is slow.
         KafkaError: as `rewriting.conform`.
     """
+    if config.compresses_slowly and batch.codec is not config.codec:
+        raise NeedsThreadError(batch)
     try:
         records = _records_inline(batch, config.max_decompressed_bytes)
     except CorruptBatchError as error:

@@ -6,6 +6,7 @@ Pure, except that a segment may load its indexes or first timestamp when `must_r
 from __future__ import annotations
 
 import enum
+import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -40,7 +41,8 @@ def must_roll(
         first_ms = segment.first_batch_timestamp()
     if first_ms is not None and first_ms >= 0:
         reference_ms = max_timestamp_ms if max_timestamp_ms >= 0 else now_ms
-        if reference_ms - first_ms > config.max_segment_ms:
+        left_ms = config.max_segment_ms - (reference_ms - first_ms)
+        if left_ms < config.max_jitter_ms and left_ms < _jitter_ms(segment, config):
             return True
     offset_index, time_index = segment.indexes()
     return (
@@ -48,6 +50,12 @@ def must_roll(
         or (len(time_index.offsets) + 2) * TIME_ENTRY.size > config.segment_index_bytes
         or not segment.has_room_for(last_offset)
     )
+
+
+def _jitter_ms(segment: LogSegment, config: LogConfig) -> int:
+    """A hash stands in for a random number, so a segment keeps its jitter over a restart."""
+    name = f"{segment.directory}/{segment.base_offset}".encode(errors="replace")
+    return config.max_jitter_ms * zlib.crc32(name) >> 32
 
 
 @dataclass(frozen=True, slots=True)

@@ -267,6 +267,26 @@ def test_a_segment_rolls_just_past_each_limit(
     assert [rolls(limit), rolls(limit - 1), rolls(limit, BASE + 2**31)] == [False, True, True]
 
 
+@pytest.mark.parametrize(("jitter_ms", "earliest_ms"), [(400, 601), (10**9, 1)])
+def test_jitter_spreads_the_age_at_which_segments_roll(
+    memory_home: LogHome, jitter_ms: int, earliest_ms: int
+) -> None:
+    segment = filled(memory_home, [0]).segments.active
+    config = LogConfig(segment_ms=1000, segment_jitter_ms=jitter_ms)
+
+    def rolls(age_ms: int) -> bool:
+        return must_roll(
+            segment, config, incoming_bytes=1, last_offset=BASE, max_timestamp_ms=age_ms, now_ms=0
+        )
+
+    ages = set()
+    for partition in range(20):
+        segment.directory = f"/data/topic-{partition}"
+        ages.add(next(filter(rolls, range(2000))))
+    assert len(ages) > 10
+    assert earliest_ms <= min(ages) < max(ages) <= 1001
+
+
 @pytest.mark.anyio
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_a_check_in_a_thread_verifies_ahead_or_locates_the_damage(
