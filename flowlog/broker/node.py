@@ -26,6 +26,7 @@ from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.controller.brokers import RESERVED_DIRECTORIES
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
+from flowlog.broker.controller.format_versions import check_metadata_formats
 from flowlog.broker.controller.image import (
     FEATURES,
     METADATA_VERSION,
@@ -76,6 +77,7 @@ from flowlog.broker.storage.files.names import directory_name
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import decode_topic_id
 from flowlog.broker.storage.folder_stamp import FolderStamp
+from flowlog.broker.storage.format_versions import check_formats
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
@@ -511,6 +513,9 @@ class Node:
         starts_anew = config.boolean(START_ANEW)
         if starts_anew:
             logger.warning("%s is for one start only: remove it afterwards", START_ANEW)
+        for path in config.data_dirs:
+            check_formats(files or OsFiles(), os.path.abspath(path))
+            check_metadata_formats(files or OsFiles(), os.path.abspath(path))
         for path in config.data_dirs:
             Reserve(files or OsFiles(), os.path.abspath(path)).give_up_if_full()
         plan = descriptors.plan(descriptors.descriptor_limit(), len(config.data_dirs))

@@ -364,6 +364,14 @@ _BY_ID: Final = {codec.record_id: codec for codec in CODECS}
 _BY_TYPE: Final = {codec.record: codec for codec in CODECS}
 
 
+class UnknownRecordError(StorageError):
+    """A record of a type or version that this release does not know."""
+
+    def __init__(self, record: str) -> None:
+        super().__init__(f"{record}: unknown to this flowlog; a newer one may support it")
+        self.record = record
+
+
 def encode_record(record: MetadataRecord) -> bytes:
     """Encode a metadata record as the value of a log record."""
     codec = _BY_TYPE[type(record)]
@@ -386,9 +394,8 @@ def decode_record(encoded: bytes) -> MetadataRecord:
         version, position = read_uvarint(encoded, position)
         codec = _BY_ID.get(record_id)
         if frame != FRAME_VERSION or codec is None or version > codec.newest:
-            raise StorageError(
-                f"metadata record of type {record_id}, version {version}, frame {frame}: "
-                "unknown to this flowlog; a newer one may support it"
+            raise UnknownRecordError(
+                f"a metadata record of type {record_id}, version {version}, frame {frame}"
             )
         record, position = codec.decode(encoded, position, version)
         expect_end(position, len(encoded))

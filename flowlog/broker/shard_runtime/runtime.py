@@ -181,7 +181,12 @@ class ShardRuntime(Generic[M]):
         assert self.state is ShardState.LOADING, f"{self.name} was loaded before"
         count = 0
         for record in self._log.read_all():
-            known = self.machine.decode(record)
+            try:
+                known = self.machine.decode(record)
+            except ValueError as error:
+                raise ValueError(
+                    f"{error}. If a newer flowlog wrote it, start that release; no record was changed"
+                ) from error
             if known is not None:
                 self.machine.replay(known)
             count += 1

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
@@ -128,7 +129,11 @@ def _cluster_id(settings: Mapping[str, str], number: int) -> str | None:
     from flowlog.broker.storage.files.os_file_system import OsFiles
 
     folder = _folders(settings.get("log.dirs") or DEFAULT_DIR, number).partition(",")[0].strip()
-    return (read_identity(OsFiles(), folder) or {}).get("cluster.id")
+    with suppress(
+        ConfigError
+    ):  # The broker reports it: the folder is damaged, or a newer release's.
+        return (read_identity(OsFiles(), folder) or {}).get("cluster.id")
+    return None
 
 
 def _split(listener: str) -> tuple[str, int]:
