@@ -11,6 +11,7 @@ from flowlog.broker.storage.files.file_system import read_file
 from flowlog.broker.storage.files.names import parse_directory_name
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.files.text_formats import decode_properties
+from flowlog.broker.storage.format_versions import check_formats
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.log_salvage import find_damage, remove_damage
 from flowlog.cli.output import Column
@@ -39,6 +40,7 @@ def salvage(path: str, *, execute: bool) -> Iterator[dict[str, Any]]:
     properties = f"{home}/{df.META_PROPERTIES}"
     if not files.exists(properties):
         raise ConfigError(f"{path} is neither a data directory nor a partition folder in one")
+    check_formats(files, home)
     node_id = int(decode_properties(read_file(files, properties)).get("node.id", "1"))
     directory = LogDirectory.open(home, files=files, node_id=node_id)
     try:
