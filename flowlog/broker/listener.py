@@ -54,7 +54,7 @@ class Listener:
         host, port = self._sockets[0].getsockname()[:2]
         return host, port
 
-    async def open(self, host: str, port: int) -> None:
+    async def open(self, host: str, port: int, *, backlog: int = BACKLOG) -> None:
         """Listen on every address of `host` that this machine has. Raises OSError."""
         found = await self._loop.getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -71,7 +71,7 @@ class Listener:
             self.close()
             raise failed
         for sock in self._sockets:
-            sock.listen(BACKLOG)
+            sock.listen(backlog)
             self._loop.add_reader(sock, self._accept, sock)
 
     def close(self) -> None:

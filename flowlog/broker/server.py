@@ -284,7 +284,8 @@ class BrokerServer:
         )
         listener = Listener(partial(self._connect, SmallProduces(self._spawn)), quota)
         try:
-            await listener.open(endpoint.host, endpoint.port)
+            backlog = self.config.integer("socket.listen.backlog.size")
+            await listener.open(endpoint.host, endpoint.port, backlog=backlog)
         except OSError as error:
             address = f"{endpoint.host}:{endpoint.port}"
             if error.errno == errno.EADDRINUSE:

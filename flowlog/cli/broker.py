@@ -7,6 +7,7 @@ import ipaddress
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
@@ -15,13 +16,17 @@ import click
 
 from flowlog.cli.processes import children
 from flowlog.errors import ConfigError
+from flowlog.text_files import EncodingError, read_text, user_path
 
 from . import options
 from .commands import ProcessCommand
+from .java_properties import parse_properties
 
 DEFAULT_FILE: Final = "flowlog.toml"
+FILE_MAX_BYTES: Final = 4 * 2**20
 _PREFIX: Final = "FLOWLOG_BROKER__"
 _SECTIONS: Final = ("broker",)
+_TABLE: Final = re.compile(r"^[ \t]*\[", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
 
 
@@ -33,11 +38,15 @@ def broker_properties(
 ) -> dict[str, str]:
     """All settings as text by Kafka's name; the command line overrides environment and file.
 
+    Logs what is ignored or done differently than Apache Kafka would.
+
     Raises:
         ConfigError: the file cannot be read or holds something that is not a setting.
     """
+    from flowlog.broker.config.translation import translate
+
     from_file = {} if file is None else read_file(file, environ)
-    return {**from_file, **dict(environment_properties(environ)), **dict(given)}
+    return translate(from_file, {**dict(environment_properties(environ)), **dict(given)}).logged()
 
 
 def find_file(chosen: str | None) -> Path | None:
@@ -49,24 +58,58 @@ def find_file(chosen: str | None) -> Path | None:
     if chosen is None:
         default = Path(DEFAULT_FILE)
         return default if default.is_file() else None
-    path = Path(chosen)
+    path = user_path(chosen)
     if not path.is_file():
         raise ConfigError(f"no file {chosen!r}")
     return path
 
 
 def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
-    """The settings under `[broker]`, as text.
+    """The settings in a TOML file's `[broker]` table or in a properties file, as text.
 
     Raises:
-        ConfigError: not TOML, an unknown section, an invalid value, an unset variable.
+        ConfigError: bad syntax, an unknown section, an invalid value, an unset variable.
+        FlowlogError: the file is too large, or is not text.
     """
+    try:
+        text = _read_text(path)
+        if _is_toml(path, text):
+            values = dict(_toml_values(path, text))
+        else:  # Kafka, too, ignores spaces after a value.
+            values = {name: value.strip() for name, value in parse_properties(text).items()}
+        return {name: _text(path, name, value, environ) for name, value in values.items()}
+    except ValueError as error:
+        raise ConfigError(f"{path}: {error}") from None
+    except RecursionError:
+        raise ConfigError(f"{path}: values are nested too deeply") from None
+
+
+def _read_text(path: Path) -> str:
+    """A properties file that is not Unicode is Latin-1, as Java has it."""
+    try:
+        return read_text(path, max_bytes=FILE_MAX_BYTES)
+    except EncodingError:
+        if ".properties" not in path.name.lower():
+            raise
+        return read_text(path, encoding="latin-1", max_bytes=FILE_MAX_BYTES)
+
+
+def _is_toml(path: Path, text: str) -> bool:
+    """The name decides; if it says neither, a TOML file is one with a table."""
     import tomllib
 
-    try:
-        document = tomllib.loads(path.read_text(encoding="utf-8"))
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{path}: {error}") from None
+    name = path.name.lower()
+    if name.endswith((".toml", ".properties")):
+        return name.endswith(".toml")
+    with suppress(tomllib.TOMLDecodeError):
+        return tomllib.loads(text).keys() <= set(_SECTIONS) or _TABLE.search(text) is not None
+    return _TABLE.search(text) is not None
+
+
+def _toml_values(path: Path, text: str) -> Iterator[tuple[str, Any]]:
+    import tomllib
+
+    document = tomllib.loads(text)
     for section in document:
         if section not in _SECTIONS:
             close = get_close_matches(section, _SECTIONS, n=1)
@@ -77,7 +120,7 @@ def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
     broker = document.get("broker", {})
     if not isinstance(broker, dict):
         raise ConfigError(f"{path}: broker must be a table")
-    return {name: _text(path, name, value, environ) for name, value in _flat(broker)}
+    return _flat(broker)
 
 
 def environment_properties(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
@@ -121,7 +164,8 @@ _ANY: Final = ("", "0.0.0.0", "::")
     "--config",
     "file",
     metavar="FILE",
-    help="TOML file with a [broker] table (default flowlog.toml, if it exists).",
+    help="Kafka's server.properties, or a TOML file with a [broker] table"
+    " (default flowlog.toml, if it exists).",
 )
 @click.option("--node-id", type=click.IntRange(min=0), help="This node's id (default 1).")
 @click.option(
@@ -195,6 +239,7 @@ def command(
         voters=voters,
         join=join,
     )
+    gc.set_threshold(100_000)  # Imports make many objects and little garbage.
     settings = broker_properties(given, file=find_file(file), environ=os.environ)
     if not insecure:
         refuse_open_listener(settings)
@@ -202,7 +247,6 @@ def command(
 
     if processes > 1:
         return run_several(processes, settings, _repeated(file, properties, insecure=insecure))
-    gc.set_threshold(100_000)  # Imports make many objects and little garbage.
     from flowlog.broker.main import run_broker
 
     warn_if_started_alone(settings)

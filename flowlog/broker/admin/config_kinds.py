@@ -28,6 +28,7 @@ from flowlog.broker.config.layers import (
 )
 from flowlog.broker.config.metrics_keys import METRICS_KEYS, check_match
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
+from flowlog.broker.config.unused_keys import IGNORED_KEYS, find_refused
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.errors import ConfigError, KafkaError
 
@@ -107,7 +108,7 @@ def new_text(
     text = change.text or ""
     if change.operation is not Operation.SET:
         text = _edited_list(key, present.get(key.name) or "", change)
-    key.parse(text)
+    key.validate(text)
     return text
 
 
@@ -172,6 +173,15 @@ class ConfigView:
         )
 
 
+def topic_entries(overrides: Mapping[str, str], broker: BrokerLayers) -> list[ConfigEntry]:
+    """The settings of a topic with these overrides. One without a default is shown only if set."""
+    return [
+        ConfigEntry(key, tuple(topic_layers(key, overrides, broker)))
+        for key in TOPIC_KEYS.values()
+        if key.default is not None or key.name in overrides
+    ]
+
+
 class TopicConfigs:
     """Settings of topics; what a topic does not set comes from the broker."""
 
@@ -187,11 +197,7 @@ class TopicConfigs:
 
     def describe(self, name: str) -> list[ConfigEntry]:
         overrides = self._view.image.overrides(ResourceType.TOPIC, name)
-        broker = self._view.broker_layers()
-        return [
-            ConfigEntry(key, tuple(topic_layers(key, overrides, broker)))
-            for key in self.keys.values()
-        ]
+        return topic_entries(overrides, self._view.broker_layers())
 
     def check_change(self, key: str, text: str | None) -> None:
         pass
@@ -229,6 +235,8 @@ class BrokerConfigs:
         ]
 
     def check_change(self, key: str, text: str | None) -> None:
+        if text is not None and (unused := IGNORED_KEYS.get(key) or find_refused(key)):
+            raise ConfigError(f"{key} cannot be set", hint=unused.doc)
         known = self.keys.get(key)
         if known is not None and not known.dynamic:
             raise invalid_request(f"{key} cannot be changed while the broker runs")

@@ -9,7 +9,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.admin.loggers import check_levels, describe_loggers, set_levels
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
-from flowlog.broker.config.layers import group_values, topic_layers, topic_values
+from flowlog.broker.config.layers import group_values, topic_values
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.controller.controller import Controller
 from flowlog.broker.controller.image import MetadataImage, ResourceType
@@ -31,6 +31,7 @@ from .config_kinds import (
     invalid_config,
     invalid_request,
     new_text,
+    topic_entries,
 )
 from .topics import check_required_setting
 
@@ -78,10 +79,7 @@ class ConfigAdmin:
 
     def of_new_topic(self, given: Mapping[str, str]) -> list[ConfigEntry]:
         """All settings of a topic created with these overrides."""
-        broker = self._view.broker_layers()
-        return [
-            ConfigEntry(key, tuple(topic_layers(key, given, broker))) for key in TOPIC_KEYS.values()
-        ]
+        return topic_entries(given, self._view.broker_layers())
 
     def describe(self, resource_type: int, name: str) -> list[ConfigEntry]:
         """Every setting of the resource.

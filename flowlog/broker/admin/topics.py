@@ -123,7 +123,7 @@ def check_configs(configs: Mapping[str, str | None]) -> None:
             key = find_key(TOPIC_KEYS, name)
             if text is None:
                 raise ConfigError(f"{name}: null is not a value")
-            key.parse(text)
+            key.validate(text)
         except ConfigError as error:
             message = f"{error}; {error.hint}" if error.hint else str(error)
             raise KafkaError(ErrorCode.invalid_config, message) from None

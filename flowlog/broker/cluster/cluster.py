@@ -122,6 +122,8 @@ class Cluster:
             group_commit=group_commit,
             clock=clock,
             throttle=Throttle("follower", controller.image, config, clock),
+            response_bytes=config.integer("replica.fetch.response.max.bytes"),
+            partition_bytes=config.integer("replica.fetch.max.bytes"),
         )
         self.voter_changes = VoterChanges(quorum, clock)
         self._leader_search = LeaderSearch(quorum.node_id, controller, self.address_of)

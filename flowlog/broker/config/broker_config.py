@@ -9,7 +9,8 @@ from pathlib import Path
 from flowlog.errors import ConfigError
 
 from .broker_keys import BROKER_KEYS
-from .keys import ConfigValue, find_key
+from .keys import ConfigValue
+from .translation import translate
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,14 +52,12 @@ class BrokerConfig:
 
     @classmethod
     def from_properties(cls, properties: Mapping[str, str]) -> BrokerConfig:
-        """Check every key and value.
+        """Check every key and value, and log what `translate` changed or left out.
 
         Raises:
-            ConfigError: an unknown key (with a suggestion) or an invalid value.
+            ConfigError: an unknown key (with a suggestion), or an invalid or unsupported value.
         """
-        for name, text in properties.items():
-            find_key(BROKER_KEYS, name).parse(text)
-        config = cls(dict(properties))
+        config = cls(translate(properties).logged())
         config.listener  # noqa: B018 - an address that cannot be read must fail here
         config.advertised  # noqa: B018
         config.voters  # noqa: B018
@@ -88,8 +87,11 @@ class BrokerConfig:
                 if key in self.properties:
                     count = int(self.properties[key])
                     return str(count * unit_ms if count >= 0 else -1)
-        if name == "log.roll.ms" and "log.roll.hours" in self.properties:
-            return str(int(self.properties["log.roll.hours"]) * 3_600_000)
+        if name in ("log.roll.ms", "log.roll.jitter.ms"):
+            hours = self.properties.get(f"{name.removesuffix('ms')}hours")
+            return None if hours is None else str(int(hours) * 3_600_000)
+        if name == "log.flush.interval.ms":
+            return self.properties.get("log.flush.scheduler.interval.ms")
         return None
 
     def value(self, name: str) -> ConfigValue:
@@ -124,17 +126,20 @@ class BrokerConfig:
     @property
     def listener(self) -> Endpoint:
         """Where the broker listens."""
-        listeners = self.strings("listeners")
-        if len(listeners) != 1:
-            raise ConfigError("listeners: exactly one listener is supported")
-        return Endpoint.parse(listeners[0])
+        return self._endpoint("listeners")
 
     @property
     def advertised(self) -> Endpoint | None:
         """The advertised address, or None to use the address that the client connected to."""
         if not self.text("advertised.listeners"):
             return None
-        return Endpoint.parse(self.strings("advertised.listeners")[0])
+        return self._endpoint("advertised.listeners")
+
+    def _endpoint(self, name: str) -> Endpoint:
+        listeners = self.strings(name)
+        if len(listeners) != 1:
+            raise ConfigError(f"{name}: exactly one listener is supported")
+        return Endpoint.parse(listeners[0])
 
     @property
     def voters(self) -> dict[int, tuple[str, int]]:

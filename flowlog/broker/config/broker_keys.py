@@ -1,6 +1,6 @@
 """The settings of a broker, with Kafka's names and defaults, and flowlog's own few.
 
-Only keys that the broker acts on are here; any other is an error with a suggestion.
+Kafka's other settings are in `unused_keys`; any name beyond those is an error with a suggestion.
 """
 
 from __future__ import annotations
@@ -222,6 +222,7 @@ def _topic_defaults() -> Iterator[ConfigKey]:
             low=key.low,
             high=key.high,
             choices=key.choices,
+            pattern=key.pattern,
             dynamic=True,
         )
 
@@ -229,10 +230,43 @@ def _topic_defaults() -> Iterator[ConfigKey]:
 _OWN = [
     ConfigKey("node.id", ConfigType.INT, "1", "This node's id in the cluster.", low=0),
     ConfigKey(
+        "broker.id",
+        ConfigType.INT,
+        "-1",
+        "Another name for node.id, which takes precedence.",
+        low=-1,
+    ),
+    ConfigKey(
+        "process.roles",
+        ConfigType.LIST,
+        None,
+        "Must include broker: every node serves clients. Without controller, a cluster to join must be given.",
+        choices=("broker", "controller"),
+    ),
+    ConfigKey(
+        "controller.listener.names",
+        ConfigType.LIST,
+        None,
+        "Listeners that are not opened, because controller traffic uses the client listener.",
+    ),
+    ConfigKey(
+        "listener.security.protocol.map",
+        ConfigType.LIST,
+        None,
+        "The protocol of each listener name, as NAME:PROTOCOL; those in use must be PLAINTEXT.",
+        pattern=r"[^:]+:[^:]+",
+    ),
+    ConfigKey(
+        "inter.broker.listener.name",
+        ConfigType.STRING,
+        None,
+        "The listener for traffic between brokers; its protocol must be PLAINTEXT.",
+    ),
+    ConfigKey(
         "listeners",
         ConfigType.LIST,
         "PLAINTEXT://127.0.0.1:9092",
-        "Where the broker listens: PLAINTEXT://host:port; port 0 takes a free one.",
+        "Where the broker listens: PLAINTEXT://host:port; no host is 127.0.0.1, and port 0 takes a free one.",
     ),
     ConfigKey(
         "advertised.listeners",
@@ -268,6 +302,20 @@ _OWN = [
         "A follower that has not caught up for this long leaves the in-sync replicas.",
         low=1,
     ),
+    ConfigKey(
+        "replica.fetch.max.bytes",
+        ConfigType.INT,
+        "4194304",
+        "Bytes of one partition that a follower fetches at once; a larger batch still arrives.",
+        low=1,
+    ),
+    ConfigKey(
+        "replica.fetch.response.max.bytes",
+        ConfigType.INT,
+        "10485760",
+        "Bytes of all partitions that a follower fetches at once; a larger batch still arrives.",
+        low=1,
+    ),
     *(
         ConfigKey(
             f"{side}.replication.throttled.rate",
@@ -293,7 +341,15 @@ _OWN = [
         "How often leadership moves back to the preferred replicas.",
         low=1,
     ),
-    ConfigKey("log.dirs", ConfigType.LIST, "flowlog-data", "The folders that hold the data."),
+    ConfigKey(
+        "log.dirs",
+        ConfigType.LIST,
+        "flowlog-data",
+        "The folders that hold the data; ~ is the home directory.",
+    ),
+    ConfigKey(
+        "log.dir", ConfigType.LIST, None, "Another name for log.dirs, which takes precedence."
+    ),
     ConfigKey(
         "log.dirs.start.anew",
         ConfigType.BOOLEAN,
@@ -362,6 +418,20 @@ _OWN = [
         low=1,
     ),
     ConfigKey(
+        "log.roll.jitter.hours",
+        ConfigType.INT,
+        "0",
+        "Jitter of the segment age in hours; log.roll.jitter.ms takes precedence.",
+        low=0,
+    ),
+    ConfigKey(
+        "log.flush.scheduler.interval.ms",
+        ConfigType.LONG,
+        str(LONG_MAX),
+        "The default of log.flush.interval.ms.",
+        low=0,
+    ),
+    ConfigKey(
         "log.retention.check.interval.ms",
         ConfigType.LONG,
         "300000",
@@ -395,6 +465,13 @@ _OWN = [
         ConfigType.INT,
         "104857600",
         "The largest request, in bytes.",
+        low=1,
+    ),
+    ConfigKey(
+        "socket.listen.backlog.size",
+        ConfigType.INT,
+        "1024",
+        "Connections that may wait to be accepted.",
         low=1,
     ),
     ConfigKey(

@@ -42,7 +42,7 @@ class ConfigKey:
     `low` and `high` are inclusive bounds of a number; `choices` are the words allowed in a string
     or in each place of a list, and `pattern` is what they must match. `broker_key` names the broker
     setting that a topic setting falls back to. `dynamic` says that IncrementalAlterConfigs may change
-    it while the broker runs.
+    it while the broker runs. `is_fixed` says that only the default is supported; `doc` says why.
     """
 
     name: str
@@ -55,6 +55,17 @@ class ConfigKey:
     pattern: str = ""
     broker_key: str = ""
     dynamic: bool = False
+    is_fixed: bool = False
+
+    def validate(self, text: str) -> None:
+        """Check a new value. A stored one is only parsed: Apache Kafka may have stored it.
+
+        Raises:
+            ConfigError: as `parse`, or flowlog does not support the value.
+        """
+        value = self.parse(text)
+        if self.is_fixed and value != self.parse(self.default or ""):
+            raise ConfigError(f"{self.name}={text.strip()} is not supported", hint=self.doc)
 
     def parse(self, text: str) -> ConfigValue:
         """The value that `text` stands for.

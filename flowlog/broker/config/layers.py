@@ -97,7 +97,6 @@ def topic_values(overrides: Mapping[str, str], broker: BrokerLayers) -> dict[str
     """Every topic setting's effective value, parsed."""
     values: dict[str, ConfigValue] = {}
     for key in TOPIC_KEYS.values():
-        text = next(topic_layers(key, overrides, broker)).text
-        assert text is not None, f"{key.name} has a default"
-        values[key.name] = key.parse(text)
+        if (text := next(topic_layers(key, overrides, broker)).text) is not None:
+            values[key.name] = key.parse(text)
     return values

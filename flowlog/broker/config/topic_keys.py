@@ -1,7 +1,6 @@
 """The settings of a topic, with Kafka's names and defaults.
 
-Left out, and refused as unknown: remote storage (`remote.*`, `local.retention.*`) and
-`preallocate`, neither of which flowlog does.
+All of Kafka 4.3's are here, so that tools can copy a topic with its settings.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from typing import Final
 from .keys import INT_MAX, LONG_MAX, ConfigKey, ConfigType, table
 
 DAY_MS: Final = 24 * 3600 * 1000
+INTERNAL_SEGMENT_BYTES: Final = "internal.segment.bytes"
 
 TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
     [
@@ -22,6 +22,32 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "What happens to old segments: delete, compact, or both.",
             choices=("delete", "compact"),
             broker_key="log.cleanup.policy",
+        ),
+        ConfigKey(
+            "compression.gzip.level",
+            ConfigType.INT,
+            "-1",
+            "The level for compression.type=gzip: 1 to 9, or -1 for the usual one.",
+            pattern="-1|[1-9]",
+            broker_key="compression.gzip.level",
+        ),
+        ConfigKey(
+            "compression.lz4.level",
+            ConfigType.INT,
+            "9",
+            "The level for compression.type=lz4; 9 selects the fast compressor, as in Kafka.",
+            low=1,
+            high=17,
+            broker_key="compression.lz4.level",
+        ),
+        ConfigKey(
+            "compression.zstd.level",
+            ConfigType.INT,
+            "3",
+            "The level for compression.type=zstd; levels above 19 work as 19.",
+            low=-131072,
+            high=22,
+            broker_key="compression.zstd.level",
         ),
         ConfigKey(
             "compression.type",
@@ -81,6 +107,24 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "Bytes of log between two entries of the offset index.",
             low=0,
             broker_key="log.index.interval.bytes",
+        ),
+        ConfigKey(
+            INTERNAL_SEGMENT_BYTES,
+            ConfigType.INT,
+            None,
+            "Takes the place of segment.bytes; Kafka has it for tests.",
+            low=14,
+        ),
+        *(
+            ConfigKey(
+                f"local.retention.{unit}",
+                ConfigType.LONG,
+                "-2",
+                f"No effect without tiered storage: retention.{unit} applies.",
+                low=-2,
+                broker_key=f"log.local.retention.{unit}",
+            )
+            for unit in ("bytes", "ms")
         ),
         ConfigKey(
             "max.compaction.lag.ms",
@@ -148,11 +192,28 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             broker_key="min.insync.replicas",
         ),
         ConfigKey(
+            "preallocate",
+            ConfigType.BOOLEAN,
+            "false",
+            "No effect: segments grow as they are written.",
+            broker_key="log.preallocate",
+        ),
+        *(
+            ConfigKey(name, ConfigType.BOOLEAN, "false", "No effect without tiered storage.")
+            for name in ("remote.log.copy.disable", "remote.log.delete.on.disable")
+        ),
+        ConfigKey(
+            "remote.storage.enable",
+            ConfigType.BOOLEAN,
+            "false",
+            "Must be false: flowlog has no tiered storage.",
+            is_fixed=True,
+        ),
+        ConfigKey(
             "retention.bytes",
             ConfigType.LONG,
             "-1",
             "Partition size in bytes above which the oldest segments are deleted; -1 for no limit.",
-            low=-1,
             broker_key="log.retention.bytes",
         ),
         ConfigKey(
@@ -179,6 +240,15 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = table(
             "Size of an offset index at which a new segment begins, in bytes.",
             low=4,
             broker_key="log.index.size.max.bytes",
+        ),
+        ConfigKey(
+            "segment.jitter.ms",
+            ConfigType.LONG,
+            "0",
+            "Up to how many milliseconds before segment.ms a new segment begins, so that "
+            "partitions do not all roll at once.",
+            low=0,
+            broker_key="log.roll.jitter.ms",
         ),
         ConfigKey(
             "segment.ms",

@@ -97,7 +97,11 @@ class ReplicaFetcher:
         group_commit: GroupCommit,
         clock: Clock,
         throttle: Throttle | None = None,
+        response_bytes: int = MAX_BYTES,
+        partition_bytes: int = PARTITION_BYTES,
     ) -> None:
+        self._response_bytes = response_bytes
+        self._partition_bytes = partition_bytes
         self._node_id = node_id
         self._partitions = partitions
         self._broker_epoch = broker_epoch
@@ -292,7 +296,7 @@ class ReplicaFetcher:
                 must_flush = must_flush or followed.log.flusher.must_flush_before_ack
                 if row.diverging_epoch is not None or followed.leader in self._trimmed:
                     session.is_over = True
-        if len(body) > MAX_BYTES // 2:  # There may have been no room for the last ones.
+        if len(body) > self._response_bytes // 2:  # There may have been no room for the last ones.
             self._fetch_last(session, response)
         return None if session.is_over or must_flush else self._request(session)
 
@@ -323,7 +327,8 @@ class ReplicaFetcher:
     def _max_bytes(self, followed: Followed) -> int:
         """How much of a partition to ask for; 0 while its throttle allows nothing."""
         throttle = self._throttle_of(followed)
-        return min(PARTITION_BYTES, throttle.available_bytes()) if throttle else PARTITION_BYTES
+        limit = self._partition_bytes
+        return min(limit, throttle.available_bytes()) if throttle else limit
 
     def _request(self, session: _Session) -> Buffer:
         may_be_throttled = session.epoch == FINAL_EPOCH
@@ -336,7 +341,7 @@ class ReplicaFetcher:
                 log.log_end_offset,
                 log.epochs.latest_epoch,
                 log.log_start_offset,
-                self._max_bytes(one) if may_be_throttled else PARTITION_BYTES,
+                self._max_bytes(one) if may_be_throttled else self._partition_bytes,
             )
             # A leader answers at once if the reported high watermark is old. That costs up to one
             # more fetch for each write, so it is reported only for consumers of this replica.
@@ -348,7 +353,7 @@ class ReplicaFetcher:
             replica_id=self._node_id,
             replica_epoch=self._broker_epoch(),
             max_wait_ms=session.wait_ms,
-            max_bytes=MAX_BYTES,
+            max_bytes=self._response_bytes,
             session_id=session.session_id,
             session_epoch=session.epoch,
         )

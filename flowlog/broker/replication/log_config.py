@@ -7,6 +7,7 @@ from dataclasses import fields
 from typing import Any, Final
 
 from flowlog.broker.config.keys import ConfigValue
+from flowlog.broker.config.topic_keys import INTERNAL_SEGMENT_BYTES
 from flowlog.broker.storage.log_config import LogConfig
 
 _KEYS: Final = {field.name: field.name.replace("_", ".") for field in fields(LogConfig)}
@@ -19,4 +20,6 @@ def log_config(values: Mapping[str, ConfigValue]) -> LogConfig:
         if key in values:
             value = values[key]
             chosen[name] = frozenset(value) if isinstance(value, tuple) else value
+    if INTERNAL_SEGMENT_BYTES in values:
+        chosen["segment_bytes"] = values[INTERNAL_SEGMENT_BYTES]
     return LogConfig(**chosen)

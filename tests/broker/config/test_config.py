@@ -81,7 +81,7 @@ def test_the_topics_own_value_goes_before_the_brokers() -> None:
 
 def test_every_topic_setting_has_a_value_in_force() -> None:
     values = topic_values({}, BrokerLayers({}, {}, BrokerConfig()))
-    assert values.keys() == TOPIC_KEYS.keys()
+    assert values.keys() == TOPIC_KEYS.keys() - {"internal.segment.bytes"}  # It has no default.
     assert values["cleanup.policy"] == ("delete",)
 
 

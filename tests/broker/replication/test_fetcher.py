@@ -452,7 +452,9 @@ async def test_a_follower_reports_no_offset_that_it_has_not_flushed(
 async def test_a_partition_that_fills_a_response_is_asked_for_last(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fetcher_module, "MAX_BYTES", len(records(0, 1)))
+    monkeypatch.setitem(
+        ReplicaFetcher.__init__.__kwdefaults__, "response_bytes", len(records(0, 1))
+    )
     leader = ScriptedLeader([{0: {"records": records(0, 1)}}, {1: {"records": records(0, 1)}}])
     await copy_until_done(partitions, leader)
     assert [[row[0] for row in rows] for rows in leader.asked] == [[0, 1], [1, 0], [0, 1]]
