@@ -39,7 +39,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     parts: list[str] = []
     for number, natural in enumerate([*text.split("\n"), ""], 1):
         line = natural.lstrip(_SPACE)
-        if not parts and line.startswith(("#", "!")):
+        if not any(parts) and line.startswith(("#", "!")):
             continue
         if (len(line) - len(line.rstrip("\\"))) % 2:
             parts.append(line[:-1])

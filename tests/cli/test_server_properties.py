@@ -177,6 +177,7 @@ def test_a_file_past_the_limits_is_refused(load, text: str, message: str) -> Non
         ("#a=1\\\nb=2 # text\n  !c=3", {"b": "2 # text"}),
         ("a=1,\\\n   2,\\\n#3\nb=\\\\\nc=x\\", {"a": "1,2,#3", "b": "\\", "c": "x"}),
         ("a=1\\\n\nb=2\nb=3", {"a": "1", "b": "3"}),
+        ("\\\n#a=1", {}),
         (r"a\:b\ c\==\ \t\q\u00e9\\u00e9\ud83d\ude00", {"a:b c=": " \tqé\\u00e9😀"}),
     ],
 )
