@@ -55,7 +55,7 @@ def test_durations_add_their_parts() -> None:
     assert parse_duration("250ms") == 250
 
 
-@pytest.mark.parametrize("text", ["", "5", "s", "1h 30m", "-1h", "1x"])
+@pytest.mark.parametrize("text", ["", "5", "s", "1h 30", "-1h", "1x"])
 def test_a_duration_needs_a_unit_and_nothing_else(text: str) -> None:
     with pytest.raises(ConfigError):
         parse_duration(text)
