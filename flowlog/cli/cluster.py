@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from flowlog.clock import SystemClock
-from flowlog.errors import FlowlogError
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.text_values import parse_size
 
 from . import options
 from .commands import Group, confirm
 from .exits import ExitCode
 from .options import Options
 from .output import Column, emit, emit_document, table_section
-from .text import parse_size, plural, short_size
+from .text import plural, short_size
 
 if TYPE_CHECKING:
     from flowlog.client.cluster_admin import (
@@ -166,7 +167,7 @@ def _info(state: ClusterState) -> dict[str, Any]:
 @click.option(
     "--within",
     "limit_s",
-    type=click.FloatRange(min=0),
+    type=options.Seconds(min=0),
     metavar="SECONDS",
     help="With --watch: exit after this time.",
 )
@@ -373,7 +374,10 @@ def leaders_command(dry_run: bool) -> None:
 def _parse_rate(_context: click.Context, _parameter: click.Parameter, text: str) -> int | None:
     if text == "off":
         return None
-    rate = parse_size(text.removesuffix("/s"))
+    try:
+        rate = parse_size(text.removesuffix("/s"))
+    except ConfigError as error:
+        raise click.BadParameter(f"{text!r} is not a rate: {error}; {error.hint}") from None
     if not rate:
         raise click.BadParameter(f"{text!r} is not a rate: give bytes a second, such as 50MB")
     return rate

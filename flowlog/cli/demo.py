@@ -25,7 +25,7 @@ APP = "flowlog.demo.flights:app"
 @click.option(
     "--for",
     "seconds",
-    type=click.FloatRange(min=0, min_open=True),
+    type=options.Seconds(min=0, min_open=True),
     metavar="SECONDS",
     help="Stop after this time; else at the end of the data or Ctrl-C.",
 )

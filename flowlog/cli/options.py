@@ -7,6 +7,7 @@ innermost wins. Environment: FLOWLOG_BOOTSTRAP, FLOWLOG_TIMEOUT, NO_COLOR.
 from __future__ import annotations
 
 import logging
+import math
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,7 +16,9 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from flowlog.errors import ConfigError
 from flowlog.logs import configure_logging, escaped
+from flowlog.text_values import parse_duration
 
 OUTPUTS: Final = ("table", "wide", "json", "jsonl", "csv")
 _CONNECTING: Final = {"app", "consume", "groups", "produce", "topics", "txn", "worker"}
@@ -97,6 +100,22 @@ class Options:
         return bool((stream or sys.stdout).isatty())
 
 
+class Seconds(click.FloatRange):
+    """A number of seconds, or a duration with a unit, such as 500ms or 2m."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            seconds = float(value)
+        except ValueError:
+            try:
+                seconds = parse_duration(value) / 1000
+            except ConfigError as error:
+                self.fail(f"{error}; {error.hint}", param, ctx)
+        if math.isnan(seconds):
+            self.fail(f"{value!r} is not a number of seconds", param, ctx)
+        return super().convert(seconds, param, ctx)
+
+
 def current() -> Options:
     """The running command's common options."""
     return of(click.get_current_context())
@@ -159,7 +178,7 @@ def connection_options() -> list[click.Parameter]:
         _option(
             "timeout_s",
             "--timeout",
-            type=click.FloatRange(min=0, min_open=True),
+            type=Seconds(min=0, min_open=True),
             metavar="SECONDS",
             envvar="FLOWLOG_TIMEOUT",
             help="How long to wait for a response (default 10). Reads and produce try twice.",

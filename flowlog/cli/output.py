@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +22,8 @@ from .text import cell, short_count, short_duration, short_size, to_json
 Row = Mapping[str, Any]
 _DIM: Final = "\x1b[2m"
 _PLAIN: Final = "\x1b[0m"
+_FORMULA: Final = re.compile(r"[\t\r]|\s*[-=+@]")
+_NEGATIVE_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 
 _SHORT: Final[Mapping[str, Callable[[Any], str]]] = {
     "count": short_count,
@@ -122,20 +125,32 @@ def _picked(columns: Sequence[Column], row: Row) -> dict[str, Any]:
 
 
 def _csv(columns: Sequence[Column], rows: Iterable[Row]) -> str:
+    names = [column.name for column in columns]
+    return csv_line(names) + "".join(csv_line(row[name] for name in names) for row in rows)
+
+
+def csv_line(values: Iterable[Any], *, escape: bool = True) -> str:
+    """One row of CSV. Text that a spreadsheet would run as a formula gets a leading apostrophe.
+
+    Without `escape`, control characters are kept; that is for data which goes to a file.
+    """
     text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow([column.name for column in columns])
-    for row in rows:
-        writer.writerow([_csv_cell(row[column.name]) for column in columns])
-    return text.getvalue()
+    csv.writer(text).writerow([_csv_cell(value, escape=escape) for value in values])
+    return text.getvalue().removesuffix("\r\n") + "\n"  # With CRLF, csv quotes both CR and LF.
 
 
-def _csv_cell(value: Any) -> Any:
+def _csv_cell(value: Any, *, escape: bool) -> Any:
     if isinstance(value, bool):
         return "true" if value else "false"
-    if isinstance(value, list | tuple):
-        return " ".join(escaped(str(item)) for item in value)
-    return escaped(value) if isinstance(value, str) else value
+    if value is None or isinstance(value, int | float):
+        return value
+    if isinstance(value, list | tuple) and not any(isinstance(item, dict) for item in value):
+        text = " ".join(map(str, value))
+    else:
+        text = to_json(value) if isinstance(value, dict | list | tuple) else str(value)
+    if escape:
+        text = escaped(text)
+    return f"'{text}" if _FORMULA.match(text) and not _NEGATIVE_NUMBER.fullmatch(text) else text
 
 
 def _table(columns: Sequence[Column], rows: Sequence[Row], style: Style) -> str:

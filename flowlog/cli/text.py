@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from contextlib import suppress
 from typing import Final
 
@@ -22,14 +21,6 @@ def short_count(number: int) -> str:
 def short_size(size_bytes: int) -> str:
     """950B, 1.2kB, 34MB; in powers of 1000."""
     return _scaled(size_bytes, _SIZE_UNITS)
-
-
-def parse_size(text: str) -> int | None:
-    """The bytes of 950, 1.2kB or 34MB; None for other text."""
-    found = re.fullmatch(r"([0-9]{1,15}(?:\.[0-9]+)?) ?([KMG]?)B?", text.upper())
-    if found is None:
-        return None
-    return round(float(found[1]) * {"": 1, "K": 1e3, "M": 1e6, "G": 1e9}[found[2]])
 
 
 def short_duration(seconds: float) -> str:

@@ -58,7 +58,7 @@ def command() -> None:
 @click.option("-s", "--state", "states", multiple=True, help="Only in this state, as Ongoing.")
 @click.option("--producer-id", "producer_ids", multiple=True, type=int)
 @click.option(
-    "--longer-than", type=click.FloatRange(min=0), metavar="SECONDS", help="Minimum duration."
+    "--longer-than", type=options.Seconds(min=0), metavar="SECONDS", help="Minimum duration."
 )
 @click.option("--match", "pattern", metavar="REGEX", help="Only ids that match this pattern.")
 def list_command(
@@ -119,7 +119,7 @@ def describe_producers_command(topic: str, partition: int | None) -> None:
 @click.option("-t", "--topic", "topics", multiple=True, help="Only this topic (default: all).")
 @click.option(
     "--max-timeout",
-    type=click.FloatRange(min=0),
+    type=options.Seconds(min=0),
     default=MAX_TIMEOUT_S,
     show_default=True,
     metavar="SECONDS",
