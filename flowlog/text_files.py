@@ -90,7 +90,7 @@ def read_text(
             data += chunk
     except UnicodeError as error:
         number = sum(1 for _ in _LINE_END.finditer(data)) + 1
-        raise _undecodable(error, f"{_name(path)}, line {number}") from None
+        raise _undecodable(error, f"{_name(path)}, line {number}") from error
     data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n").replace(b"\n" + _MARK, b"\n")
     return data.decode().lstrip("\ufeff")
 
@@ -124,7 +124,7 @@ def read_lines(
                 if keep_blank or (text and not text.isspace()):
                     yield number, text
         except UnicodeError as error:
-            raise _undecodable(error, f"{_name(path)}, line {number + 1}") from None
+            raise _undecodable(error, f"{_name(path)}, line {number + 1}") from error
         except _LineTooLongError:
             raise FlowlogError(
                 f"{_name(path)}, line {number + 1}: longer than the limit of {max_bytes:,} bytes",
@@ -167,7 +167,7 @@ def _chunks(path: str | os.PathLike[str]) -> Generator[bytes, None, None]:
     """The bytes as they arrive: `read1` does not wait for a full buffer."""
     is_stdin = os.fspath(path) == "-"
     with nullcontext(sys.stdin.buffer) if is_stdin else user_path(path).open("rb") as stream:
-        while chunk := stream.read1(_CHUNK_BYTES):  # type: ignore[attr-defined]
+        while chunk := stream.read1(_CHUNK_BYTES):  # type: ignore[union-attr]
             yield chunk
 
 

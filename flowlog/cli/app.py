@@ -7,17 +7,18 @@ topics exactly; without it, they are recognised by their names.
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.text_files import user_path
 
 from . import options
 from .app_rebuild import rebuild_command, warn_of_deleted_records
 from .apps import load_app
 from .commands import Group, confirm
+from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
 from .text import plural
 
@@ -149,7 +150,8 @@ def reset_command(
     from flowlog.streams.runtime.admin.inventory import take_inventory
     from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
 
-    begin = parse_position(position, now_ms=SystemClock().now_ms())
+    now_ms = SystemClock().now_ms()
+    begin = parse_position(position, now_ms=now_ms)
     if begin.anchor not in (Anchor.START, Anchor.END, Anchor.TIME):
         raise ConfigError(f"--to {position}: an app begins at start, end or @TIME")
     if not _is_code(app) and begin.anchor is not Anchor.START:
@@ -167,7 +169,7 @@ def reset_command(
         cluster,
         begin=begin,
         topology=topology,
-        state_dir=Path(state_dir),
+        state_dir=user_path(state_dir),
         own_topics=own_topics,
     )
     inventory = take_inventory(cluster, name, topology)
@@ -175,6 +177,10 @@ def reset_command(
     if plan.is_empty:
         _refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
+    chosen.note(
+        f"resetting {name} to {position_in_words(begin, now_ms=now_ms)} deletes "
+        f"{records_in(cluster, plan.topics)} in its own topics{_skipped_input(cluster, plan)}"
+    )
     if kept := [topic for topic in inventory.unused_topics if topic not in plan.topics]:
         chosen.note(
             "unused topics are kept; if no other app uses them: "
@@ -207,6 +213,14 @@ def reset_command(
         error.try_command = ""
         raise
     chosen.note(f"reset {name}; its next worker begins at {position}")
+
+
+def _skipped_input(cluster: Any, plan: ResetPlan) -> str:
+    from flowlog.client.offsets import start_offsets
+
+    starts = start_offsets(cluster, plan.offsets)
+    count = sum(max(0, offset - starts[partition]) for partition, offset in plan.offsets.items())
+    return f", and skips up to {plural(count, 'input record')}" if count else ""
 
 
 def _is_code(app: str) -> bool:

@@ -12,6 +12,7 @@ import click
 
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.runtime.queries.http_server import parse_http
+from flowlog.text_files import user_path
 
 from . import options
 from .apps import load_app
@@ -65,7 +66,7 @@ def rebuild_command(
         )
     loaded = load_app(app)
     chosen = options.current()
-    folder = Path(state_dir)
+    folder = user_path(state_dir)
     rebuild = Rebuild(chosen.cluster(), loaded.topology(), folder, chosen.note)
     if abort:
         _abort(chosen, rebuild, dry_run=dry_run)

@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from flowlog.errors import FlowlogError
+from flowlog.text_files import user_path
 
 NOT_FOUND: Final = "APP_NOT_FOUND"
 FAILED: Final = "APP_FAILED"
@@ -56,7 +57,7 @@ def parse_target(text: str) -> AppTarget:
         name, attribute = text, ""
     if not name.endswith(".py"):
         return AppTarget(name, None, attribute)
-    file = Path(name).absolute()
+    file = user_path(name).absolute()
     if not file.is_file():
         near = [path.name for path in file.parent.glob("*.py")] if file.parent.is_dir() else []
         close = get_close_matches(file.name, near, n=1)

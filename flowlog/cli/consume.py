@@ -67,6 +67,7 @@ _REPEATS: Final = "the group's next reader may print some records again"
 @click.option(
     "--uncommitted", is_flag=True, help="Include records of open and aborted transactions."
 )
+@click.option("--committed", is_flag=True, hidden=True, help="The default.")
 @click.option(
     "-f",
     "--format",
@@ -85,6 +86,7 @@ def command(
     key: str | None,
     grep: str | None,
     uncommitted: bool,
+    committed: bool,
     form: str | None,
 ) -> int:
     """Print records as they arrive, starting at the end by default.
@@ -105,6 +107,8 @@ def command(
         raise click.UsageError(
             "-g reads from the group's offsets and cannot be used with --from, --to or -p",
         )
+    if committed and uncommitted:
+        raise click.UsageError("--committed and --uncommitted are mutually exclusive")
     if group == "":
         raise click.UsageError("-g needs the name of a group")
     cluster = chosen.cluster()

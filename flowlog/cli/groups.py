@@ -9,10 +9,12 @@ import click
 
 from . import options
 from .commands import Group, confirm
+from .deleting import position_in_words
 from .output import Column, emit, emit_document, table_section
+from .text import plural
 
 if TYPE_CHECKING:
-    from flowlog.client.group_offsets import PartitionLag
+    from flowlog.client.group_offsets import OffsetMove, PartitionLag
 
 LIST_COLUMNS = (Column("group"), Column("state"), Column("type"))
 MEMBER_COLUMNS = (
@@ -153,10 +155,13 @@ def reset_command(
 
     chosen = options.current()
     cluster = chosen.cluster()
-    target = parse_position(position, now_ms=SystemClock().now_ms())
+    now_ms = SystemClock().now_ms()
+    target = parse_position(position, now_ms=now_ms)
     plan = plan_reset(cluster, group, target, topics=topics)
     if not plan:
         _refuse_empty_plan(cluster, group)
+    place = position_in_words(target, now_ms=now_ms, shift_from="its committed offsets")
+    summary = f"moving {group} to {place} {_effect(cluster, plan)}"
     if execute:
         if not force:
             _refuse_app(cluster, group)
@@ -173,6 +178,7 @@ def reset_command(
         for move in plan
     ]
     emit(chosen, RESET_COLUMNS, rows)
+    chosen.note(summary)
     chosen.note("offsets were reset" if execute else "nothing was changed; add --execute to do it")
 
 
@@ -191,6 +197,17 @@ def delete_command(groups: tuple[str, ...], yes: bool) -> None:
             confirm(group, f"deleting group {group} deletes its committed offsets")
         delete_group(cluster, group)
         chosen.note(f"deleted group {group}")
+
+
+def _effect(cluster: Any, plan: tuple[OffsetMove, ...]) -> str:
+    """How many records are skipped and repeated. Without a commit, a group has read nothing."""
+    from flowlog.client.offsets import start_offsets
+
+    starts = start_offsets(cluster, [move.partition for move in plan])
+    changes = [move.new - max(move.current or 0, starts[move.partition]) for move in plan]
+    skipped = sum(change for change in changes if change > 0)
+    repeated = -sum(change for change in changes if change < 0)
+    return f"skips up to {plural(skipped, 'record')} and repeats up to {repeated:,}"
 
 
 def _refuse_app(cluster: Any, group: str) -> None:

@@ -5,14 +5,22 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from contextlib import closing
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from flowlog.errors import FlowlogError
+from flowlog.text_files import (
+    BINARY,
+    LINE_MAX_BYTES,
+    EncodingError,
+    check_encoding,
+    read_lines,
+    user_path,
+)
+from flowlog.text_values import parse_size
 
 from . import options
 from .commands import LocalCommand
@@ -21,7 +29,7 @@ from .text import plural
 
 if TYPE_CHECKING:
     from flowlog.client.cluster import Cluster
-    from flowlog.client.producing import Delivery
+    from flowlog.client.producing import Delivery, RecordWriter
     from flowlog.client.records import OutgoingRecord
 
 
@@ -73,6 +81,22 @@ class ProduceCommand(LocalCommand):
     metavar="N",
     help="Stop after N records; a shorter FILE is read again.",
 )
+@click.option(
+    "--encoding",
+    metavar="NAME",
+    help="As cp1252; binary keeps the bytes. UTF-8, UTF-16 and UTF-32 are detected.",
+)
+@click.option(
+    "--blank-lines",
+    type=click.Choice(["skip", "keep"]),
+    help="By default they are empty records only between lines of plain text.",
+)
+@click.option(
+    "--timestamp-unit",
+    type=click.Choice(["s", "ms", "us", "ns"]),
+    help="With jsonl: the unit of the numbers in timestamp_ms.",
+)
+@click.option("--max-line-size", metavar="SIZE", help="Refuse longer lines (default 32MiB).")
 def command(
     topic: str,
     file: str,
@@ -84,42 +108,102 @@ def command(
     tombstone: bool,
     rate: float | None,
     count: int | None,
+    encoding: str | None,
+    blank_lines: str | None,
+    timestamp_unit: str | None,
+    max_line_size: str | None,
 ) -> int:
     """Write lines of FILE or standard input to TOPIC as records.
 
-    The topic must exist. Exits with 1 if any record could not be written; -v prints where each
+    Text is stored as UTF-8. The topic must exist. Exits with 1 if any record could not be written; -v prints where each
     one went. With jsonl, it stops at a record that is older than the topic's retention.
     """
     from flowlog.client.producing import RecordWriter
 
-    from .record_text import parse_header
+    from .record_text import parse_header, unescape
 
     chosen = options.current()
     common = tuple(parse_header(text) for text in headers)
-    convert = _converter(form=form, key=key, separator=key_separator, tombstone=tombstone)
+    convert = _converter(
+        form=form, key=key, separator=key_separator, tombstone=tombstone, unit=timestamp_unit
+    )
+    if encoding not in (None, BINARY):
+        check_encoding(encoding or "")
+    elif encoding is None and "\0" in unescape(key_separator or ""):
+        encoding = "utf-8"  # These zero bytes are no sign of UTF-16.
+    if form == "jsonl" or key_separator is not None or tombstone:
+        blank_lines = blank_lines or "skip"
+    max_bytes = LINE_MAX_BYTES if max_line_size is None else parse_size(max_line_size)
+    source = _Lines(file, encoding=encoding, blank_lines=blank_lines, max_bytes=max_bytes)
+    chosen.properties[:0] = _size_properties(max_bytes)
+    _save_address_space()
     cluster = chosen.cluster()
     writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))
     check_age = _age_check(cluster, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
-    lines = _one_line() if tombstone and key is not None else _lines(file, count)
+    lines = _one_line() if tombstone and key is not None else source.read(repeat=count is not None)
     try:
         with writer, closing(lines):
-            for number, line in enumerate(lines, start=1):
+            for written_count, (number, line) in enumerate(lines, start=1):
                 record = _record(convert, line, number)
                 if check_age is not None:
                     check_age(record, number)
                 writer.write(_completed(record, common, partition))
-                if number == count:
+                if written_count == count:
                     break
-                pace.keep(number)
+                pace.keep(written_count)
     except KeyboardInterrupt:
         _report(chosen, topic, writer)
         raise
+    except FlowlogError as error:
+        raise _stopped(error, writer) from None
+    if source.skipped_count:
+        chosen.note(f"skipped {plural(source.skipped_count, 'blank line')}")
     return _report(chosen, topic, writer)
 
 
+def _size_properties(line_max_bytes: int) -> list[str]:
+    """Let the topic decide how large a record may be, and bound the memory of the send queue."""
+    record_max_bytes = min(max(line_max_bytes, LINE_MAX_BYTES) + 2**20, 10**9)
+    return [
+        f"message.max.bytes={record_max_bytes}",
+        f"queue.buffering.max.kbytes={record_max_bytes // 1024 + 1}",
+    ]
+
+
+def _save_address_space() -> None:
+    """Under `ulimit -v`, share one malloc arena: glibc reserves 64 MB for each client thread's."""
+    if sys.platform != "linux":
+        return
+    import resource
+
+    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
+        import ctypes
+
+        if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+            mallopt(-8, 1)  # M_ARENA_MAX
+
+
+def _stopped(error: FlowlogError, writer: RecordWriter) -> FlowlogError:
+    """The error of a bad line, with what became of the lines before it."""
+    hint = error.hint
+    if isinstance(error, EncodingError) and isinstance(error.__cause__, UnicodeError):
+        hint = "name the encoding, as in --encoding cp1252; --encoding binary keeps the bytes"
+    elif error.code == "LINE_TOO_LONG":
+        hint += ", or raise --max-line-size"
+    failed = (
+        f", {writer.failed_count:,} failed: {writer.first_error}" if writer.failed_count else ""
+    )
+    return FlowlogError(
+        f"{error}; {plural(writer.delivered_count, 'record')} written before it{failed}",
+        code=error.code,
+        hint=hint,
+        try_command=error.try_command,
+    )
+
+
 def _converter(
-    *, form: str, key: str | None, separator: str | None, tombstone: bool
+    *, form: str, key: str | None, separator: str | None, tombstone: bool, unit: str | None
 ) -> Callable[[bytes], OutgoingRecord]:
     """How a line becomes a record."""
     from flowlog.client.records import OutgoingRecord
@@ -129,7 +213,9 @@ def _converter(
     if form == "jsonl":
         if key is not None or separator is not None or tombstone:
             raise click.UsageError("-k, -K and --tombstone cannot be used with --format jsonl")
-        return lambda line: parse_json_record(line.decode())
+        return lambda line: parse_json_record(line.decode(), timestamp_unit=unit)
+    if unit is not None:
+        raise click.UsageError("--timestamp-unit needs --format jsonl")
     fixed_key = None if key is None else os.fsencode(key)
     if tombstone and separator is not None:
         raise click.UsageError("-K cannot be used with --tombstone: the whole line is the key")
@@ -186,6 +272,12 @@ def _record(convert: Callable[[bytes], OutgoingRecord], line: bytes, number: int
         return convert(line)
     except UnicodeDecodeError:
         raise FlowlogError(f"line {number}: not UTF-8", code="INVALID_RECORD") from None
+    except MemoryError:
+        raise FlowlogError(
+            f"line {number}: not enough memory to parse its {len(line):,} bytes",
+            code="INVALID_RECORD",
+            hint="to write lines as they are, leave out --format",
+        ) from None
     except FlowlogError as error:
         raise FlowlogError(f"line {number}: {error}", code=error.code, hint=error.hint) from None
 
@@ -200,29 +292,51 @@ def _completed(
     return replace(record, headers=(*record.headers, *headers), partition=partition)
 
 
-def _one_line() -> Generator[bytes, None, None]:
-    yield b""
+def _one_line() -> Generator[tuple[int, bytes], None, None]:
+    yield 1, b""
 
 
-def _lines(file: str, count: int | None) -> Generator[bytes, None, None]:
-    """Lines without their newlines; with `count`, a FILE is read repeatedly."""
-    if file == "-":
-        yield from _stripped(sys.stdin.buffer)
-        return
-    with Path(file).open("rb") as stream:
+class _Lines:
+    """The numbered lines that become records."""
+
+    def __init__(
+        self, file: str, *, encoding: str | None, blank_lines: str | None, max_bytes: int
+    ) -> None:
+        self._file = file
+        self._encoding = encoding
+        self._blank_lines = blank_lines or ("keep" if encoding == BINARY else None)
+        self._max_bytes = max_bytes
+        self.skipped_count = 0
+
+    def read(self, *, repeat: bool) -> Generator[tuple[int, bytes], None, None]:
+        """With `repeat`, a regular file is read again and again."""
         while True:
-            seen = 0
-            for line in _stripped(stream):
-                seen += 1
-                yield line
-            if count is None or seen == 0:
+            number = 0
+            for number, line in self._once():
+                yield number, line
+            if not (repeat and number and self._file != "-" and user_path(self._file).is_file()):
                 return
-            stream.seek(0)
 
-
-def _stripped(stream: BinaryIO) -> Iterator[bytes]:
-    for line in stream:
-        yield line.removesuffix(b"\n").removesuffix(b"\r")
+    def _once(self) -> Generator[tuple[int, bytes], None, None]:
+        """By default, blank lines are dropped at the end of the text and before a JSON object."""
+        held: list[tuple[int, bytes]] = []
+        has_text = False
+        for number, line in read_lines(
+            self._file, encoding=self._encoding, keep_blank=True, max_bytes=self._max_bytes
+        ):
+            if (line and not line.isspace()) or self._blank_lines == "keep":
+                if held and not line.lstrip().startswith(b"{"):
+                    self.skipped_count -= len(held)
+                    yield from held
+                held, has_text = [], True
+                yield number, line
+            else:
+                self.skipped_count += 1
+                if self._blank_lines is None:
+                    held.append((number, line))
+        if not has_text:  # As from `echo`: the empty record is meant.
+            self.skipped_count -= len(held)
+            yield from held
 
 
 class _Pace:

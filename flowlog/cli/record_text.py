@@ -14,13 +14,13 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-import click
-
-from flowlog.client.positions import format_time
 from flowlog.client.records import Headers, OutgoingRecord, ReceivedRecord
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.text_values import format_time, likely_unit
 
+from . import exact_json
 from .options import Options
+from .output import csv_line
 from .text import bytes_as_text, printable, to_json
 
 if TYPE_CHECKING:
@@ -56,6 +56,23 @@ _JSON_FIELDS: Final = frozenset(
         "headers",
     )
 )
+_CSV_FIELDS: Final = (
+    "topic",
+    "partition",
+    "offset",
+    "timestamp_ms",
+    "key",
+    "value",
+    "headers",
+    "key_base64",
+    "value_base64",
+)
+_TIME_UNITS: Final = {  # The name, and nanoseconds in one.
+    "s": ("seconds", 10**9),
+    "ms": ("milliseconds", 10**6),
+    "us": ("microseconds", 10**3),
+    "ns": ("nanoseconds", 1),
+}
 _ESCAPES: Final = {"\\n": "\n", "\\t": "\t", "\\0": "\0", "\\\\": "\\"}
 
 
@@ -100,16 +117,23 @@ def record_json(record: ReceivedRecord) -> str:
     return to_json(record_document(record)) + "\n"
 
 
-def parse_json_record(line: str) -> OutgoingRecord:
+def parse_json_record(line: str, *, timestamp_unit: str | None = None) -> OutgoingRecord:
     """A record from a JSON line; topic, partition and offset it came from are not kept.
 
     Raises:
         FlowlogError: INVALID_RECORD.
     """
     try:
-        fields = json.loads(line)
-    except ValueError as error:
-        raise _invalid(f"not JSON: {error}") from None
+        return _record_of(exact_json.loads(line), timestamp_unit)
+    except json.JSONDecodeError as error:
+        raise _invalid(f"not JSON: {error.msg} at column {error.colno}") from None
+    except exact_json.TooDeepError as error:
+        raise FlowlogError(
+            str(error), code="INVALID_RECORD", hint="to write lines as they are, leave out --format"
+        ) from None
+
+
+def _record_of(fields: Any, timestamp_unit: str | None) -> OutgoingRecord:
     if not isinstance(fields, dict):
         raise _invalid("not a JSON object")
     if unknown := fields.keys() - _JSON_FIELDS:
@@ -118,17 +142,31 @@ def parse_json_record(line: str) -> OutgoingRecord:
         )
     if "value" not in fields and "value_base64" not in fields:
         raise _invalid('no "value"; a tombstone has "value": null')
-    timestamp_ms = fields.get("timestamp_ms")
-    if timestamp_ms == -1:  # The record that was consumed had none.
-        timestamp_ms = None
-    if timestamp_ms is not None and not (type(timestamp_ms) is int and 0 <= timestamp_ms < 2**63):
-        raise _invalid("timestamp_ms is not a whole number of milliseconds since 1970")
     return OutgoingRecord(
         key=_bytes_of(fields, "key"),
         value=_bytes_of(fields, "value"),
         headers=_headers_of(fields.get("headers")),
-        timestamp_ms=timestamp_ms,
+        timestamp_ms=_timestamp_of(fields, timestamp_unit),
     )
+
+
+def _timestamp_of(fields: Mapping[str, Any], unit: str | None) -> int | None:
+    text = fields.get("timestamp_ms")
+    if text is None or text == "-1":  # The record that was consumed had none.
+        return None
+    if isinstance(text, exact_json.Number) and text.isdigit() and len(text) < 20:
+        likely = likely_unit(int(text))
+        # A line with an offset is from consume, and a copy keeps even a wrong time.
+        if unit is None and likely != "ms" and "offset" not in fields:
+            raise FlowlogError(
+                f"timestamp_ms {text} seems to be in {_TIME_UNITS[likely][0]}, not milliseconds",
+                code="INVALID_RECORD",
+                hint=f"add --timestamp-unit {likely}, or --timestamp-unit ms to keep the number",
+            )
+        timestamp_ms = int(text) * _TIME_UNITS[unit or "ms"][1] // 10**6
+        if timestamp_ms < 2**63:
+            return timestamp_ms
+    raise _invalid("timestamp_ms is not a whole number of milliseconds since 1970")
 
 
 def parse_header(text: str) -> tuple[str, bytes]:
@@ -160,6 +198,8 @@ def json_bytes(name: str, data: bytes | None) -> dict[str, str | None]:
 
 def _bytes_of(fields: Mapping[str, Any], name: str) -> bytes | None:
     encoded = fields.get(f"{name}_base64")
+    if isinstance(encoded, exact_json.Number):
+        raise _invalid(f"{name}_base64 is not base64")
     if encoded is not None:
         try:
             return base64.b64decode(encoded, validate=True)
@@ -168,7 +208,7 @@ def _bytes_of(fields: Mapping[str, Any], name: str) -> bytes | None:
     value = fields.get(name)
     if value is None:
         return None
-    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+    text = value if isinstance(value, str) else exact_json.dumps(value)
     try:
         return text.encode()
     except UnicodeEncodeError:
@@ -227,13 +267,32 @@ class JsonPrinter(RecordPrinter):
         self._out.write("[]\n" if self._before.startswith("[") else "\n]\n")
 
 
+class CsvPrinter(RecordPrinter):
+    """The fields of the JSON form as columns, below a header."""
+
+    def __init__(self) -> None:
+        super().__init__(self._row)
+        self._header = csv_line(_CSV_FIELDS)
+        self._on_terminal = self._out.isatty()
+
+    def _row(self, record: ReceivedRecord) -> str:
+        return csv_line(map(record_document(record).get, _CSV_FIELDS), escape=self._on_terminal)
+
+    def record(self, record: ReceivedRecord) -> None:
+        self._out.write(self._header + self._line(record))
+        self._header = ""
+
+    def close(self) -> None:
+        self._out.write(self._header)
+
+
 def record_printer(chosen: Options, form: str | None) -> RecordPrinter:
     if chosen.output == "json":
         return JsonPrinter()
     if chosen.output == "jsonl":
         return RecordPrinter(record_json)
     if chosen.output == "csv":
-        raise click.UsageError("consume writes lines, json or jsonl")
+        return CsvPrinter()
     on_terminal = sys.stdout.isatty()
     return RecordPrinter(compile_format(form or _default_format(on_terminal)), safe=on_terminal)
 

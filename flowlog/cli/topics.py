@@ -10,6 +10,7 @@ from flowlog.errors import FlowlogError
 
 from . import options
 from .commands import Group, confirm
+from .deleting import position_in_words, records_in
 from .options import Options
 from .output import Column, Row, emit, emit_document, table_section
 from .text import plural
@@ -286,10 +287,11 @@ def delete_command(topics: tuple[str, ...], yes: bool) -> None:
                 code="INTERNAL_TOPIC",
                 hint="delete a group instead: flowlog groups delete GROUP",
             )
+        records = records_in(cluster, [topic])
         if not yes:
-            confirm(topic, f"deleting topic {topic} cannot be undone")
+            confirm(topic, f"deleting topic {topic} with {records} cannot be undone")
         delete_topic(cluster, topic)
-        chosen.note(f"deleted topic {topic}")
+        chosen.note(f"deleted topic {topic} with {records}")
 
 
 @command.command("trim")
@@ -317,12 +319,19 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
     chosen = options.current()
     cluster = chosen.cluster()
     wanted = partitions_of(cluster, topic, only=numbers)
-    before = resolve(cluster, parse_position(position, now_ms=SystemClock().now_ms()), wanted)
+    now_ms = SystemClock().now_ms()
+    target = parse_position(position, now_ms=now_ms)
+    before = resolve(cluster, target, wanted)
     ranges = offset_ranges(cluster, wanted)
+    after = {p: max(before[p], ranges[p].start) for p in wanted}
+    count = sum(after[p] - ranges[p].start for p in wanted)
+    total = sum(one.record_count for one in ranges.values())
+    chosen.note(
+        f"trimming {topic} before {position_in_words(target, now_ms=now_ms)} deletes "
+        f"up to {count:,} of {plural(total, 'record')}{': all of them' if count == total > 0 else ''}"
+    )
     if execute:
         after = delete_records(cluster, before)
-    else:
-        after = {p: max(before[p], ranges[p].start) for p in wanted}
     rows = [
         {
             "topic": p.topic,

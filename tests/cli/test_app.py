@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -157,6 +158,14 @@ def test_a_changed_fold_gives_the_right_numbers_after_a_reset(ran: Shop, ask: As
         wait_until(holds(module.spent, "ada", 1000), what="folded on")
         wait_until(holds(module.sizes, "2", 2), what="counted once")
         assert module.sizes.local.get("1") == 1
+
+
+def test_a_reset_says_where_it_begins_and_how_many_records_go(
+    ran: Shop, run: Run, flowlog_broker: Broker
+) -> None:
+    arguments = ("app", "reset", ran.file, "--to", "end", "--dry-run")
+    err = run("-b", flowlog_broker.bootstrap, *arguments)[2]
+    assert re.search(r"to the end deletes up to [1-9].* own topics, and skips up to [1-9]", err)
 
 
 def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(

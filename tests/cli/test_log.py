@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import uuid
 from collections.abc import Callable
@@ -262,7 +263,16 @@ def test_dump_refuses_what_it_cannot_tell(run: Run, tmp_path: Path) -> None:
     assert run("log", "dump", str(tmp_path / "notes.txt"))[0] == 2
     assert run("log", "dump", str(tmp_path / "nothing.log"))[0] == 2
     assert run("log", "dump", "--offsets", "--metadata", str(tmp_path))[0] == 2
-    assert run("log", "dump", "-o", "csv", str(tmp_path))[0] == 2
+
+
+def test_dump_writes_batches_or_records_as_csv(run: Run, orders: Path) -> None:
+    path = str(segments(orders)[0])
+    for flags, kind in (((), "batch"), (("-r",), "record")):
+        lines = run("log", "dump", *flags, "-o", "jsonl", path)[1].splitlines()
+        expected = [row for row in map(json.loads, lines) if row["kind"] == kind]
+        rows = list(csv.DictReader(run("log", "dump", *flags, "-o", "csv", path)[1].splitlines()))
+        field = "offset" if flags else "base_offset"
+        assert [int(row[field]) for row in rows] == [row[field] for row in expected] != []
 
 
 # Verify
@@ -389,6 +399,7 @@ def test_salvage_shows_damage_and_takes_it_out_when_told_to(
         code, out, err = run("log", "salvage", "-o", "json", str(path))
         assert (code, json.loads(out)) == (1, [row])
         assert "--execute" in err
+        assert "up to 2 records" in err
     damaged = log.read_bytes()
     assert len(damaged) == len(good)
     code, out, _err = run("log", "salvage", "--execute", "-o", "json", str(data))

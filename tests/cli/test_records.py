@@ -142,7 +142,10 @@ def test_a_bad_line_is_named(run: Run, flowlog_broker: Broker, topic: str) -> No
         "-b", flowlog_broker.bootstrap, "produce", topic, "-K", ":", stdin="a:b\nc\n"
     )
     assert code == 1
-    assert err == "error[INVALID_RECORD]: line 2: no separator ':' in the line\n"
+    assert (
+        err
+        == "error[INVALID_RECORD]: line 2: no separator ':' in the line; 1 record written before it\n"
+    )
 
 
 @pytest.mark.parametrize(

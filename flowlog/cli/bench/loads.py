@@ -10,13 +10,13 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
 from itertools import count, cycle, islice
-from pathlib import Path
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster, config_error
 from flowlog.client.errors import ClientError, client_error, reading_error
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.text_files import EncodingError, read_bytes, read_text
 
 from .statistics import BYTES_PER_MB, Latencies, Throttle, rates
 
@@ -67,6 +67,9 @@ POOL_BYTES: Final = 32 * 1024 * 1024
 _LETTERS: Final = bytes(ord("A") + i * 26 // 256 for i in range(256))
 
 
+PAYLOAD_FILE_MAX_BYTES: Final = 128 * 2**20
+
+
 def random_payloads(size_bytes: int, *, seed: int = 0) -> Iterator[bytes]:
     """Endless random payloads of letters A to Z, identical in each run. They come from a pool:
     generating each one would dominate the measurement.
@@ -85,7 +88,12 @@ def file_payloads(path: str, delimiter: str, *, seed: int = 0) -> Iterator[bytes
     """
     if not delimiter:
         raise ConfigError("--payload-delimiter is empty")
-    pieces = [piece for piece in Path(path).read_bytes().split(delimiter.encode()) if piece]
+    try:
+        data = read_text(path, max_bytes=PAYLOAD_FILE_MAX_BYTES).encode()
+        separator = delimiter.replace("\r\n", "\n").replace("\r", "\n")
+    except EncodingError:  # Binary payloads are sent as they are.
+        data, separator = read_bytes(path, max_bytes=PAYLOAD_FILE_MAX_BYTES), delimiter
+    pieces = [piece for piece in data.split(separator.encode()) if piece]
     if not pieces:
         raise ConfigError(f"{path} has no payloads", hint="one a line; see --payload-delimiter")
     random.Random(seed).shuffle(pieces)

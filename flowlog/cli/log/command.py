@@ -12,6 +12,7 @@ from flowlog.cli.commands import Group, LocalCommand
 from flowlog.cli.exits import ExitCode, report
 from flowlog.cli.text import plural, short_size
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.text_files import user_path
 
 path_argument = click.argument("paths", nargs=-1, required=True, metavar="PATH...")
 
@@ -47,12 +48,12 @@ def dump_command(paths: tuple[str, ...], records: bool, offsets: bool, metadata:
     if offsets and metadata:
         raise click.UsageError("--offsets and --metadata are mutually exclusive")
     decoder = decode_offsets if offsets else decode_metadata if metadata else None
-    show = section_printer(chosen)
+    with_records = records or decoder is not None
+    show = section_printer(chosen, with_records=with_records)
     files = ReadOnlyFiles()
     is_whole = True
     try:
         for path in _absolute(paths):
-            with_records = records or decoder is not None
             for section in sections(files, path, with_records=with_records, decoder=decoder):
                 try:
                     show.section(section)
@@ -124,6 +125,9 @@ def salvage_command(paths: tuple[str, ...], execute: bool) -> int:
     chosen = options.current()
     rows = [row for path in _absolute(paths) for row in salvage(path, execute=execute)]
     emit(chosen, COLUMNS, rows)
+    if rows:
+        lost_count = sum(row["last_lost_offset"] - row["first_lost_offset"] + 1 for row in rows)
+        chosen.note(f"the damage covers up to {plural(lost_count, 'record')}")
     if execute:
         chosen.note("the damage was removed" if rows else "there was nothing to do")
         return ExitCode.OK
@@ -135,7 +139,7 @@ def salvage_command(paths: tuple[str, ...], execute: bool) -> int:
 
 def _absolute(paths: tuple[str, ...]) -> Iterator[str]:
     for path in paths:
-        real = os.path.realpath(path)
+        real = os.path.realpath(user_path(path))
         if not os.path.exists(real):
             raise ConfigError(f"there is no {path}")
         yield real

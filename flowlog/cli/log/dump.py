@@ -7,12 +7,10 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-import click
-
 from flowlog.broker.storage.inspect.directory_facts import is_data_directory
 from flowlog.broker.storage.inspect.scan import ReadableFiles
 from flowlog.cli.options import Options
-from flowlog.cli.output import Column, Style, render
+from flowlog.cli.output import Column, Style, csv_line, render
 from flowlog.cli.text import printable, to_json
 from flowlog.errors import ConfigError
 
@@ -22,6 +20,19 @@ from .verify import directory_sections
 
 _BLOCK: Final = 1000
 """Rows of a table that are held at once; each block has its own header."""
+_RECORD_FIELDS: Final = (
+    "file",
+    "kind",
+    "offset",
+    "sequence",
+    "timestamp_ms",
+    "key",
+    "value",
+    "headers",
+    "key_base64",
+    "value_base64",
+)
+"""The CSV columns of a record. Its other fields share a last column, as JSON."""
 
 
 def sections(
@@ -118,10 +129,29 @@ class TablePrinter(LinesPrinter):
             block.clear()
 
 
-def section_printer(chosen: Options) -> LinesPrinter:
-    """Raises click.UsageError for CSV, which cannot hold several tables."""
+class CsvPrinter(LinesPrinter):
+    """Rows with their file and kind. Rows with other fields begin a new table, after a blank line."""
+
+    def __init__(self, *, with_records: bool) -> None:
+        self._with_records = with_records
+        self._names: list[str] = []
+
+    def _row(self, row: Row) -> None:
+        if self._with_records and row["kind"] == "batch" and row["crc_ok"]:
+            return  # It would interrupt the table of records.
+        if row["kind"] == "record":
+            other = {name: value for name, value in row.items() if name not in _RECORD_FIELDS}
+            row = {**{name: row.get(name) for name in _RECORD_FIELDS}, "other": other or None}
+        if list(row) != self._names:
+            sys.stdout.write(("\n" if self._names else "") + csv_line(row))
+            self._names = list(row)
+        sys.stdout.write(csv_line(row.values()))
+
+
+def section_printer(chosen: Options, *, with_records: bool) -> LinesPrinter:
+    """The printer for the chosen output."""
     if chosen.output == "csv":
-        raise click.UsageError("dump writes tables, json or jsonl")
+        return CsvPrinter(with_records=with_records)
     if chosen.output == "json":
         return JsonPrinter()
     if chosen.output == "jsonl":

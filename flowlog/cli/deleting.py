@@ -1,0 +1,44 @@
+"""What a command says before it deletes or skips: the position it understood, and a count."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from flowlog.text_values import format_time
+
+from .text import plural
+
+if TYPE_CHECKING:
+    from flowlog.client.cluster import Cluster
+    from flowlog.client.positions import Position
+
+
+def position_in_words(position: Position, *, now_ms: int, shift_from: str = "the end") -> str:
+    """`offset 5`, `the end`, or a time in UTC."""
+    from flowlog.client.positions import Anchor
+
+    match position.anchor:
+        case Anchor.TIME:
+            future = " (in the future)" if position.number > now_ms else ""
+            return format_time(max(0, position.number)) + future
+        case Anchor.OFFSET:
+            return f"offset {position.number}"
+        case Anchor.SHIFT:
+            side = "before" if position.number < 0 else "after"
+            return f"{plural(abs(position.number), 'offset')} {side} {shift_from}"
+        case Anchor.START | Anchor.END:
+            return f"the {position.anchor.value}"
+
+
+def records_in(cluster: Cluster, topics: Iterable[str]) -> str:
+    """`up to 5 records`: compaction and transaction markers leave offsets without a record."""
+    from flowlog.client.errors import ClientError
+    from flowlog.client.offsets import offset_ranges, partitions_of
+
+    try:
+        partitions = [one for topic in topics for one in partitions_of(cluster, topic)]
+        ranges = offset_ranges(cluster, partitions)
+    except ClientError:  # A topic without a leader can still be deleted.
+        return "an unknown number of records"
+    return f"up to {plural(sum(one.record_count for one in ranges.values()), 'record')}"
