@@ -12,7 +12,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 from flowlog.logs import escaped
 
@@ -63,9 +63,16 @@ class Column:
         return cell(value) or "-"
 
 
+def utf8_stdout() -> TextIO:
+    """Standard output in UTF-8, whatever the locale: the records are in UTF-8 too."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(encoding="utf-8", errors=sys.stdout.errors)
+    return sys.stdout
+
+
 def emit(options: Options, columns: Sequence[Column], rows: Iterable[Row]) -> None:
     """Print the rows in the chosen form."""
-    sys.stdout.write(render(options.output or "table", columns, rows, style=_style(options)))
+    utf8_stdout().write(render(options.output or "table", columns, rows, style=_style(options)))
 
 
 def emit_document(
@@ -76,12 +83,12 @@ def emit_document(
     `summary` is the parts of a line before the tables, for people.
     """
     if options.output in ("json", "jsonl"):
-        sys.stdout.write(to_json(document, indented=options.output == "json") + "\n")
+        utf8_stdout().write(to_json(document, indented=options.output == "json") + "\n")
     elif options.output == "csv":
-        sys.stdout.write("\n".join(sections))
+        utf8_stdout().write("\n".join(sections))
     else:
         first = [f"{'  '.join(map(cell, summary))}\n"] if summary else []
-        sys.stdout.write("\n".join([*first, *sections]))
+        utf8_stdout().write("\n".join([*first, *sections]))
 
 
 @dataclass(frozen=True, slots=True)

@@ -225,7 +225,7 @@ def _converter(
         return lambda line: OutgoingRecord(fixed_key, line)
     if fixed_key is not None:
         raise click.UsageError("-k and -K are mutually exclusive")
-    return _splitter(unescape(separator).encode())
+    return _splitter(os.fsencode(unescape(separator)))
 
 
 def _age_check(cluster: Cluster, topic: str) -> Callable[[OutgoingRecord, int], None] | None:
@@ -260,7 +260,7 @@ def _splitter(separator: bytes) -> Callable[[bytes], OutgoingRecord]:
         key, found, value = line.partition(separator)
         if not found:
             raise FlowlogError(
-                f"no separator {separator.decode()!r} in the line", code="INVALID_RECORD"
+                f"no separator {os.fsdecode(separator)!r} in the line", code="INVALID_RECORD"
             )
         return OutgoingRecord(key, value)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -20,7 +21,7 @@ from flowlog.text_values import format_time, likely_unit
 
 from . import exact_json
 from .options import Options
-from .output import csv_line
+from .output import csv_line, utf8_stdout
 from .text import bytes_as_text, printable, to_json
 
 if TYPE_CHECKING:
@@ -178,7 +179,7 @@ def parse_header(text: str) -> tuple[str, bytes]:
     key, separator, value = text.partition("=")
     if not separator or not key:
         raise ConfigError(f"header {text!r} is not KEY=VALUE")
-    return key, value.encode()
+    return key, os.fsencode(value)
 
 
 def unescape(text: str) -> str:
@@ -239,7 +240,7 @@ class RecordPrinter:
     def __init__(self, line: Callable[[ReceivedRecord], str], *, safe: bool = False) -> None:
         self._line = line
         self._safe = safe
-        self._out = sys.stdout
+        self._out = utf8_stdout()
 
     def record(self, record: ReceivedRecord) -> None:
         line = self._line(record)

@@ -150,6 +150,15 @@ def test_deleting_commands_say_what_they_understood_and_how_much_goes(ask, error
     assert "with up to 2 records" in errors(1, "topics", "delete", topic)
 
 
+@e2e
+def test_records_are_printed_as_utf8_in_any_locale(ask, topic, monkeypatch):
+    ask("produce", topic, stdin="Zoë\n")
+    printed = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(printed, encoding="ascii"))
+    ask("consume", topic, "-e")
+    assert printed.getvalue() == "Zoë\n".encode()
+
+
 def test_payload_files_may_be_saved_text_or_binary(tmp_path):
     path = tmp_path / "payloads"
     for data, payload in (("a\r\n".encode("utf-16"), b"a"), (b"\x80\r\n", b"\x80\r")):

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
 from typing import Final
 
 from flowlog.broker.storage.inspect.directory_facts import is_data_directory
 from flowlog.broker.storage.inspect.scan import ReadableFiles
 from flowlog.cli.options import Options
-from flowlog.cli.output import Column, Style, csv_line, render
+from flowlog.cli.output import Column, Style, csv_line, render, utf8_stdout
 from flowlog.cli.text import printable, to_json
 from flowlog.errors import ConfigError
 
@@ -70,7 +69,7 @@ class LinesPrinter:
             self._row({"file": section.path, "kind": section.kind, **row})
 
     def _row(self, row: Row) -> None:
-        sys.stdout.write(to_json(row) + "\n")
+        utf8_stdout().write(to_json(row) + "\n")
 
     def close(self) -> None:
         """Nothing is open."""
@@ -83,11 +82,11 @@ class JsonPrinter(LinesPrinter):
         self._before = "[\n  "
 
     def _row(self, row: Row) -> None:
-        sys.stdout.write(self._before + to_json(row))
+        utf8_stdout().write(self._before + to_json(row))
         self._before = ",\n  "
 
     def close(self) -> None:
-        sys.stdout.write("[]\n" if self._before.startswith("[") else "\n]\n")
+        utf8_stdout().write("[]\n" if self._before.startswith("[") else "\n]\n")
 
 
 class TablePrinter(LinesPrinter):
@@ -99,14 +98,14 @@ class TablePrinter(LinesPrinter):
         self._is_first = True
 
     def section(self, section: Section) -> None:
-        sys.stdout.write(f"{'' if self._is_first else chr(10)}{printable(section.path)}\n")
+        utf8_stdout().write(f"{'' if self._is_first else chr(10)}{printable(section.path)}\n")
         self._is_first = False
         block: list[Row] = []
         try:
             for row in section.rows:
                 if row.get("kind") == "record":
                     self._batch_line(section.columns, block)
-                    sys.stdout.write(record_line(row) + "\n")
+                    utf8_stdout().write(record_line(row) + "\n")
                 else:
                     block.append(row)
                 if len(block) == _BLOCK:
@@ -120,12 +119,12 @@ class TablePrinter(LinesPrinter):
             shown = (
                 f"{c.name}={c.cell(row[c.name], shorten=False)}" for c in columns if not c.wide
             )
-            sys.stdout.write(f"batch  {'  '.join(shown)}\n")
+            utf8_stdout().write(f"batch  {'  '.join(shown)}\n")
         block.clear()
 
     def _block(self, columns: tuple[Column, ...], block: list[Row]) -> None:
         if block:
-            sys.stdout.write(render(self._form, columns, block, style=self._style))
+            utf8_stdout().write(render(self._form, columns, block, style=self._style))
             block.clear()
 
 
@@ -143,9 +142,9 @@ class CsvPrinter(LinesPrinter):
             other = {name: value for name, value in row.items() if name not in _RECORD_FIELDS}
             row = {**{name: row.get(name) for name in _RECORD_FIELDS}, "other": other or None}
         if list(row) != self._names:
-            sys.stdout.write(("\n" if self._names else "") + csv_line(row))
+            utf8_stdout().write(("\n" if self._names else "") + csv_line(row))
             self._names = list(row)
-        sys.stdout.write(csv_line(row.values()))
+        utf8_stdout().write(csv_line(row.values()))
 
 
 def section_printer(chosen: Options, *, with_records: bool) -> LinesPrinter:
