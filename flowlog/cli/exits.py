@@ -12,6 +12,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.logs import escaped, shortened
 
 MESSAGE_MAX: Final = 2_000  # characters
+_SELF_EXPLAINING: Final = ("USAGE", "CONFIG", "CONFIRMATION_NEEDED", "ERROR")
 
 
 class ExitCode(IntEnum):
@@ -79,6 +80,9 @@ def report(
         stream.write(escaped("".join(traceback.format_exception(error)), keep="\t\n"))
     for line in error_lines(error):
         print(line, file=stream)
+    # Only for a person: scripts and logs get the error's own lines.
+    if isinstance(error, FlowlogError) and error.code not in _SELF_EXPLAINING and stream.isatty():
+        print(f"help: flowlog errors {escaped(error.code)}", file=stream)
 
 
 def close_standard_output() -> None:
