@@ -401,7 +401,10 @@ _wait_option = click.option(
 @_wait_option
 @_throttle_option
 def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | None) -> None:
-    """Move all leaders and replicas off the brokers NODES, so that they can be removed."""
+    """Move all leaders and replicas off the brokers NODES, so that they can be removed.
+
+    Fails with NOT_MOVED if the moves that it waits for are cancelled.
+    """
     chosen = options.current()
     with _admin(chosen) as admin:
         state = admin.describe()
@@ -448,7 +451,10 @@ def _check_drained(admin: ClusterAdmin, node: int) -> None:
 def reassign_command(
     plan: bool, apply: bool, cancel: bool, copies: int, wait: bool, throttle: int | None
 ) -> None:
-    """Spread partitions evenly over brokers and racks, moving as little as possible."""
+    """Spread partitions evenly over brokers and racks, moving as little as possible.
+
+    Fails with NOT_MOVED if the moves that it waits for are cancelled.
+    """
     if plan + apply + cancel > 1:
         raise click.UsageError("--plan, --apply and --cancel are mutually exclusive")
     chosen = options.current()

@@ -73,7 +73,8 @@ _REPEATS: Final = "the group's next reader may print some records again"
     "--format",
     "form",
     metavar="FORMAT",
-    help="A line per record, as '%t %p %o %k %v'; %h %s %T %D %%.",
+    help="A line per record: %t topic, %p partition, %o offset, %k key, %v value, %h headers,"
+    " %s bytes, %T timestamp in ms, %D the same as a date, %%.",
 )
 def command(
     topics: tuple[str, ...],
@@ -93,7 +94,11 @@ def command(
 
     Prints only the value when piped, and also its origin on a terminal; see -f and -o.
     With -e or --to, and without -g, the partitions are merged by timestamp.
-    With -g, use -n rather than `| head`: what was written to a pipe is committed.
+    Shows committed records only, unless --uncommitted is given. Reads partitions that are added.
+    Fails with RECORDS_SKIPPED if records were deleted before it read them.
+
+    With -g, it commits only what it has printed or filtered out, and fails with COMMIT_FAILED if
+    its last commit is lost. With -g, use -n rather than `| head`: what was written to a pipe is committed.
     Ctrl-C or SIGTERM stops it and prints the record count and rate.
     """
     from flowlog.client.consuming import RecordReader

@@ -49,7 +49,10 @@ def command() -> None:
 
 @command.command("list")
 def list_command() -> None:
-    """List the groups."""
+    """List the groups.
+
+    Fails while a coordinator's partition is offline, as the list would be incomplete.
+    """
     from flowlog.client.groups import list_groups
 
     chosen = options.current()
@@ -147,7 +150,10 @@ def lag_command(group: str, watch: bool) -> None:
 def reset_command(
     group: str, position: str, topics: tuple[str, ...], execute: bool, force: bool
 ) -> None:
-    """Move a group's offsets; shows the plan unless --execute is given."""
+    """Move a group's offsets; shows the plan unless --execute is given.
+
+    The group of a stream app is refused without --force: see `flowlog app reset`.
+    """
     from flowlog.client.group_offsets import execute_reset, plan_reset
     from flowlog.client.positions import parse_position
     from flowlog.clock import SystemClock

@@ -117,6 +117,10 @@ def command(
 
     Text is stored as UTF-8. The topic must exist. Exits with 1 if any record could not be written; -v prints where each
     one went. With jsonl, it stops at a record that is older than the topic's retention.
+
+    A jsonl line has `value` or `value_base64` (null is a tombstone), and may have `key` or
+    `key_base64`, `headers` and `timestamp_ms`. `topic`, `partition` and `offset`, which consume
+    writes, are accepted too. Other fields are refused.
     """
     from flowlog.client.producing import RecordWriter
 

@@ -184,8 +184,15 @@ def describe_command(topic: str, all_settings: bool, groups: bool) -> None:
 
 @command.command("create")
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
-@click.option("-p", "--partitions", type=_PARTITION_COUNT)
-@click.option("-r", "--replication-factor", type=_REPLICA_COUNT)
+@click.option(
+    "-p", "--partitions", type=_PARTITION_COUNT, help="By default the broker's num.partitions."
+)
+@click.option(
+    "-r",
+    "--replication-factor",
+    type=_REPLICA_COUNT,
+    help="By default the broker's default.replication.factor.",
+)
 @click.option("-c", "--config", "settings", multiple=True, metavar="KEY=VALUE", help="A setting.")
 @click.option("--if-not-exists", is_flag=True, help="Skip topics that already exist.")
 @click.option("--dry-run", is_flag=True, help="Only check that it could be created.")

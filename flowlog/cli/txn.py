@@ -56,7 +56,7 @@ def command() -> None:
 
 @command.command("list")
 @click.option("-s", "--state", "states", multiple=True, help="Only in this state, as Ongoing.")
-@click.option("--producer-id", "producer_ids", multiple=True, type=int)
+@click.option("--producer-id", "producer_ids", multiple=True, type=int, help="Only this producer.")
 @click.option(
     "--longer-than", type=options.Seconds(min=0), metavar="SECONDS", help="Minimum duration."
 )
@@ -67,7 +67,10 @@ def list_command(
     longer_than: float | None,
     pattern: str | None,
 ) -> None:
-    """List the transactional ids."""
+    """List the transactional ids.
+
+    Fails while a coordinator's partition is offline, as the list would be incomplete.
+    """
     from flowlog.client.transactions import Filters
 
     chosen = options.current()

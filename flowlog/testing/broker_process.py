@@ -78,11 +78,13 @@ class BrokerProcess:
 
     @property
     def pid(self) -> int:
+        """The id of the broker's process."""
         assert self._process is not None, "start it first"
         return self._process.pid
 
     @property
     def is_running(self) -> bool:
+        """Whether the process was started and has not ended."""
         return self._process is not None
 
     def start(self) -> None:

@@ -101,7 +101,13 @@ def command() -> None:
 
 @command.command("produce")
 @topic_option
-@click.option("--num-records", type=click.IntRange(min=1), required=True, metavar="N")
+@click.option(
+    "--num-records",
+    type=click.IntRange(min=1),
+    required=True,
+    metavar="N",
+    help="How many records.",
+)
 @click.option(
     "--record-size",
     type=click.IntRange(min=0),
@@ -175,7 +181,14 @@ def produce_command(
 
 @command.command("consume")
 @topic_option
-@click.option("--num-records", "--messages", type=click.IntRange(min=1), required=True, metavar="N")
+@click.option(
+    "--num-records",
+    "--messages",
+    type=click.IntRange(min=1),
+    required=True,
+    metavar="N",
+    help="How many records.",
+)
 @click.option(
     "--group", help="Read as a member of this group; by default, assign partitions directly."
 )
@@ -215,7 +228,13 @@ def consume_command(
 
 @command.command("latency")
 @topic_option
-@click.option("--num-records", type=click.IntRange(min=1), required=True, metavar="N")
+@click.option(
+    "--num-records",
+    type=click.IntRange(min=1),
+    required=True,
+    metavar="N",
+    help="How many records.",
+)
 @click.option(
     "--record-size",
     type=click.IntRange(min=12),  # loads.PAYLOAD_MIN_BYTES, not imported for --help
@@ -224,7 +243,13 @@ def consume_command(
     metavar="BYTES",
     help="Size of each value.",
 )
-@click.option("--producer-acks", type=click.Choice(["1", "all"]), default="all", show_default=True)
+@click.option(
+    "--producer-acks",
+    type=click.Choice(["1", "all"]),
+    default="all",
+    show_default=True,
+    help="Wait for the leader, or for all in-sync replicas.",
+)
 @click.option(
     "--warmup-records",
     type=click.IntRange(min=0),

@@ -3,10 +3,16 @@
     GET /v1/tables                  the tables, and which partitions are here
     GET /v1/tables/{table}          the rows of a table, from all workers
     GET /v1/tables/{table}/{key}    a key's value, or its windows
-    GET /v1/topology                see `topology.describe`
+    GET /v1/topology                the app's steps, topics and stores
     GET /v1/tasks                   running and restoring tasks
     GET /healthz, /readyz           200, or 503 with the reason
-    POST /v1/partitions             queries between workers; see `remote`
+    POST /v1/partitions             queries between workers, in msgpack; not for other clients
+
+Any worker answers for all. A row has its key, `value` and `timestamp`; a window also has `start`,
+`end` and `closed`. A scan lists its rows in `entries`, a key of a windowed table in `windows`.
+
+On an idle worker a query can take 50 ms more, once every two seconds: the worker confirms that it
+still owns the task. `local=true` reads its stores without that check.
 
 Row queries accept:
 
