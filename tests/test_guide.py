@@ -1,4 +1,4 @@
-"""The guide is true: its Python runs, its commands exist, its links lead somewhere."""
+"""The manual is true: its Python runs, its commands exist, its links lead somewhere."""
 
 from __future__ import annotations
 
@@ -18,8 +18,17 @@ import pytest
 from flowlog.cli.main import cli
 from flowlog.cli.options import Options
 
-GUIDE = Path(__file__).parents[1] / "docs" / "guide"
-PAGES = [pytest.param(path, id=path.stem) for path in sorted(GUIDE.glob("*.md"))]
+ROOT = Path(__file__).parents[1]
+DOCS = ROOT / "docs"
+PAGES = [
+    pytest.param(path, id=path.relative_to(ROOT).as_posix())
+    for path in (
+        *(ROOT / name for name in ("README.md", "CHANGELOG.md", "SECURITY.md")),
+        *sorted(DOCS.rglob("*.md")),
+    )
+]
+# The reference is generated: its blocks are signatures and usage lines, which cannot run.
+WRITTEN = [page for page in PAGES if not str(page.id).startswith("docs/reference/")]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -39,7 +48,7 @@ def blocks(page: Path, language: str) -> Iterator[Block]:
             yield Block(language, found[2], text.count("\n", 0, found.start(2)) + 1)
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", WRITTEN)
 def test_the_python_on_a_page_runs_from_top_to_bottom(
     page: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -73,7 +82,7 @@ def commands(page: Path) -> Iterator[tuple[int, list[str]]]:
                 words = words[end + 1 :]
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize("page", WRITTEN)
 def test_the_commands_on_a_page_exist(page: Path) -> None:
     """They are only parsed here; `e2e/test_guide_commands.py` runs those about stream apps."""
     for line, words in commands(page):
@@ -90,7 +99,25 @@ def test_the_commands_on_a_page_exist(page: Path) -> None:
             pytest.fail(f"{page.name}:{line}: {error.format_message()}")
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_links_lead_to_pages(page: Path) -> None:
-    for target in re.findall(r"\]\(([^)#]+)", page.read_text()):
-        assert (page.parent / target).exists(), target
+def anchors(page: Path) -> set[str]:
+    """The anchors that GitHub gives a page's headings."""
+    headings = re.findall(r"^#+ (.*)$", BLOCK.sub("", page.read_text()), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", WRITTEN)
+def test_links_lead_to_pages_and_headings(page: Path) -> None:
+    broken = []
+    for link in re.findall(r"\]\((?!https?:)([^)]+)\)", BLOCK.sub("", page.read_text())):
+        name, _, anchor = link.partition("#")
+        target = (page.parent / name).resolve() if name else page
+        leaves_site = page.is_relative_to(DOCS) and not target.is_relative_to(DOCS.resolve())
+        if leaves_site or not target.exists() or (anchor and anchor not in anchors(target)):
+            broken.append(link)
+    assert not broken, " ".join(broken)
+
+
+def test_every_decision_is_in_the_index() -> None:
+    index = (DOCS / "decisions" / "README.md").read_text()
+    names = [page.name for page in (DOCS / "decisions").glob("0*.md")]
+    assert [name for name in names if f"({name})" not in index] == []

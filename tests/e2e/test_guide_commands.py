@@ -14,7 +14,7 @@ import pytest
 
 from flowlog.ports import free_port
 from tests.e2e.waiting import DEADLINE_S, wait_until
-from tests.test_guide import GUIDE, blocks
+from tests.test_guide import DOCS, blocks
 
 
 class Terminal:
@@ -31,7 +31,7 @@ class Terminal:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def save(self, name: str, page: str, block: int = 0) -> None:
-        text = list(blocks(GUIDE / f"{page}.md", "python"))[block].text
+        text = list(blocks(DOCS / f"{page}.md", "python"))[block].text
         (self.folder / name).write_text(text)
 
     def start(self, command: str, *, until: str) -> subprocess.Popen[bytes]:
@@ -80,14 +80,14 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 def commands(page: str) -> list[str]:
     lines = [
-        line for one in blocks(GUIDE / f"{page}.md", "console") for line in one.text.split("\n")
+        line for one in blocks(DOCS / f"{page}.md", "console") for line in one.text.split("\n")
     ]
     return [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
 
 
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("hello.py", "first-app")
-    dev, produce, consume = commands("first-app")
+    terminal.save("hello.py", "guide/first-app")
+    dev, produce, consume = commands("guide/first-app")
     terminal.start(f"{dev} --port {terminal.port}", until="worker started")
     terminal.run(produce)
     terminal.start(consume, until="hello Ada")
@@ -95,12 +95,12 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     port = free_port()
     terminal.start(f"flowlog dev --port {port}", until=f":{port}")
     # The others need a cluster with SASL, or an address that is not the loopback.
-    worker, _, create, copy, _, _ = (
+    worker, create, copy = (
         command.replace("kafka1:9092", f"127.0.0.1:{port}")
         .replace(",kafka2:9092", "")
         .replace("/var/lib/", "")
         .replace("orders", "names")
-        for command in commands("kafka-cluster")
+        for command in (commands("operating/workers")[0], *commands("operating/migrate")[:2])
     )
     terminal.run(create)
     terminal.run(copy)
@@ -110,9 +110,10 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
 
 @pytest.mark.thorough
 def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
-    terminal.save("shop.py", "state")
+    terminal.save("shop.py", "guide/queries")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
-    get, scan, curl, worker = commands("state")
+    get, scan, curl = commands("guide/queries")
+    [worker] = [one for one in commands("operating/workers") if "--standbys" in one]
     http, new_http = (f"127.0.0.1:{free_port()}" for _ in range(2))
     old = terminal.start(f"{worker} --http {http}", until="tasks")
     terminal.run("""echo '{"customer": "ada", "total": 25}' | flowlog produce orders""")
@@ -121,7 +122,7 @@ def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     assert "25" in terminal.run(f"{get} --http {http}")
     assert "ada" in terminal.run(f"{scan} --http {http}")
 
-    topology, describe, rebuild, reset = commands("changing-an-app")
+    topology, describe, rebuild, reset = commands("guide/changing-an-app")
     assert "spent" in terminal.run(topology)
     assert "spent" in terminal.run(describe)
     program = terminal.folder / "shop.py"
