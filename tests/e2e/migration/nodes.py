@@ -1,4 +1,4 @@
-"""`MigratingCluster`: replaces all nodes by others, with the commands of docs/guide/mixed-cluster.md."""
+"""`MigratingCluster`: replaces all nodes by others, with the commands of docs/operating/migrate.md."""
 
 from __future__ import annotations
 
