@@ -1,7 +1,7 @@
 """Validation of every produced batch: its header and its first records.
 
 The records of a large batch are stored as opaque bytes, because scanning them costs more than all
-other work (docs/decisions, 0041). Instead, the record count is checked against the size, and the
+other work (docs/decisions, 0060). Instead, the record count is checked against the size, and the
 first record of an uncompressed batch is parsed: a broken encoder gets the first record wrong too.
 Batches with few records are checked in full. `check_records` scans small compressed batches, and all
 batches of topics that need it (compaction, their own codec, a limit on old timestamps).
