@@ -138,7 +138,7 @@ def test_a_table_behind_held_updates_takes_back_only_rows_that_it_got() -> None:
         assert dict(t.table(sizes).items()) == {3: 0, 6: 1}
 
 
-@pytest.mark.parametrize("other", [{"ttl": "1h"}, {"window": fl.tumbling("1m")}])
+@pytest.mark.parametrize("other", [{"ttl": "1h"}, {"window": fl.hopping("1m", every="1m")}])
 def test_idle_close_does_not_move_the_time_of_steps_beside_it(other: Any) -> None:
     def make(*, is_apart: bool) -> fl.App:
         app = fl.App("shop")

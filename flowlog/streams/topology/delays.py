@@ -6,11 +6,12 @@ on time must lag by as much: in the same task see `Stage.delay_ms`, in others `R
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Container, Sequence
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.windows.emit import When
-from flowlog.streams.windows.kinds import SlidingWindow
+from flowlog.streams.windows.kinds import SlidingWindow, TumblingWindow
 
 from .functions import Form
 from .nodes import (
@@ -81,11 +82,18 @@ def check_idle_close(stores: Sequence[StoreNode]) -> None:
         for other in filter(depends_on_time, stores):
             is_its_input = _leads_to(other, node) and not measures_gaps(other)
             if not (is_its_input or _leads_to(node, other) or _close_together(node, other)):
-                raise TopologyError(
+                error = TopologyError(
                     f"idle_close of {node.name} would move time ahead for {other.name} too",
                     code="IDLE_CLOSE_SHARED",
                     hint=f'give {node.name} its own time: read its input through .repartition(name="...")',
                 )
+                if not (_is_tumbling(node) and _is_tumbling(other)):
+                    raise error
+                warnings.warn(f"{error}. This is deprecated: {error.hint}", FutureWarning, 4)
+
+
+def _is_tumbling(node: Node) -> bool:
+    return isinstance(node, FoldNode) and isinstance(node.window, TumblingWindow)
 
 
 def reaches(node: Node, other: Node) -> bool:
