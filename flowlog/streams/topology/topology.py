@@ -201,6 +201,12 @@ class Topology:
     dead_letter_topics: frozenset[str] = frozenset()
     matches: Matches = ()
 
+    def describe(self) -> dict[str, Any]:
+        """The topology as plain data; see `describe.describe`."""
+        from .describe import describe
+
+        return describe(self)
+
     @property
     def patterns(self) -> list[TopicPattern]:
         """The patterns that the app reads."""
