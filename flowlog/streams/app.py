@@ -44,6 +44,7 @@ from .decorators import (
     add_latest,
     add_window_rows,
 )
+from .deprecated import regroup_changes, warn_deprecated
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
@@ -774,6 +775,7 @@ class App:
         if self._topology is None:
             for table in self._topic_tables:
                 self._table_of(table._topic)
+            regroup_changes([*self._roots.values(), *self._patterns.values()])
             self._topology = compile_topology(
                 application_id(self.name, self.version),
                 [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
@@ -855,6 +857,11 @@ class App:
     def set_query_service(self, queries: QueryService | None) -> None:
         """Set the object that serves table queries; the runtime calls this."""
         self._query_service = queries
+
+    def answer_with(self, questions: QueryService | None) -> None:
+        """Deprecated: use `set_query_service`."""
+        warn_deprecated("app.answer_with()", "use app.set_query_service()")
+        self.set_query_service(questions)
 
     def _count(
         self,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeGuard, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates import Aggregation
@@ -47,7 +47,8 @@ from flowlog.streams.windows.kinds import (
     window_text,
 )
 
-from .stream import StreamFunction, StreamLike, Topic, add_sink
+from .deprecated import replace_with_key_node, warn_deprecated
+from .stream import Stream, StreamFunction, StreamLike, Topic, add_sink
 from .table import Table, TableFunction, WindowedTableFunction
 
 if TYPE_CHECKING:
@@ -155,9 +156,10 @@ class StreamDecorator(Generic[K, V]):
         """Check the options that require an `async def`, and those that forbid it."""
         is_async = read.form is Form.COROUTINE
         if not is_async and (self._concurrency is not None or self._ordered is not None):
-            raise ConfigError(
-                f"{read.name} is not an async def: its calls run one after the other",
-                hint=f"async def {read.name}, or leave out concurrency= and ordered=",
+            warn_deprecated(
+                "concurrency= or ordered= on a plain function",
+                f"{read.name} is not an async def, so its calls run one after the other",
+                depth=2,
             )
         if is_async and read.has_state:
             raise ConfigError(
@@ -304,13 +306,24 @@ def add_fold(
     check_arguments(read, [("its state", UNSET), given_by(source._as_node())])
     check_returns(read, wants_result=True)
     state_type = _state_type(function, read)
-    node = _fold_node(app, _keyed(source, name, options), name, options)
+    parent = _keyed(source, name, options)
+    if options.window is not None and _is_regrouped_table(parent):
+        parent = replace_with_key_node(parent)
+        if options.by is None and isinstance(source, Stream):
+            source._node = parent
+    node = _fold_node(app, parent, name, options)
     node.state_serde = node.value_serde = serde_for(state_type)
     node.function = function
     node.init = _init(function, state_type, options.init)
     node.takes_context = read.takes_context
     node.takes_deletes = read.takes_none(1) and options.window is None and not node.folds_rows
     return node
+
+
+def _is_regrouped_table(node: Node) -> TypeGuard[TableKeyNode]:
+    """Whether it is a `by` that nothing follows yet, on a table whose rows are not windows."""
+    is_unused = isinstance(node, TableKeyNode) and not node.children
+    return is_unused and window_of_rows(node.parents[0]) is None
 
 
 def add_latest(app: App, source: StreamLike[Any, Any], name: str) -> FoldNode:

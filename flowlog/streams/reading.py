@@ -13,6 +13,7 @@ import anyio.to_thread
 from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
+from flowlog.logs import RARELY
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.queries.local import WAIT_S, QueryService, ReadOptions
@@ -24,6 +25,7 @@ from flowlog.streams.runtime.queries.query import (
     key_query,
     key_range_query,
 )
+from flowlog.streams.runtime.queries.retention import incomplete_text
 from flowlog.streams.runtime.queries.texts import Time, time_span
 from flowlog.streams.runtime.tasks.async_steps import is_in_step
 from flowlog.streams.topology.nodes import StoreNode
@@ -58,12 +60,15 @@ class Answer(Generic[T]):
     position: the input that it reflects, as `{"clicks-3": 9120}`: the next offset by partition.
     lag: how many changelog records the standby that answered is behind; None if the
         table's owner answered, as of its last commit.
+    complete_since: if `since` reaches past the windows' retention, the time in ms from which none
+        is missing; else None.
     """
 
     value: T
     partition: int
     position: dict[str, int]
     lag: int | None
+    complete_since: int | None = None
 
 
 class Scan(AsyncIterator[T]):
@@ -72,6 +77,7 @@ class Scan(AsyncIterator[T]):
     def __init__(
         self, reader: Reader[Any, Any], rows: Rows, value_of: Callable[[Row], T], limit: int | None
     ) -> None:
+        self._table = reader.node.name
         self._rows = rows
         self._value_of = value_of
         self._taken = islice(reader.with_keys(rows), limit)
@@ -83,10 +89,16 @@ class Scan(AsyncIterator[T]):
         lags = [page.lag for page in self._rows.pages.values() if page.lag is not None]
         return max(lags, default=None)
 
+    @property
+    def complete_since(self) -> int | None:
+        """As in `Answer`, for the partitions that have answered so far."""
+        return self._rows.complete_since_ms
+
     async def __anext__(self) -> T:
         row = next(self._ready, None)
         if row is None:
             self._ready = iter(await _in_thread(lambda: list(islice(self._taken, ROWS_AT_A_TIME))))
+            warn_if_incomplete(self._table, self.complete_since)
             row = next(self._ready, None)
             if row is None:
                 raise StopAsyncIteration
@@ -129,13 +141,14 @@ class Reader(Generic[K, V]):
 
     async def find(
         self, query: Query, options: ReadOptions, limit: int | None = None
-    ) -> tuple[list[Row], Page]:
-        """The rows of a key, and the page that tells where they came from."""
+    ) -> tuple[list[Row], Page, int | None]:
+        """The rows of a key, the page that tells where they came from, and `complete_since`."""
 
-        def find() -> tuple[list[Row], Page]:
+        def find() -> tuple[list[Row], Page, int | None]:
             found = self.queries.find(query, options)
             rows = list(islice(found, limit))
-            return rows, found.pages.popitem()[1]
+            [page] = found.pages.values()
+            return rows, page, found.complete_since_ms
 
         return await _in_thread(find)
 
@@ -216,6 +229,19 @@ def _warn_of_query_in_step(table: str) -> None:
     )
 
 
+def warn_if_incomplete(table: str, complete_since_ms: int | None) -> None:
+    """Log that an answer may lack windows, for callers that get only the windows."""
+    if complete_since_ms is not None:
+        log.warning("%s", incomplete_text(table, complete_since_ms), extra=RARELY)
+
+
+def _warning_if_incomplete(table: str, rows: Rows) -> Iterator[Row]:
+    first = list(islice(rows, 1))  # By then every partition has answered.
+    warn_if_incomplete(table, rows.complete_since_ms)
+    yield from first
+    yield from rows
+
+
 def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:
     """Build `ReadOptions` from the user's arguments."""
     return ReadOptions(to_ms(wait) / 1000, stale_ok)
@@ -229,8 +255,9 @@ async def _in_thread(function: Callable[[], T]) -> T:
 class LocalView(Generic[K, V]):
     """This process's partitions of a table, as of the last commit."""
 
-    def __init__(self, reader: Reader[K, V]) -> None:
-        self._reader = reader
+    def __init__(self, reader: Callable[[], Reader[K, V]]) -> None:
+        """The view may be made before the app runs."""
+        self._new_reader = reader
 
     def __getitem__(self, key: K) -> V:
         """The value.
@@ -246,7 +273,7 @@ class LocalView(Generic[K, V]):
 
     def get(self, key: K, default: V | None = None) -> V | None:
         """The value, or the default."""
-        reader = self._reader
+        reader = self._new_reader()
         row = next(reader.queries.find_here(reader.query(key)), None)
         return default if row is None else reader.value(row)
 
@@ -254,9 +281,9 @@ class LocalView(Generic[K, V]):
         self, prefix: str | bytes = "", *, from_key: K | None = None, to_key: K | None = None
     ) -> Iterator[tuple[K, V]]:
         """Keys and values in the order of the keys' bytes; see `Table.scan`."""
-        query = self._reader.range_query(prefix, from_key, to_key)
-        rows = self._reader.queries.scan_here(query)
-        return map(self._reader.item, self._reader.with_keys(rows))
+        reader = self._new_reader()
+        rows = reader.queries.scan_here(reader.range_query(prefix, from_key, to_key))
+        return map(reader.item, reader.with_keys(rows))
 
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys and values."""
@@ -278,7 +305,8 @@ class LocalWindows(Generic[K, V]):
             NotHereError: this process does not own the key's partition.
         """
         query = self._reader.query(key, since, until)
-        return list(map(self._reader.window, self._reader.queries.find_here(query)))
+        rows = _warning_if_incomplete(query.table, self._reader.queries.find_here(query))
+        return list(map(self._reader.window, rows))
 
     def scan(
         self,
@@ -291,5 +319,5 @@ class LocalWindows(Generic[K, V]):
     ) -> Iterator[tuple[K, Window[V]]]:
         """Keys and windows, the oldest windows first; see `WindowedTable.scan`."""
         query = self._reader.range_query(prefix, from_key, to_key, since, until)
-        rows = self._reader.queries.scan_here(query)
+        rows = _warning_if_incomplete(query.table, self._reader.queries.scan_here(query))
         return map(self._reader.window_item, self._reader.with_keys(rows))

@@ -23,7 +23,18 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.topology.table_rows import check_may_read
 
-from .reading import WAIT, Answer, LocalView, LocalWindows, Reader, Scan, Window, read_options
+from .deprecated import open_windows_error, warn_deprecated
+from .reading import (
+    WAIT,
+    Answer,
+    LocalView,
+    LocalWindows,
+    Reader,
+    Scan,
+    Window,
+    read_options,
+    warn_if_incomplete,
+)
 from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
 
 if TYPE_CHECKING:
@@ -157,7 +168,7 @@ class Table(_TableBase[K, V]):
     @property
     def local(self) -> LocalView[K, V]:
         """The partitions in this process; see also `get`, which queries the owner."""
-        return LocalView(self._reader())
+        return LocalView(self._reader)
 
     async def get(self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT) -> V | None:
         """The key's value, from whichever worker has it.
@@ -182,7 +193,7 @@ class Table(_TableBase[K, V]):
             found = reader.queries.find_at_once(query)
             rows, page = list(found), found.pages.popitem()[1]
         except NotHereError:
-            rows, page = await reader.find(query, read_options(wait, stale_ok))
+            rows, page, _ = await reader.find(query, read_options(wait, stale_ok))
         value = reader.value(rows[0]) if rows else None
         return Answer(value, page.partition, page.position, page.lag)
 
@@ -247,40 +258,43 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
     ) -> Stream[K2, V]:
         """Group the closed windows by another key.
 
-        Raises:
-            TopologyError: the table emits windows before they are final, so each would count
-                several times.
+        If the table emits windows before they are final, a step that would count each several times
+        is refused when the app starts.
         """
-        self._check_final()
         return super().group_by(key_of, name=name, key=key, partitions=partitions)
 
     def filter(
         self, predicate: Callable[[V], object], *, name: str | None = None
     ) -> Stream[Windowed[K], V]:
-        """The closed windows for which the function is true. Raises as `group_by`."""
+        """The closed windows for which the function is true.
+
+        Raises:
+            TopologyError: the table emits windows before they are final.
+        """
         self._check_final()
         return super().filter(predicate, name=name)
 
     def map(
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Stream[Windowed[K], R]:
-        """Apply the function to each closed window. Raises as `group_by`."""
+        """Apply the function to each closed window. Raises as `filter`."""
         self._check_final()
         return super().map(function, name=name, value=value)
 
     def _check_final(self) -> None:
         node = self._as_node()
         if isinstance(node, FoldNode) and not node.emits_on_close:
-            raise TopologyError(
-                f"the windows of {node.name} change until they close: each would count several times",
-                hint='emit="close" emits each window once; for open windows, .to_table(name="...")'
-                " first; for the changes, @app.stream(table)",
-            )
+            raise open_windows_error(node.name)
 
     @property
     def local(self) -> LocalWindows[K, V]:
         """The partitions in this process."""
         return LocalWindows(self._reader())
+
+    def local_windows(self, key: K, *, since: Time | None = None) -> list[Window[V]]:
+        """Deprecated: use `table.local.windows`."""
+        warn_deprecated("table.local_windows()", "use table.local.windows()")
+        return self.local.windows(key, since=since)
 
     async def windows(
         self,
@@ -296,17 +310,20 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
 
         Args:
             since, until: only windows that overlap `[since, until)`. "-1h" is relative to
-                now, an int is ms since 1970; all retained windows by default.
+                now, an int is ms since 1970; all retained windows by default. A `since` before the
+                retained windows logs a warning; `ask` reports it in `complete_since` instead.
             limit: the maximum number of windows; unlimited by default.
             stale_ok, wait: as for `Table.get`.
 
         Raises:
             ConfigError: the key has the wrong type, or a time cannot be parsed.
             NotHereError: no worker answered in time.
+            StateError: WINDOWS_EXPIRED, the whole time range is past the retention.
         """
         answer = await self.ask(
             key, since=since, until=until, limit=limit, stale_ok=stale_ok, wait=wait
         )
+        warn_if_incomplete(self.name, answer.complete_since)
         return answer.value
 
     async def ask(
@@ -319,11 +336,12 @@ class WindowedTable(_TableBase[Windowed[K], V], Generic[K, V]):
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> Answer[list[Window[V]]]:
-        """Like `windows`, but also report where they come from and how stale they are."""
+        """Like `windows`, but also report where they come from, and if any may be missing."""
         reader = self._reader()
         query = reader.query(key, since, until)
-        rows, page = await reader.find(query, read_options(wait, stale_ok), limit)
-        return Answer(list(map(reader.window, rows)), page.partition, page.position, page.lag)
+        found, page, since_ms = await reader.find(query, read_options(wait, stale_ok), limit)
+        windows = list(map(reader.window, found))
+        return Answer(windows, page.partition, page.position, page.lag, since_ms)
 
     def scan(
         self,

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Generic, Literal, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Generic, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
+from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
@@ -29,7 +30,7 @@ from flowlog.streams.topology.topics import Topic
 K = TypeVar("K")
 V = TypeVar("V")
 
-CrashPoint = Literal["now", "flushed", "committed"]
+CrashPoint = Literal["now", "flushing", "flushed", "committed"]
 
 START_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
@@ -239,15 +240,23 @@ class TopologyTestDriver:
         self._sandbox.run()
         self._sandbox.commit()
 
-    def crash(self, *, at: CrashPoint = "now") -> None:
+    def crash(self, *, at: CrashPoint = "now", rows: int = 0) -> None:
         """Lose everything that is not committed; nothing is processed until `restart`.
 
         Args:
             at: "now"; or during a commit: "flushed" (outputs and changelogs are written, but not
                 committed) or "committed" (they are, and the offsets with them; the stores are not
-                written).
+                written). "flushing" is deprecated, and the same as "flushed".
+            rows: deprecated, and without effect: no reader sees a part of a commit.
+
+        Raises:
+            ConfigError: there is no such point.
         """
-        self._sandbox.crash(at)
+        if at not in get_args(CrashPoint):
+            raise ConfigError(f"at={at!r}", hint='"now", "flushed" or "committed"')
+        if at == "flushing" or rows:
+            warn_deprecated('crash(at="flushing", rows=)', 'commits are atomic; use at="flushed"')
+        self._sandbox.crash("flushed" if at == "flushing" else at)
 
     def restart(self, *, wipe_state: bool = False, records: int | None = None) -> None:
         """Start again from the last commit.

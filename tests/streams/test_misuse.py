@@ -124,13 +124,6 @@ def merge_without_return(w: World) -> None:
         earlier.n += later.n
 
 
-@mistake("greet is not an async def", "async def greet")
-def concurrency_of_a_plain_function(w: World) -> None:
-    @w.app.stream(w.names, concurrency=8)
-    def greet(name: str) -> str:
-        return name
-
-
 @mistake("nothing can fill its parameter database", "fl.Ctx")
 def parameter_that_nothing_fills(w: World) -> None:
     @w.app.stream(w.names)

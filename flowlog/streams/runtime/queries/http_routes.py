@@ -11,7 +11,7 @@
 Row queries accept:
 
     since=, until=      windows that touch this time: -1h, 2026-01-05T12:00Z, or ms since 1970
-    limit=, after=      page size, and the `next` cursor of the previous response
+    limit=, after=      page size, up to 10,000, and the `next` cursor of the previous response
     wait=               how long to wait for a partition that is moving: 5s
     stale_ok=true       allow a standby; `lag` is how many changes it may be missing
 
@@ -21,12 +21,18 @@ Table scans also accept:
     from_key=, to_key=  keys in between; `to_key` itself is left out
     local=true          only what this worker has
 
-400: invalid query. 404: no such table or key. 503 with Retry-After: no worker responded in time.
+An answer has `warnings` if a parameter was ignored or windows may be missing. If `since` reaches
+past the retention, `complete_since` is the time from which none is.
+
+400: invalid query. 403: see `http_guard`. 404: no such table or key. 410: the whole time range is
+past the retention. 503 with Retry-After: no worker responded in time.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
+from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl, unquote
 
@@ -52,6 +58,7 @@ from .local import ReadOptions, position_of
 from .paging import Cursor, Rows
 from .query import PAGE_ROWS, Row, key_query, key_range_query, window_of
 from .remote import PATH, RoutedTables, decode_forwarded
+from .retention import incomplete_text
 from .texts import key_field, key_from_text, time_span, value_field
 
 if TYPE_CHECKING:
@@ -60,6 +67,10 @@ if TYPE_CHECKING:
 LIMIT_DEFAULT: Final = 100
 LIMIT_MAX: Final = 10_000
 ANSWER_BYTES: Final = 16 << 20
+BODY_BYTES_MAX: Final = 8 << 20
+PARAMETERS_MAX: Final = 100
+WAIT_MAX_MS: Final = 3_600_000
+STATUS_OF_CODE: Final = {"NO_SUCH_TABLE": 404, "WINDOWS_EXPIRED": 410}
 CLIENT_THREADS: Final = 40
 WORKERS: Final = 8
 """Limits on concurrent queries from users and workers. User queries may wait for other workers."""
@@ -172,8 +183,11 @@ class _Routes:
             for partition, page in sorted(found.pages.items())
             if page.lag is not None
         ]
-        answer = {"table": node.name, "entries": entries, "next": after}
-        return _json({**answer, "copies": copies} if copies else answer)
+        answer: dict[str, Any] = {"table": node.name, "entries": entries, "next": after}
+        answer |= _caveats(node, found, parameters) | ({"copies": copies} if copies else {})
+        if parameters.flag("local"):
+            answer |= {"partitions": sorted(found.pages), "partition_count": count}
+        return _json(answer)
 
     def _get(self, request: Request) -> Response:
         node = self._table(request)
@@ -183,13 +197,14 @@ class _Routes:
         since_ms, until_ms = parameters.times(node, self._worker.now_ms())
         query = key_query(node.name, key, since_ms=since_ms, until_ms=until_ms)
         found = self._tables.find(query, parameters.options(), after=parameters.after())
-        rows, after = _take(found, parameters.limit(default=LIMIT_MAX))
+        rows, after = _take(found, max(1, parameters.limit(default=LIMIT_MAX)))
         name = key_field(node.state_key_serde, key)
         if not rows and not window_of(node):
             return _json({"error": f"table {node.name} has no such key", **name}, 404)
         [(partition, page)] = found.pages.items()
         where: dict[str, Any] = {"partition": partition, "position": page.position}
         where |= {"role": "active"} if page.lag is None else {"role": "standby", "lag": page.lag}
+        where |= _caveats(node, found, parameters)
         if not window_of(node):
             return _json({**name, **_row_fields(node, rows[0][1]), **where})
         windows = [_row_fields(node, row) for _, row in rows]
@@ -206,13 +221,19 @@ class _Routes:
 
     async def serve_forwarded(self, request: Request) -> Response:
         """Serve a forwarded query in its own pool: user queries may all be waiting on it."""
-        body = await request.body()
+        body = b""
+        async for chunk in request.stream():
+            body += chunk
+            if len(body) > BODY_BYTES_MAX:
+                return Response(f"the request is longer than {BODY_BYTES_MAX} bytes", 400)
 
         def answer() -> Response:
             try:
                 page = self._tables.answer(decode_forwarded(body))
             except msgspec.DecodeError as error:
                 return Response(f"another version of flowlog? {error}", 400)
+            except RecursionError:
+                return Response("the request is nested too deeply", 400)
             except FlowlogError as error:
                 return Response(str(error), 503)
             return Response(msgspec.msgpack.encode(page), media_type="application/msgpack")
@@ -253,27 +274,30 @@ class _Routes:
 
 
 class _Parameters:
-    """Query parameters, parsed strictly: a misspelled name would silently change the result."""
+    """Query parameters. A misspelled name is refused; others are ignored, with `warnings`."""
 
     def __init__(self, request: Request, known: Collection[str]) -> None:
         """Raises `ConfigError` on invalid input, as do the other methods."""
         raw = request.scope["query_string"].decode("latin-1")
         pairs = parse_qsl(raw, keep_blank_values=True, errors="surrogateescape")
         self._texts = dict(pairs)
-        unknown = self._texts.keys() - set(known)
-        if unknown:
-            raise ConfigError(
-                f"no such parameter: {', '.join(sorted(unknown))}",
-                hint=f"valid parameters: {', '.join(known)}",
-            )
-        if len(pairs) > len(self._texts):
+        if len(pairs) > PARAMETERS_MAX:
+            raise ConfigError(f"the query has more than {PARAMETERS_MAX} parameters")
+        self.warnings: list[str] = []
+        for name in sorted(self._texts.keys() - set(known)):
+            if get_close_matches(name[:100].lower(), known):
+                raise ConfigError(
+                    f"no such parameter: {name!r}", hint=f"valid parameters: {', '.join(known)}"
+                )
+            self.warnings.append(f"there is no parameter {name[:100]!r}: it is ignored")
+        if len(set(pairs)) > len(self._texts):
             raise ConfigError("a parameter is given twice")
 
     def times(self, node: StoreNode, now_ms: int) -> tuple[int, int]:
         """The requested time range for windows."""
         since, until = self._texts.get("since"), self._texts.get("until")
         if (since is not None or until is not None) and not window_of(node):
-            raise ConfigError(f"table {node.name} has no windows: leave since and until out")
+            self.warnings.append(f"table {node.name} has no windows: since and until are ignored")
         return time_span(since, until, now_ms)
 
     def key_bytes(self, name: str) -> bytes | None:
@@ -282,11 +306,11 @@ class _Parameters:
         return None if text is None else text.encode(errors="surrogateescape")
 
     def limit(self, default: int = LIMIT_DEFAULT) -> int:
-        """The maximum number of rows."""
-        text = self._texts.get("limit", str(default))
-        if not text.isdecimal() or not 0 < int(text) <= LIMIT_MAX:
-            raise ConfigError(f"limit={text} is not a number from 1 to {LIMIT_MAX}")
-        return int(text)
+        """The maximum number of rows in this answer; `next` tells if there are more."""
+        text = self._texts.get("limit", str(default)).strip()
+        if not re.fullmatch(r"-?[0-9]{1,30}", text):
+            raise ConfigError(f"limit={text[:100]!r} is not a number of rows")
+        return min(max(0, int(text)), LIMIT_MAX)
 
     def after(self) -> Cursor | None:
         """The cursor to resume from."""
@@ -299,7 +323,7 @@ class _Parameters:
         stale_ok = self.flag("stale_ok")
         if wait is None:
             return ReadOptions(stale_ok=stale_ok)
-        return ReadOptions(to_ms(wait) / 1000, stale_ok)
+        return ReadOptions(min(to_ms(wait), WAIT_MAX_MS) / 1000, stale_ok)
 
     def flag(self, name: str) -> bool:
         """The value of a boolean parameter."""
@@ -312,15 +336,24 @@ class _Parameters:
 def _take(found: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None]:
     """The next rows with their partitions, and a cursor if there are more."""
     rows: list[tuple[int, Row]] = []
-    size_bytes = 0
+    size_bytes, last = 0, found.last or Cursor(b"", -1)
     for row in found:
         if len(rows) == limit or size_bytes > ANSWER_BYTES:
-            last, at = rows[-1]
-            return rows, str(Cursor(at.at, last))
+            return rows, str(last)
         assert found.last is not None
-        rows.append((found.last.partition, row))
+        last = found.last
+        rows.append((last.partition, row))
         size_bytes += len(row.key) + len(row.value)
     return rows, None
+
+
+def _caveats(node: StoreNode, found: Rows, parameters: _Parameters) -> dict[str, Any]:
+    """The fields that say how an answer differs from what was asked for."""
+    since_ms = found.complete_since_ms
+    if since_ms is None:
+        return {"warnings": parameters.warnings} if parameters.warnings else {}
+    warnings = [*parameters.warnings, incomplete_text(node.name, since_ms)]
+    return {"complete_since": since_ms, "warnings": warnings}
 
 
 def _row_fields(node: StoreNode, row: Row) -> dict[str, Any]:
@@ -354,14 +387,15 @@ def _refusing(handle: Callable[[Request], Response], request: Request) -> Respon
     except ConfigError as error:
         return _refusal(error, 400)
     except FlowlogError as error:
-        return _refusal(error, 404 if error.code == "NO_SUCH_TABLE" else 500)
+        return _refusal(error, STATUS_OF_CODE.get(error.code, 500))
 
 
 def _refusal(
     error: FlowlogError, status: int, headers: dict[str, str] | None = None, **fields: Any
 ) -> Response:
     hint = {"hint": error.hint} if error.hint else {}
-    return _json({"error": str(error), **hint, **fields}, status, headers)
+    text = str(error).encode(errors="backslashreplace").decode()  # it may quote any bytes
+    return _json({"error": text, **hint, **fields}, status, headers)
 
 
 def _json(content: Any, status: int = 200, headers: dict[str, str] | None = None) -> Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import socket
 import threading
 from collections.abc import Sequence
@@ -23,6 +24,10 @@ log: Final = logging.getLogger("flowlog.streams.http")
 STOP_WAIT_S: Final = 5.0
 PORTS_TRIED: Final = 100
 ANY_ADDRESS: Final = ("0.0.0.0", "::")
+ALLOW_HOSTS: Final = "FLOWLOG_HTTP_ALLOW_HOSTS"
+"""The environment variable with more names to answer to, separated by commas; see `http_guard`."""
+HEAD_BYTES_MAX: Final = 1 << 20
+"""Request line and headers. Above the limit for URLs, so that a long one gets the clearer error."""
 
 
 class HttpServer:
@@ -41,6 +46,7 @@ class HttpServer:
             ConfigError: the address cannot be read or is taken.
         """
         self._socket = listen(address)
+        self._own_name = parse_http(address)[0]
         host, port = self._socket.getsockname()[:2]
         if host in ANY_ADDRESS:
             host = _own_host(brokers) or host
@@ -54,10 +60,14 @@ class HttpServer:
         """Serve; return HOST:PORT."""
         import uvicorn
 
+        from .http_guard import Guard
         from .http_routes import build_asgi
 
+        routes = build_asgi(self._worker, self._tables)
+        allowed = os.environ.get(ALLOW_HOSTS, "").replace(",", " ").split()
         config = uvicorn.Config(
-            build_asgi(self._worker, self._tables),
+            Guard(routes, own_name=self._own_name, allowed=allowed),
+            h11_max_incomplete_event_size=HEAD_BYTES_MAX,
             log_config=None,  # use the process's logging configuration
             log_level="warning",
             access_log=False,

@@ -210,13 +210,16 @@ class LocalTables:
         )
 
     def _find(self, query: Query, read: Read) -> Rows:
-        page = Page([])
+        page, since_ms = Page([]), 0
         for partition in self._partitions_of(query.table, query.from_key):
             page = read(query, partition)
             while not page.rows and page.next is not None:
                 page = read(replace(query, begin=page.next), partition)
             if page.rows:
                 break
+            since_ms = max(since_ms, page.complete_since_ms)
+        else:  # The key's windows may have expired in any of these partitions.
+            page = replace(page, complete_since_ms=since_ms)
         return Rows(read, query, [page.partition], first=page)
 
     def _partitions_of(self, table: str, key: bytes) -> list[int]:

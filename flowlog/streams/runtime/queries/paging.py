@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from flowlog.errors import ConfigError
 
 from .query import Page, Query, Row
+from .retention import expired_error
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -80,8 +81,27 @@ class Rows(Iterator[Row]):
         self._rows = merge(*pieces, key=lambda found: found[0])
 
     def __next__(self) -> Row:
-        self.last, row = next(self._rows)
-        return row
+        """The next row.
+
+        Raises:
+            StateError: WINDOWS_EXPIRED, there are none and the time range is past the retention.
+        """
+        found = next(self._rows, None)
+        if found is not None:
+            self.last, row = found
+            return row
+        if self.last is None and self._query.until_ms <= self._retained_since_ms():
+            raise expired_error(self._query.table, self._retained_since_ms())
+        raise StopIteration
+
+    @property
+    def complete_since_ms(self) -> int | None:
+        """From when no window is missing, if the query names an earlier start; else None."""
+        since_ms = self._retained_since_ms()
+        return since_ms if 0 < self._query.since_ms < since_ms else None
+
+    def _retained_since_ms(self) -> int:
+        return max((page.complete_since_ms for page in self.pages.values()), default=0)
 
     def _rows_of(
         self, partition: int, after: Cursor | None, page: Page | None

@@ -18,6 +18,8 @@ from flowlog.streams.topology.nodes import FoldNode, StoreNode
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.stored import TIME_MAX_MS, find_windows
 
+from .retention import complete_since_ms
+
 PAGE_ROWS: Final = 1000
 PAGE_BYTES: Final = 256 << 10
 SCANNED_MAX: Final = 50_000
@@ -64,6 +66,7 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     next: where to resume; None if there are no more rows.
     position: the input offsets that the rows reflect, as `{"clicks-3": 9120}`.
     lag: the serving standby's lag in changelog records; None if not served by a standby.
+    complete_since_ms: windows before this time may be past their retention.
     """
 
     rows: list[Row]
@@ -71,6 +74,7 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     partition: int = -1
     position: dict[str, int] = {}
     lag: int | None = None
+    complete_since_ms: int = 0
 
 
 def key_query(table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS) -> Query:
@@ -107,14 +111,19 @@ def window_of(node: StoreNode) -> WindowKind | None:
 def read_page(store: Store, node: StoreNode, query: Query) -> Page:
     """The next rows of a store."""
     rows: list[Row] = []
-    size_bytes = 0
+    size_bytes, resume_at = 0, None
     for scanned, (at, row) in enumerate(_find_rows(store, node, query)):
         if len(rows) == query.limit or size_bytes >= PAGE_BYTES or scanned == SCANNED_MAX:
-            return Page(rows, at)
+            resume_at = at
+            break
         if row is not None:
             rows.append(row)
             size_bytes += len(row.key) + len(row.value)
-    return Page(rows)
+    window = window_of(node)
+    if window is None:
+        return Page(rows, resume_at)
+    time_ms = store.position().stream_time_ms  # after the rows: a commit meanwhile may delete some
+    return Page(rows, resume_at, complete_since_ms=complete_since_ms(window, time_ms))
 
 
 def keys_of(store: Store, node: StoreNode) -> Iterator[bytes]:

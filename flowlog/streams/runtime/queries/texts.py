@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -13,9 +14,16 @@ from flowlog.errors import ConfigError
 from flowlog.streams.durations import to_ms
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.windows.stored import TIME_MAX_MS
+from flowlog.text_values import parse_time
 
 Time = int | str | timedelta | datetime
 """`"-1h"` and a `timedelta` are before now; an int, or a text of digits, is ms since 1970; ISO 8601."""
+
+KEY_DEPTH_MAX: Final = 100
+
+_PLAIN_MS: Final = re.compile(r"(?!\d{10}$|(?:19|20)(?:\d\d){3,6}$)\d{1,15}", re.ASCII)
+"""Event times may be near 1970 or far ahead. Seconds and dates without dashes do not match."""
+_JSON_MARKS: Final = re.compile(r'"(?:[^"\\]|\\.)*+"?|[][{}]', re.DOTALL)
 
 _check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
@@ -28,7 +36,7 @@ def time_span(since: Time | None, until: Time | None, now_ms: int) -> tuple[int,
     """
     since_ms = 0 if since is None else _time_ms(since, now_ms)
     until_ms = TIME_MAX_MS if until is None else _time_ms(until, now_ms)
-    if until_ms <= since_ms:
+    if until_ms <= since_ms and until is not None:
         raise ConfigError(f"until={until} is not after since={since}")
     return since_ms, until_ms
 
@@ -42,15 +50,10 @@ def _time_ms(time: Time, now_ms: int) -> int:
         time_ms = round(time.timestamp() * 1000)
     elif time.startswith("-"):
         time_ms = now_ms - to_ms(time[1:])
-    elif time.isdecimal() and len(time) <= 15:  # as far as the year 33658
+    elif _PLAIN_MS.fullmatch(time):
         time_ms = int(time)
     else:
-        try:
-            time_ms = round(datetime.fromisoformat(time).timestamp() * 1000)
-        except ValueError:
-            raise ConfigError(
-                f"{time!r} is not a time", hint='as in "-1h" or 2026-01-05T12:00Z'
-            ) from None
+        time_ms = parse_time(time, now_ms=now_ms)
     return min(max(0, time_ms), TIME_MAX_MS)
 
 
@@ -77,7 +80,7 @@ def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:
             value = json.loads(key)
             if isinstance(value, str) and key_from_text(serde, value) == key:
                 return {"key": value}
-        except (ValueError, ConfigError):
+        except (ValueError, RecursionError, ConfigError):
             pass
         return _text_field("key", key)
     if serde.name.partition(":")[0] in ("str", "int", "float", "bytes", "text"):
@@ -94,10 +97,12 @@ def key_from_text(serde: Serde[Any], text: str) -> bytes:
     Non-UTF-8 bytes in `text` are represented with Python's `surrogateescape`.
 
     Raises:
-        ConfigError: it is not of the key's type.
+        ConfigError: it is not of the key's type, or is nested too deeply.
     """
     if serde in (STR, BYTES):
         return text.encode(errors="surrogateescape")
+    if serde.name.startswith("json:"):
+        _check_depth(text)
     try:
         if serde.name.startswith("json:"):
             try:
@@ -111,8 +116,16 @@ def key_from_text(serde: Serde[Any], text: str) -> bytes:
     except Exception:  # a type may raise anything on invalid input
         pass
     raise ConfigError(
-        f"{text!r} is not a valid key for this table", hint=f"its keys are {serde.name}"
+        f"{text[:200]!r} is not a valid key for this table", hint=f"its keys are {serde.name}"
     )
+
+
+def _check_depth(text: str) -> None:
+    depth = 0
+    for mark in _JSON_MARKS.findall(text):
+        depth += (mark in ("[", "{")) - (mark in ("]", "}"))
+        if depth > KEY_DEPTH_MAX:
+            raise ConfigError(f"the key is nested more than {KEY_DEPTH_MAX} levels deep")
 
 
 def _text_field(name: str, data: bytes) -> dict[str, str]:

@@ -1,0 +1,40 @@
+"""Tells a time without windows from a time whose windows are past their retention."""
+
+from __future__ import annotations
+
+from flowlog.streams.errors import StateError
+from flowlog.streams.windows.kinds import CustomWindow, HoppingWindow, SpanWindow, WindowKind
+from flowlog.text_values import format_time
+
+
+def complete_since_ms(window: WindowKind, stream_time_ms: int) -> int:
+    """The time from which a store has all windows: none that reaches it can have expired."""
+    expired_ms = stream_time_ms - window.retention_ms
+    if expired_ms < 0:
+        return 0
+    if isinstance(window, SpanWindow):
+        return expired_ms
+    if isinstance(window, CustomWindow):
+        try:
+            return window.bounds(expired_ms)[1]
+        except Exception:  # the user's function may raise for a time between its windows
+            return expired_ms + window.size_ms
+    every_ms = window.every_ms if isinstance(window, HoppingWindow) else window.size_ms
+    return expired_ms - expired_ms % every_ms + window.size_ms
+
+
+def incomplete_text(table: str, since_ms: int) -> str:
+    """The warning for an answer that may lack windows."""
+    return (
+        f"the answer may be incomplete: windows of {table} before {format_time(since_ms)} are past"
+        " their retention"
+    )
+
+
+def expired_error(table: str, since_ms: int) -> StateError:
+    """The error for a query whose whole time range has expired."""
+    return StateError(
+        f"the windows of {table} before {format_time(since_ms)} are past their retention",
+        code="WINDOWS_EXPIRED",
+        hint="ask for a later time; retention= of the window keeps future ones for longer",
+    )
