@@ -24,12 +24,15 @@ from flowlog.cli.processes.children import (
     stop_signals,
 )
 from flowlog.cli.processes.session import DevSession, wait_event
+from flowlog.client.settings import Address, parse_property
 from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.queries.http_server import listen, parse_http
 
 from . import options
 from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
+from .worker import DEFAULT_HTTP, allow_host_option
 
 RESCAN_MS: Final = 1_000
 
@@ -121,6 +124,12 @@ class Watcher:
     metavar="KEY=VALUE",
     help="A broker setting, by its Kafka name.",
 )
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    help=f"Where the app answers queries; PORT+ is that port or the next free one (default {DEFAULT_HTTP}).",
+)
+@allow_host_option
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
 def command(
     app: str | None,
@@ -128,14 +137,15 @@ def command(
     data_dir: str | None,
     brokers: int,
     properties: tuple[str, ...],
+    http: str | None,
     no_reload: bool,
 ) -> int:
     """Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.
 
     Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
-    from flowlog.client.settings import parse_property
-
+    if http is not None and app is None:
+        raise click.UsageError("--http is where APP answers queries, and there is no APP")
     target = None if app is None else parse_target(app)
     session = DevSession(
         port=port,
@@ -143,8 +153,15 @@ def command(
         broker_count=brokers,
         settings=dict(parse_property(text) for text in properties),
     )
+    session.http = "" if http is None else _free_address(http)
     with stop_signals(session.events):
         return _run(session, app, target, reload=not no_reload)
+
+
+def _free_address(http: str) -> str:
+    """HOST:PORT with a definite port, which the app keeps when it restarts."""
+    with listen(http) as listener:
+        return str(Address(parse_http(http)[0], listener.getsockname()[1]))
 
 
 def _run(session: DevSession, app: str | None, target: AppTarget | None, *, reload: bool) -> int:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Iterable, Mapping
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode
@@ -13,7 +14,7 @@ from urllib.request import ProxyHandler, build_opener
 import click
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.durations import to_ms
+from flowlog.text_values import parse_duration, parse_time
 
 from . import options
 from .commands import Group, LocalCommand
@@ -23,6 +24,10 @@ from .text import to_json
 _RESPONSE_LIMIT_BYTES = 256 * 1024 * 1024
 PAGE_ROWS: Final = 1000
 RESPONSE_MARGIN_S: Final = 5.0
+CSV_COLUMNS: Final = (
+    *("key", "key_base64", "start", "end", "value", "value_base64"),
+    *("timestamp", "closed", "partition"),
+)
 
 http_option = click.option(
     "--http",
@@ -39,6 +44,14 @@ class StateGroup(Group):
 
     command_class = LocalCommand
     connects = False
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        """Accept the connection options too, so that scripts can give them to every group."""
+        super().__init__(*args, **kwargs)
+        for option in options.connection_options():
+            assert isinstance(option, click.Option), option
+            option.hidden = option.name != "timeout"
+            self.params.append(option)
 
 
 @click.group("state", cls=StateGroup)
@@ -90,11 +103,16 @@ def query_options(command: Callable[..., None]) -> Callable[..., None]:
 def get_command(
     table: str, key: str, http: str, stale_ok: bool, wait: str, **rows: str | None
 ) -> None:
-    """Print what TABLE holds for KEY, as JSON."""
+    """Print what TABLE holds for KEY, as JSON, or as CSV with -o csv."""
     chosen = options.current()
     path = f"/v1/tables/{quote(table, safe='')}/{quote(key, safe='')}"
-    answer = query_worker(http, path, _query(rows, stale_ok, wait), timeout_s=_timeout_s(wait))
-    print(to_json(answer, indented=chosen.output == "json"))
+    answer, *more = _pages(http, path, _query(rows, stale_ok, wait))
+    for page in more:
+        answer |= {**page, "windows": answer["windows"] + page["windows"]}
+    if chosen.output == "csv":
+        _emit_csv([{**answer, **window} for window in answer.get("windows", [{}])])
+    else:
+        print(to_json(answer, indented=chosen.output == "json"))
 
 
 @command.command("scan")
@@ -118,39 +136,79 @@ def scan_command(
     wait: str,
     **rows: str | None,
 ) -> None:
-    """Print the entries of TABLE from all workers, one JSON object a line."""
+    """Print the entries of TABLE from all workers, one JSON object a line, or CSV with -o csv."""
     chosen = options.current()
     entries: list[Any] = []
     query = _query(rows, stale_ok, wait)
     left = limit
-    while wants_all or left > 0:
-        query["limit"] = str(PAGE_ROWS if wants_all else min(left, PAGE_ROWS))
-        path = f"/v1/tables/{quote(table, safe='')}"
-        answer = query_worker(http, path, query, timeout_s=_timeout_s(wait))
+    query["limit"] = str(PAGE_ROWS if wants_all else min(left, PAGE_ROWS))
+    for answer in _pages(http, f"/v1/tables/{quote(table, safe='')}", query):
         left -= len(answer["entries"])
-        if chosen.output == "json":
+        if chosen.output in ("json", "csv"):
             entries += answer["entries"]
         else:
             for entry in answer["entries"]:
                 sys.stdout.write(to_json(entry) + "\n")
-        if not answer["next"]:
-            break
-        query["after"] = answer["next"]
-    else:
-        chosen.note(f"there is more: --after {query['after']}, or --all")
+        if answer["next"] and not wants_all:
+            if left <= 0:
+                chosen.note(f"there is more: --after {answer['next']}, or --all")
+                break
+            query["limit"] = str(min(left, PAGE_ROWS))
     if chosen.output == "json":
         print(to_json(entries, indented=True))
+    elif chosen.output == "csv":
+        _emit_csv(entries)
+
+
+def _pages(http: str, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:
+    """Each page of an answer; what it may lack is noted once. `query` may change between pages."""
+    chosen = options.current()
+    # Wait longer than the worker does, so that its more specific error arrives.
+    timeout_s = chosen.timeout_s or parse_duration(query["wait"]) / 1000 + RESPONSE_MARGIN_S
+    noted: set[str] = set()
+    while True:
+        answer = query_worker(http, path, query, timeout_s=timeout_s)
+        for text in _warnings(answer):
+            if text not in noted:
+                noted.add(text)
+                chosen.note(f"warning: {text}")
+        yield answer
+        if not answer.get("next"):
+            return
+        query["after"] = answer["next"]
+
+
+def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
+    yield from answer.get("warnings", ())
+    for copy in [answer, *answer.get("copies", ())]:
+        if copy.get("lag") and "partition" in copy:
+            yield f"partition {copy['partition']} was read from a standby that is behind"
+
+
+def _emit_csv(entries: Sequence[Mapping[str, Any]]) -> None:
+    """A value with fields or items is one cell of JSON."""
+    names = [name for name in CSV_COLUMNS if any(name in entry for entry in entries)]
+    rows = [{name: _csv_value(entry.get(name)) for name in names} for entry in entries]
+    emit(options.current(), [Column(name) for name in names or ("key", "value")], rows)
+
+
+def _csv_value(value: Any) -> Any:
+    return to_json(value) if isinstance(value, dict | list) else value
 
 
 def _query(rows: Mapping[str, str | None], stale_ok: bool, wait: str) -> dict[str, str]:
     """The parameters that are given."""
     given = {name: value for name, value in rows.items() if value is not None}
+    for name in given.keys() & {"since", "until"}:
+        given[name] = _time_for_worker(given[name])
     return {**given, **({"stale_ok": "true"} if stale_ok else {}), "wait": wait}
 
 
-def _timeout_s(wait: str) -> float:
-    """Wait longer than the worker does, so that its more specific error arrives."""
-    return to_ms(wait) / 1000 + RESPONSE_MARGIN_S
+def _time_for_worker(text: str) -> str:
+    """A date is read here: the worker may be in another time zone."""
+    if text.startswith("-") or (text.isdecimal() and len(text) != len("YYYYMMDD")):
+        return text
+    return str(max(0, parse_time(text, now_ms=time.time_ns() // 1_000_000)))
 
 
 def table_rows(answer: Any) -> list[dict[str, Any]]:
@@ -203,6 +261,8 @@ def _refused(error: HTTPError, address: str) -> FlowlogError:
     if error.code == 404:
         return FlowlogError(text, code="NOT_FOUND", try_command="flowlog state stores")
     hint = _first(fields, ("hint",))
+    if error.code == 410:
+        return FlowlogError(text, code="WINDOWS_EXPIRED", hint=hint)
     if error.code == 503:
         return FlowlogError(
             text, code="NOT_READY", hint="try again in a moment, or with --stale-ok"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import threading
@@ -17,7 +18,7 @@ from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.queries.http_server import parse_http
+from flowlog.streams.runtime.queries.http_server import ALLOW_HOSTS, parse_http
 
 from . import options
 from .apps import load_app, parse_target
@@ -25,6 +26,22 @@ from .commands import ProcessCommand
 from .exits import ExitCode
 
 DEFAULT_HTTP: Final = "127.0.0.1:6066+"
+
+
+def _allow_hosts(_context: click.Context, _option: click.Parameter, names: Sequence[str]) -> None:
+    if names:  # Through the environment, it also reaches workers in child processes.
+        os.environ[ALLOW_HOSTS] = ",".join(names)
+
+
+allow_host_option = click.option(
+    "--http-allow-host",
+    metavar="NAME",
+    multiple=True,
+    envvar=ALLOW_HOSTS,
+    expose_value=False,
+    callback=_allow_hosts,
+    help="Also answer queries for this host name, as behind a proxy; * allows any.",
+)
 
 
 class WorkerCommand(ProcessCommand):
@@ -56,6 +73,7 @@ class WorkerCommand(ProcessCommand):
     show_default=True,
     help="Where to answer queries; PORT+ is that port or the next free one.",
 )
+@allow_host_option
 @click.option(
     "--standbys",
     is_flag=True,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,6 +15,7 @@ from flowlog.cli.dev import Watcher, start_box, watch_folders
 from flowlog.cli.processes.children import Events, FilesChanged
 from flowlog.cli.processes.session import DevSession, address_in, broker_failed
 from flowlog.ports import free_port
+from flowlog.streams.runtime.queries.http_server import ALLOW_HOSTS
 from tests.e2e.waiting import wait_until
 
 Run = Callable[..., tuple[int, str, str]]
@@ -127,3 +129,24 @@ def test_an_app_that_is_not_there_is_said_before_anything_starts(run: Run) -> No
     code, out, err = run("dev", "absent.py")
     assert (code, out) == (2, "")
     assert err.startswith("error[APP_NOT_FOUND]: no file 'absent.py'\n")
+
+
+def test_the_app_answers_where_http_says(
+    run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    started: list[str] = []
+
+    def start(session: DevSession, *_: object, **__: object) -> int:
+        started.append(session.http)
+        return 0
+
+    monkeypatch.setattr("flowlog.cli.dev._run", start)
+    monkeypatch.setenv(ALLOW_HOSTS, "")
+    app = tmp_path / "app.py"
+    app.touch()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        http = f"127.0.0.1:{taken.getsockname()[1]}"
+        assert "already in use" in run("dev", str(app), "--http", http)[2]
+        assert run("dev", str(app), "--http", f"{http}+", "--http-allow-host", "a.example")[0] == 0
+    assert int(started[0].split(":")[1]) > int(http.split(":")[1])
+    assert os.environ[ALLOW_HOSTS] == "a.example"
