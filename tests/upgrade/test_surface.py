@@ -1,0 +1,105 @@
+"""What a program could use in a release, it can use in the working tree."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.upgrade.surface_changes import breaks
+
+RELEASES = Path(os.environ.get("FLOWLOG_RELEASES", "")).absolute()
+COMMITS = ("f987fd9", "b95a1ce7")
+HERE = Path(__file__).parent
+
+HARMLESS = {
+    r"App\.stream: (concurrency|ordered) has the default None": "None means the same value",
+    r"Table\w*\.scan: limit has the default None": "a scan was cut off without a word",
+    r"Cluster\.wait: (doing|action)": "only flowlog.client has the futures that it takes",
+    r"flowlog topics .*: is at most 10000": "no cluster has that many brokers or new partitions",
+}
+"""Differences that break no program, with the reason."""
+
+OUTDATED_TESTS = {
+    "f987fd9": {
+        "test_async_functions_keep_the_order_of_their_input": "imports an internal module",
+        "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
+        "test_a_key_whose_type_cannot_be_told_must_be_said": "asserts the words of an error",
+        "test_dead_letters_say_what_where_and_why": "retention deleted dead letters with old times",
+    },
+    "b95a1ce7": {
+        "(test_idle_close_does_not_move_the_time_of_steps_beside_it and other1)": "asserts a refusal",
+        "test_a_fold_of_rows_without_undo_is_refused": "it is refused at its first row",
+    },
+}
+"""Tests of a release that assert something that no program can rely on, with the reason."""
+
+
+def run(*command, cwd):
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=900)
+    assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-8000:]
+    return done.stdout
+
+
+def documented_imports(commit):
+    """MODULE:NAME of what the release's pages and examples import."""
+    source = RELEASES / commit / "source"
+    paths = [source / "README.md", *source.glob("docs/**/*.md"), *source.glob("examples/*.py")]
+    text = "\n".join(path.read_text() for path in paths)
+    found = re.findall(r"^from (flowlog[\w.]*) import ([\w, ]+)$", text, re.MULTILINE)
+    return sorted({f"{module}:{name}" for module, names in found for name in names.split(", ")})
+
+
+@cache
+def listings(commit):
+    """The release's listing, and that of the working tree."""
+    arguments = [HERE / "surface_listing.py", *documented_imports(commit)]
+    pythons = [RELEASES / commit / "bin" / "python", sys.executable]
+    return [json.loads(run(python, *arguments, cwd=RELEASES)) for python in pythons]
+
+
+@pytest.mark.parametrize("part", ["python", "commands", "routes", "settings"])
+@pytest.mark.parametrize("commit", COMMITS)
+def test_nothing_is_removed_or_narrowed(commit, part):
+    old, new = listings(commit)
+    assert len(old[part]) > 10
+    found = breaks(old[part], new[part])
+    assert [line for line in found if not any(re.match(one, line) for one in HARMLESS)] == []
+
+
+def test_a_removed_flag_is_noticed():
+    old, _ = listings(COMMITS[0])
+    without = {name: one for name, one in old["commands"].items() if name != "flowlog dev --port"}
+    assert breaks(old["commands"], without) == ["flowlog dev --port: is gone"]
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_examples_compile_to_apps(commit, tmp_path):
+    examples = sorted((RELEASES / commit / "source" / "examples").glob("*.py"))
+    program = (
+        "import sys; from flowlog.cli.apps import load_app\n"
+        "for path in sys.argv[1:]: print(load_app(path).topology().app)"
+    )
+    apps = run(sys.executable, "-c", program, *examples, cwd=tmp_path).split()
+    assert len(apps) == len(examples) > 0
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_tests_of_the_public_api_and_the_examples_pass(commit, tmp_path):
+    """They run in a copy of the release that lacks the package."""
+    copy = tmp_path / "release"
+    source = RELEASES / commit / "source"
+    shutil.copytree(source, copy, ignore=shutil.ignore_patterns("flowlog", "__pycache__"))
+    files = [*copy.glob("tests/streams/test_app_*.py"), *copy.glob("tests/examples/test_small*.py")]
+    run(
+        *(sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"),
+        *("-W", "ignore::DeprecationWarning", "-W", "ignore::FutureWarning"),
+        *("-k", " and ".join(f"not {name}" for name in OUTDATED_TESTS[commit])),
+        *files,
+        cwd=copy,
+    )
