@@ -207,6 +207,12 @@ class Topology:
         """The topology as `app.test()` runs it."""
         return replace(self, time_rules=replace(self.time_rules, is_test=True))
 
+    def describe(self) -> dict[str, Any]:
+        """The topology as plain data; see `describe.describe`."""
+        from .describe import describe
+
+        return describe(self)
+
     @property
     def patterns(self) -> list[TopicPattern]:
         """The patterns that the app reads."""
