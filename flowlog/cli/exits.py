@@ -62,6 +62,11 @@ def error_lines(error: BaseException) -> list[str]:
         return _lines(error.code, str(error), error.hint, error.try_command)
     if isinstance(error, OSError):
         return _lines("OS_ERROR", _os_reason(error), "", "")
+    from flowlog.platforms import SUPPORTED, unsupported_reason
+
+    if reason := unsupported_reason():
+        message = f"{reason} ({type(error).__name__}: {error})"
+        return _lines("UNSUPPORTED_PLATFORM", message, SUPPORTED, "")
     return _lines(
         "INTERNAL",
         f"{type(error).__name__}: {error}",
