@@ -161,6 +161,15 @@ def annotations_of(
         return {}
 
 
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like `inspect.signature`, also if an annotation names something that is not defined yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
 def caller_locals(depth: int) -> Mapping[str, Any]:
     """The local names `depth` calls above the caller of this."""
     return sys._getframe(depth + 1).f_locals
@@ -170,7 +179,7 @@ def _parameters_of(
     function: Callable[..., Any], hints: Mapping[str, Any]
 ) -> tuple[Parameter, ...] | None:
     try:
-        found = inspect.signature(function).parameters.values()
+        found = signature_of(function).parameters.values()
     except ValueError:
         return None
     return tuple(
