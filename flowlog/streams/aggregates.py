@@ -27,6 +27,7 @@ import msgspec
 from flowlog.errors import ConfigError
 from flowlog.streams.serdes.numbers import json_decoder, plain_number
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.functions import signature_of
 
 from .records import UNSET
 from .serdes.probe import key_type_of
@@ -547,10 +548,9 @@ def _total(bins: Mapping[int, int]) -> int:
 
 def _check_takes(into: Callable[..., Any], columns: Mapping[str, Column]) -> None:
     """Check that the class accepts the columns as keyword arguments."""
-    import inspect
 
     try:
-        inspect.signature(into).bind(**dict.fromkeys(columns))
+        signature_of(into).bind(**dict.fromkeys(columns))
     except TypeError as error:
         name = getattr(into, "__name__", str(into))
         raise ConfigError(f"{name} does not take the aggregates: {error}") from None

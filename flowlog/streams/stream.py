@@ -31,6 +31,7 @@ from flowlog.streams.topology.functions import (
     annotations_of,
     caller_locals,
     read_function,
+    signature_of,
 )
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
@@ -335,7 +336,7 @@ def _check_takes_one_value(function: Callable[..., Any]) -> None:
     """Raises ConfigError unless a filter or key function can be called with a value alone."""
     with suppress(ValueError):  # Some built-in functions have no signature.
         try:
-            inspect.signature(function).bind(None)
+            signature_of(function).bind(None)
         except TypeError:
             raise ConfigError(
                 f"{getattr(function, '__name__', function)} must take one value and nothing else",

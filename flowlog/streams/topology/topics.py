@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import typing
 from collections.abc import Callable, Mapping
@@ -15,6 +14,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.records import timestamp_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
+from flowlog.streams.topology.functions import signature_of
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -114,7 +114,7 @@ def checked_partitioner(partitioner: Partitioner | None) -> Partitioner | None:
     if partitioner is not None:
         with suppress(ValueError):  # Some built-in functions have no signature.
             try:
-                inspect.signature(partitioner).bind(None, None, 1)
+                signature_of(partitioner).bind(None, None, 1)
             except TypeError:
                 raise ConfigError(
                     "a partitioner is a function of three values",
