@@ -27,6 +27,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> RealData:
 
 
 @pytest.mark.parametrize("accident", QUICK)
+@pytest.mark.thorough
 def test_after_an_accident_all_is_served_or_reported(
     accident: Accident, data: RealData, tmp_path: Path
 ) -> None:

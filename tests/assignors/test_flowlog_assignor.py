@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from itertools import pairwise
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -77,6 +78,7 @@ def test_topics_that_are_named_together_are_and_each_set_is_work_of_its_own(
 
 @settings(max_examples=60, deadline=None)
 @given(group=mixed_groups())
+@pytest.mark.thorough
 def test_topics_with_the_same_consumers_stay_together_whatever_others_consume(
     group: GroupSpec,
 ) -> None:
@@ -195,6 +197,7 @@ def test_other_assignors_promise_less() -> None:
     assert any(not assignment[m] <= mine for m, mine in after.items()), "range: nothing moves"
 
 
+@pytest.mark.thorough
 def test_thousands_of_partitions_take_milliseconds_once_assigned() -> None:
     """A group's members come and go; each time only what moves is hashed.
 

@@ -55,6 +55,7 @@ def test_the_group_commit_benchmark_prints_its_ratio() -> None:
 
 
 @pytest.mark.e2e
+@pytest.mark.thorough
 def test_slow_readers_do_not_have_what_they_fetch_kept_in_memory() -> None:
     """Ten of them fetch 20 MB each."""
     table = _run("benchmarks.slow_readers", "--readers", "10", "--megabytes", "20")

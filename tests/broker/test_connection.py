@@ -47,6 +47,7 @@ async def test_an_unknown_version_of_api_versions_is_answered_with_the_known_one
         assert (await ask_versions(client))[API_VERSIONS] == (0, 4)
 
 
+@pytest.mark.thorough
 async def test_every_advertised_version_of_every_api_is_answered_or_closes_cleanly(
     broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:

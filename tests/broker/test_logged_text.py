@@ -52,6 +52,7 @@ def forged_request(api_key: int, version: int) -> bytes:
     return struct.pack(">i", len(frame)) + frame
 
 
+@pytest.mark.thorough
 async def test_whatever_a_client_sends_stays_in_one_line(
     broker: Broker, log: io.StringIO, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -148,6 +148,7 @@ def ran(shop: Shop) -> Shop:
     return shop
 
 
+@pytest.mark.thorough
 def test_a_changed_fold_gives_the_right_numbers_after_a_reset(ran: Shop, ask: Ask) -> None:
     ran.change("total + cost", "total + 2 * cost")
     ask("app", "reset", ran.file, "--state-dir", str(ran.state), "--yes")
@@ -168,6 +169,7 @@ def test_a_reset_says_where_it_begins_and_how_many_records_go(
     assert re.search(r"to the end deletes up to [1-9].* own topics, and skips up to [1-9]", err)
 
 
+@pytest.mark.thorough
 def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
     ran: Shop, ask: Ask
 ) -> None:
@@ -197,6 +199,7 @@ def test_a_reset_deletes_the_topics_of_steps_that_are_gone(ran: Shop, ask: Ask) 
     assert f"{ran.name}-by-size-repartition" in {r["name"] for r in plan if r["action"] == "delete"}
 
 
+@pytest.mark.thorough
 def test_a_reset_to_a_time_leaves_out_what_was_before(ran: Shop, ask: Ask) -> None:
     ask("app", "reset", ran.file, "--to", f"@{ran.time_ms + 1}", "--yes")
     with ran.worker() as module:
@@ -216,6 +219,7 @@ def publish(order: int, ctx: fl.Ctx) -> None:
 
 
 @pytest.mark.parametrize(("choice", "total"), [("skip", 11), ("reread", 12)])
+@pytest.mark.thorough
 def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
     shop: Shop, run: Run, ask: Ask, choice: str, total: int
 ) -> None:
@@ -231,6 +235,7 @@ def test_a_reset_asks_what_to_do_with_a_topic_that_the_app_writes_and_reads(
 
 
 @pytest.mark.parametrize("failing", ["delete_topic", "alter_offsets"])
+@pytest.mark.thorough
 def test_no_worker_starts_after_an_interrupted_reset_and_a_second_one_ends_it(
     shop: Shop, run: Run, ask: Ask, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
@@ -266,6 +271,7 @@ def test_a_new_version_does_not_take_over_from_a_half_reset_one(
     assert caught.value.code == "RESET_UNFINISHED"
 
 
+@pytest.mark.thorough
 def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_out(
     ran: Shop, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -276,6 +282,7 @@ def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_ou
         wait_until(holds(module.spent, "ada", 210), what="as before")
 
 
+@pytest.mark.thorough
 def test_input_that_was_deleted_before_it_was_read_is_reported(
     ran: Shop, ask: Ask, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -285,6 +292,7 @@ def test_input_that_was_deleted_before_it_was_read_is_reported(
         assert f"offsets 2 to 2 of {ran.name}-orders" in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 def test_describe_shows_what_the_app_has(ran: Shop, ask: Ask, run: Run) -> None:
     def describe() -> Any:
         return json.loads(ask("app", "describe", ran.file, "-o", "json"))
@@ -313,6 +321,7 @@ def test_without_a_confirmation_only_the_plan_is_shown(ran: Shop, run: Run, ask:
     assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 4
 
 
+@pytest.mark.thorough
 def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
     ran: Shop, ask: Ask
 ) -> None:
@@ -325,6 +334,7 @@ def test_what_no_longer_fits_is_shown_with_the_command_that_resolves_it(
     assert problem["code"] == "NOT_COPARTITIONED"
 
 
+@pytest.mark.thorough
 def test_a_starting_worker_names_unused_topics(ran: Shop, caplog: pytest.LogCaptureFixture) -> None:
     ran.change(SIZES, "")
     with ran.worker():
@@ -341,6 +351,7 @@ def test_an_unknown_app_is_an_error(flowlog_broker: Broker, run: Run) -> None:
         assert err.startswith("error[APP_NOT_FOUND]: no app 'no-such-app' has run")
 
 
+@pytest.mark.thorough
 def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, ask: Ask) -> None:
     ran.change("(total: int, cost: int) -> int:", "(total: list[int], cost: int) -> list[int]:")
     with pytest.raises(
@@ -351,6 +362,7 @@ def test_state_of_another_type_names_the_command_that_resolves_it(ran: Shop, ask
     ask(*caught.value.try_command.split()[1:], "--yes")
 
 
+@pytest.mark.thorough
 def test_a_table_does_not_go_on_with_other_windows(ran: Shop, ask: Ask) -> None:
     minutes = '.count(name="sizes", window=fl.tumbling("1m"))'
     ran.change('.count(name="sizes")', minutes)
@@ -367,6 +379,7 @@ def test_a_table_does_not_go_on_with_other_windows(ran: Shop, ask: Ask) -> None:
         ran.run_until_it_stops()
 
 
+@pytest.mark.thorough
 def test_a_new_version_is_built_before_it_works_and_beside_the_old_one(
     ran: Shop, run: Run, ask: Ask
 ) -> None:
@@ -402,6 +415,7 @@ def test_the_plan_of_a_rebuild_warns_of_sessions_that_are_open_at_the_switch(
     assert (code, "sizes has sessions" in err) == (0, emit == "close"), err
 
 
+@pytest.mark.thorough
 def test_an_app_may_begin_with_any_version_and_is_found_by_its_name(shop: Shop, ask: Ask) -> None:
     shop.change("partitions=2", "partitions=2, version=3")
     with shop.worker():
@@ -413,6 +427,7 @@ def test_an_app_may_begin_with_any_version_and_is_found_by_its_name(shop: Shop, 
         shop.run_until_it_stops()
 
 
+@pytest.mark.thorough
 def test_the_offsets_of_an_app_are_not_moved_without_its_tables(
     ran: Shop, run: Run, ask: Ask
 ) -> None:
@@ -440,6 +455,7 @@ def visited(shop: Shop) -> Shop:
     return shop
 
 
+@pytest.mark.thorough
 def test_offsets_of_a_topic_behind_a_new_key_are_not_moved_either(visited: Shop, ask: Ask) -> None:
     visits = f"{visited.name}-visits"
     ask("groups", "reset", visited.name, "--to", "start", "-t", visits, "--execute", "--force")
@@ -453,6 +469,7 @@ def test_offsets_of_a_topic_behind_a_new_key_are_not_moved_either(visited: Shop,
         wait_until(holds(module.sizes, "1", 1), what="counted anew")
 
 
+@pytest.mark.thorough
 def test_a_topic_made_anew_can_be_read_into_the_tables_as_they_are(visited: Shop, ask: Ask) -> None:
     def replace() -> None:
         ask("topics", "delete", f"{visited.name}-visits", "--yes")
@@ -468,6 +485,7 @@ def test_a_topic_made_anew_can_be_read_into_the_tables_as_they_are(visited: Shop
         wait_until(holds(module.sizes, "1", 2), what="counted on")
 
 
+@pytest.mark.thorough
 def test_a_worker_stops_when_a_topic_that_it_reads_is_deleted(ran: Shop, ask: Ask) -> None:
     orders = f"{ran.name}-orders"
     with pytest.raises(FlowlogError, match=f"{orders}, which {ran.name} uses, was") as caught:
@@ -478,6 +496,7 @@ def test_a_worker_stops_when_a_topic_that_it_reads_is_deleted(ran: Shop, ask: As
         wait_until(holds(module.spent, "ada", 710), what="folded on")
 
 
+@pytest.mark.thorough
 def test_a_topic_made_anew_behind_a_workers_back_is_noticed(ran: Shop, ask: Ask) -> None:
     """Its records below the old offset would be skipped without a word."""
 
@@ -519,6 +538,7 @@ def test_a_table_that_comes_back_says_that_it_has_missed_records(
     assert "without this table are missing from it" in caplog.text
 
 
+@pytest.mark.thorough
 def test_damaged_state_is_restored_from_the_changelog(ran: Shop) -> None:
     for manifest in ran.state.glob("**/MANIFEST*"):
         manifest.write_bytes(b"")
@@ -527,6 +547,7 @@ def test_damaged_state_is_restored_from_the_changelog(ran: Shop) -> None:
         assert module.prices.local.get("ada") == 100
 
 
+@pytest.mark.thorough
 def test_a_reset_by_name_leaves_an_app_alone_whose_name_begins_the_same(
     ran: Shop, ask: Ask, tmp_path: Path
 ) -> None:
@@ -539,6 +560,7 @@ def test_a_reset_by_name_leaves_an_app_alone_whose_name_begins_the_same(
     assert (len(document["inputs"]), len(document["topics"]), document["problems"]) == (3, 4, [])
 
 
+@pytest.mark.thorough
 def test_a_worker_stops_when_its_tables_do_not_fit_a_topic_that_has_grown(
     ran: Shop, ask: Ask
 ) -> None:

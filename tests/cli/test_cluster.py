@@ -41,6 +41,7 @@ def ask(run: Run, brokers: ClusterProcess) -> Callable[..., Any]:
     return ask
 
 
+@pytest.mark.thorough
 def test_a_silent_bootstrap_broker_is_skipped(run: Run, brokers: ClusterProcess) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         bootstrap = f"127.0.0.1:{silent.getsockname()[1]},{brokers.bootstrap}"
@@ -62,6 +63,7 @@ def test_a_drain_that_leaves_a_partition_fails_and_more_copies_raise_the_minimum
     assert "min.insync.replicas=2" in say("cluster reassign --copies 3 --apply --no-wait")
 
 
+@pytest.mark.thorough
 def test_partitions_move_and_brokers_come_and_go(
     ask: Callable[..., Any], run: Run, brokers: ClusterProcess
 ) -> None:

@@ -180,6 +180,7 @@ def test_a_port_in_use_is_said_with_a_way_out(run: Callable[..., tuple[int, str,
     ]
 
 
+@pytest.mark.thorough
 def test_saving_the_app_restarts_it_and_an_error_in_it_waits_for_the_next_save(
     dev: Callable[..., Dev], run: Callable[..., tuple[int, str, str]], tmp_path: Path
 ) -> None:

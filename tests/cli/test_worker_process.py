@@ -93,6 +93,7 @@ def wait_count(run: Run, http: str, word: str, count: int) -> None:
         time.sleep(0.1)
 
 
+@pytest.mark.thorough
 def test_a_worker_answers_stops_and_goes_on_where_it_stood(
     run: Run, ask: Ask, worker: Callable[..., subprocess.Popen[str]], name: str
 ) -> None:
@@ -106,6 +107,7 @@ def test_a_worker_answers_stops_and_goes_on_where_it_stood(
         assert process.wait(WAIT_S) == 0
 
 
+@pytest.mark.thorough
 def test_several_processes_share_the_work_and_stop_together(
     run: Run, ask: Ask, worker: Callable[..., subprocess.Popen[str]], name: str
 ) -> None:
@@ -142,6 +144,7 @@ def test_no_broker_is_said_at_once(run: Run, app: Path) -> None:
     )
 
 
+@pytest.mark.thorough
 def test_the_demo_shows_its_numbers_and_ends_in_time() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "flowlog", "demo", "--for", "2"],

@@ -30,6 +30,7 @@ def name() -> str:
     return f"admin-{uuid4().hex[:12]}"
 
 
+@pytest.mark.thorough
 def test_a_created_topic_can_be_written_at_once(client: Client, name: str) -> None:
     client.create_topic(name, partitions=3)
 
@@ -126,6 +127,7 @@ def test_altering_one_config_keeps_the_others(client: Client, flowlog_topic: Top
 
 
 @pytest.mark.needs(DELETE_GROUPS)
+@pytest.mark.thorough
 def test_a_deleted_group_is_gone_with_its_offsets(
     client: Client, flowlog_topic: TopicFactory, name: str
 ) -> None:

@@ -78,6 +78,7 @@ def bootstrap(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield broker.bootstrap
 
 
+@pytest.mark.thorough
 def test_a_changelog_that_is_not_compacted_is_refused_and_its_loss_is_logged(
     bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -100,6 +101,7 @@ def test_a_changelog_that_was_created_anew_is_refused(bootstrap: str, tmp_path: 
     assert app.refusal() == "TOPIC_DELETED"
 
 
+@pytest.mark.thorough
 def test_a_commit_does_not_wait_for_a_changelog_that_was_deleted(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -151,6 +153,7 @@ def test_a_topic_that_differs_from_its_config_is_reported(
     assert f"topics alter {name} -s retention.ms=-1" in warning
 
 
+@pytest.mark.thorough
 def test_offsets_that_were_set_back_with_their_metadata_are_refused(
     bootstrap: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -207,6 +210,7 @@ def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
     assert "commits that the cluster has lost" in caplog.text
 
 
+@pytest.mark.thorough
 def test_results_that_their_topics_refuse_become_dead_letters(
     bootstrap: str, tmp_path: Path
 ) -> None:

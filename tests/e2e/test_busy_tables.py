@@ -17,6 +17,7 @@ pytestmark = pytest.mark.e2e
 
 
 @pytest.mark.parametrize("kind", ["table", "global_table"])
+@pytest.mark.thorough
 def test_a_busy_table_finishes_loading(flowlog_broker: Any, tmp_path: Path, kind: str) -> None:
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     app: Any = fl.App(name, partitions=1)

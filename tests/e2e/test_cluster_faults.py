@@ -71,6 +71,7 @@ def test_nothing_acknowledged_is_lost_when_all_die_and_one_loses_the_end_of_its_
     assert broken_by(tmp_path, "all-killed-one-loses-log-ends", workers=TRANSACTORS) == []
 
 
+@pytest.mark.thorough
 def test_one_cluster_survives_a_round_of_each_main_fault(tmp_path: Path) -> None:
     faults = ["leader-killed", "controller-killed", "all-killed"]
     faults += ["leader-frozen", "restarted-in-turn", "wiped"]

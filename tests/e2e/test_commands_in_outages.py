@@ -32,6 +32,7 @@ from tests.e2e.waiting import wait_until
 pytestmark = pytest.mark.e2e
 
 
+@pytest.mark.thorough
 def test_reads_and_writes_go_on_with_the_new_leader(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path) as brokers, ThreadPoolExecutor() as pool:
         settings = ClientSettings(bootstrap=brokers.brokers[2].bootstrap)

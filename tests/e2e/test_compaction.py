@@ -145,6 +145,7 @@ def test_committed_offsets_are_compacted_and_kept(broker: BrokerProcess) -> None
     assert committed.offset == 999
 
 
+@pytest.mark.thorough
 def test_a_tombstone_is_kept_until_every_replica_has_it(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path, {"log.cleaner.backoff.ms": "100"}) as cluster:
         first, _, third = cluster.brokers.values()

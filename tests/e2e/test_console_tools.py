@@ -79,6 +79,7 @@ def _consume(tool: Tool, topic: str, count: int, *more: str) -> list[str]:
     return sorted(result.out.splitlines())
 
 
+@pytest.mark.thorough
 def test_topics_are_made_shown_grown_and_deleted(tool: Tool, name: str) -> None:
     tool(TOPICS, "--create", "--topic", name, "--partitions", "2", "--config", "retention.ms=1000")
     tool(TOPICS, "--create", "--topic", name, "--if-not-exists")

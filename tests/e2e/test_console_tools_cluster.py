@@ -22,6 +22,7 @@ CLUSTER = f"{TOOLS}.ClusterTool"
 DUMP = f"{TOOLS}.DumpLogSegments"
 
 
+@pytest.mark.thorough
 def test_kafkas_tools_move_partitions_elect_leaders_and_forget_brokers(
     client_factory: Callable[[str], JavaClient], flowlog_cluster: ClusterProcess, tmp_path: Path
 ) -> None:

@@ -24,6 +24,7 @@ def _numbered(count: int, partition: int = 0) -> list[Outgoing]:
     ]
 
 
+@pytest.mark.thorough
 def test_reading_starts_at_the_offset_asked_for(
     client: Client, flowlog_topic: TopicFactory
 ) -> None:
@@ -106,6 +107,7 @@ def test_deleted_records_are_gone_and_the_rest_stays(
 
 
 @pytest.mark.parametrize("library", CLIENTS)
+@pytest.mark.thorough
 def test_a_dead_address_in_the_bootstrap_list_does_no_harm(
     library: str,
     client_factory: Callable[[str, str], Client],

@@ -119,6 +119,7 @@ def test_a_flipped_byte_and_a_crash_cost_no_more_than_the_batch_that_was_hit(
         broker.kill()
 
 
+@pytest.mark.thorough
 def test_groups_whose_offsets_are_damaged_are_refused_until_the_log_is_salvaged(
     tmp_path: Path,
 ) -> None:

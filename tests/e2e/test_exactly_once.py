@@ -17,6 +17,7 @@ from tests.e2e.exactly_once.checker import broken_promises
 from tests.e2e.exactly_once.rounds import PROPERTIES, Plan, copy_under_kills
 
 
+@pytest.mark.thorough
 def test_killed_copiers_and_brokers_leave_each_record_once_and_in_order(tmp_path: Path) -> None:
     plan = Plan(records=2_000, rounds=2, seed=random.randrange(10**6))
     print(f"seed {plan.seed}")
@@ -24,6 +25,7 @@ def test_killed_copiers_and_brokers_leave_each_record_once_and_in_order(tmp_path
         assert copy_under_kills(broker, tmp_path, plan) == []
 
 
+@pytest.mark.thorough
 def test_without_transactions_the_same_kills_leave_duplicates(tmp_path: Path) -> None:
     plan = Plan(records=1_000, rounds=1, seed=1, copiers=1, is_plain=True)
     with BrokerProcess(tmp_path / "data", PROPERTIES) as broker:
@@ -32,6 +34,7 @@ def test_without_transactions_the_same_kills_leave_duplicates(tmp_path: Path) ->
     assert any(line.startswith("duplicated") for line in broken), broken
 
 
+@pytest.mark.thorough
 def test_a_transaction_is_there_as_a_whole_or_not_at_all_whenever_the_broker_dies(
     tmp_path: Path,
 ) -> None:
@@ -41,6 +44,7 @@ def test_a_transaction_is_there_as_a_whole_or_not_at_all_whenever_the_broker_die
         assert write_under_kills(broker, rounds=3, seed=seed) == []
 
 
+@pytest.mark.thorough
 def test_who_reads_everything_sees_what_was_aborted(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, PROPERTIES) as broker:
         broken = write_under_kills(broker, rounds=1, seed=1, isolation="read_uncommitted")

@@ -89,6 +89,7 @@ def read(bootstrap: str, count: int, *, commits: bool = False) -> dict[int, byte
 
 
 @pytest.mark.parametrize("durability", ["replicated", "fsync"])
+@pytest.mark.thorough
 def test_a_full_disk_refuses_records_serves_readers_and_heals(
     small_disk: Path, durability: str
 ) -> None:

@@ -44,6 +44,7 @@ async def churned(bootstrap: str, protocol: str, kind: Kind | None = None) -> Ch
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.thorough
 async def test_no_partition_has_two_live_owners_and_the_group_comes_to_rest(
     bootstrap: str, protocol: str
 ) -> None:
@@ -71,6 +72,7 @@ class SaysTooMuch(ConsumerMember):
 @pytest.mark.parametrize(
     ("protocol", "make"), [("classic", HoldsOn), ("consumer", SaysTooMuch)], ids=PROTOCOLS
 )
+@pytest.mark.thorough
 async def test_a_member_that_keeps_what_was_taken_from_it_is_found_out(
     bootstrap: str, protocol: str, make: type[ClassicMember | ConsumerMember]
 ) -> None:

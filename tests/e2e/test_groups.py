@@ -88,6 +88,7 @@ def test_without_a_commit_a_successor_begins_again(
         assert [r.offset for r in found] == [0, 1, 2]
 
 
+@pytest.mark.thorough
 def test_offsets_committed_without_members_are_kept_by_partition(
     client: Client, flowlog_topic: TopicFactory, group: str
 ) -> None:
@@ -99,6 +100,7 @@ def test_offsets_committed_without_members_are_kept_by_partition(
     assert client.committed(group, topic) == {0: 5, 2: 6}
 
 
+@pytest.mark.thorough
 def test_two_members_share_the_partitions_and_one_takes_over_what_the_other_leaves(
     client: Client, flowlog_topic: TopicFactory, group: str, members: ExitStack
 ) -> None:
@@ -116,6 +118,7 @@ def test_two_members_share_the_partitions_and_one_takes_over_what_the_other_leav
     poll_until([stays], lambda: shared_fairly([stays], partitions), what="taken over")
 
 
+@pytest.mark.thorough
 def test_every_record_reaches_one_of_two_members(
     client: Client, flowlog_topic: TopicFactory, group: str, members: ExitStack
 ) -> None:
@@ -133,6 +136,7 @@ def test_every_record_reaches_one_of_two_members(
 
 
 @pytest.mark.needs(STATIC_MEMBERS)
+@pytest.mark.thorough
 def test_a_static_member_that_comes_back_keeps_its_partitions_without_a_rebalance(
     client: Client, flowlog_topic: TopicFactory, group: str, members: ExitStack
 ) -> None:

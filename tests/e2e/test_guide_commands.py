@@ -85,6 +85,7 @@ def commands(page: str) -> list[str]:
     return [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
 
 
+@pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
     terminal.save("hello.py", "guide/first-app")
     dev, produce, consume = commands("guide/first-app")

@@ -34,6 +34,7 @@ def admin_of(broker: BrokerProcess) -> closing[ClusterAdmin]:
     return closing(ClusterAdmin(ClientSettings(bootstrap=broker.bootstrap, timeout_s=30)))
 
 
+@pytest.mark.thorough
 def test_a_broker_joins_and_stays_a_member_without_being_told_again(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path) as cluster:
         settings = {**REPLICATED, "node.id": "4", JOIN: cluster.brokers[1].bootstrap}

@@ -27,6 +27,7 @@ from tests.own_broker import flowlog_broker as flowlog_broker
         pytest.param(True, 2, id="table by=-2"),
     ],
 )
+@pytest.mark.thorough
 def test_an_order_of_a_backlog_meets_the_customer_as_of_its_time(
     flowlog_broker: Any,
     tmp_path: Path,

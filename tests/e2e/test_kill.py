@@ -9,6 +9,8 @@ import os
 import random
 from pathlib import Path
 
+import pytest
+
 from flowlog.broker.storage.written_logs import WRITTEN_LOGS
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kill.brokers import flowlog_broker
@@ -18,6 +20,7 @@ from tests.e2e.kill.rounds import kill_again_and_again
 ROUNDS = int(os.environ.get("FLOWLOG_KILL_ROUNDS", "3"))
 
 
+@pytest.mark.thorough
 def test_nothing_acknowledged_is_lost_when_the_broker_is_killed_again_and_again(
     tmp_path: Path,
 ) -> None:

@@ -27,6 +27,7 @@ pytestmark = pytest.mark.e2e
 FIRST, SECOND = ("in", 0), ("in", 1)
 
 
+@pytest.mark.thorough
 def test_a_partition_is_cut_off_while_its_leader_is_silent_or_has_unseen_records(
     tmp_path: Path,
 ) -> None:

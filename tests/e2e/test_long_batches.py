@@ -65,6 +65,7 @@ def is_evicted(caplog: pytest.LogCaptureFixture) -> bool:
 
 
 @pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.thorough
 def test_the_worker_stays_in_its_group_and_calls_the_step_once_for_each_window(
     flowlog_broker: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_async: bool
 ) -> None:
@@ -76,6 +77,7 @@ def test_the_worker_stays_in_its_group_and_calls_the_step_once_for_each_window(
     assert "CONFWARN" not in caplog.text
 
 
+@pytest.mark.thorough
 def test_control_without_its_keep_alive_the_worker_is_evicted(
     flowlog_broker: Any,
     tmp_path: Path,
@@ -91,6 +93,7 @@ def test_control_without_its_keep_alive_the_worker_is_evicted(
 
 
 @pytest.mark.parametrize("protocol", ["consumer", "classic"])
+@pytest.mark.thorough
 def test_a_rebalance_ends_the_batch_before_it_would_evict_the_worker(
     flowlog_broker: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture, protocol: str
 ) -> None:
@@ -134,6 +137,7 @@ def test_a_keep_alive_while_partitions_are_revoked_does_not_abort_the_process(
         on_revoked.assert_called_once()
 
 
+@pytest.mark.thorough
 def test_a_single_call_that_outlasts_the_poll_interval_is_redone_with_more_time(
     flowlog_broker: Any, tmp_path: Path
 ) -> None:

@@ -64,6 +64,7 @@ class Rolling:
 
 
 @pytest.mark.parametrize(("old", "new"), [("classic", "consumer"), ("consumer", "classic")])
+@pytest.mark.thorough
 def test_every_record_is_read_while_members_are_replaced_one_by_one(
     client: Client, flowlog_topic: TopicFactory, old: str, new: str
 ) -> None:

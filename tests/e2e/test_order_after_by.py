@@ -65,6 +65,7 @@ def totals(worker: WorkerProcess | RunningWorker) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("worker_count", [1, 2])
+@pytest.mark.thorough
 def test_a_backlog_is_folded_in_order(
     flowlog_broker: Any, name: str, tmp_path: Path, worker_count: int
 ) -> None:

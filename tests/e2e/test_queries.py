@@ -27,6 +27,7 @@ def counting(name: str) -> tuple[fl.App, Any, Any]:
 
 
 @pytest.mark.parametrize("partitioner", ["murmur2_random", "consistent_random", "fnv1a_random"])
+@pytest.mark.thorough
 def test_a_key_is_found_wherever_its_producer_put_it(
     flowlog_broker: Any, tmp_path: Path, partitioner: str
 ) -> None:

@@ -92,6 +92,7 @@ def workers(
 
 
 @pytest.mark.parametrize("kind", KEYS)
+@pytest.mark.thorough
 def test_every_worker_finds_every_key(
     workers: list[tuple[RunningWorker, dict[str, Any]]], kind: str
 ) -> None:

@@ -114,6 +114,7 @@ def test_copies_answer_at_once_and_the_heir_later(pair: Pair) -> None:
     assert (again.value, again.lag) == (1, None)
 
 
+@pytest.mark.thorough
 def test_a_scan_during_which_a_worker_is_killed_leaves_nothing_out(pair: Pair) -> None:
     async def scan() -> list[str]:
         found = []

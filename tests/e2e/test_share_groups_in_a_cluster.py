@@ -48,6 +48,7 @@ def leader_of(cluster: ClusterProcess, topic: str, partition: int) -> BrokerProc
     return cluster.brokers[leader]
 
 
+@pytest.mark.thorough
 def test_everything_is_delivered_though_a_leader_dies(
     flowlog_cluster: ClusterProcess, client: ConfluentClient
 ) -> None:

@@ -50,6 +50,7 @@ def test_a_controller_is_elected_although_a_vote_outlasts_the_election_timeout(
         brokers.kill()  # Fails unless all partitions take writes again.
 
 
+@pytest.mark.thorough
 def test_partitions_leave_a_controller_whose_disk_hangs(tmp_path: Path) -> None:
     with cluster(tmp_path, sync_s=HUNG_S, durability="fsync") as brokers:
         scene = brokers.scene

@@ -40,6 +40,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
         broker.kill()
 
 
+@pytest.mark.thorough
 def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:

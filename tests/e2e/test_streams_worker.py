@@ -181,6 +181,7 @@ def test_outputs_end_with_the_totals(words: WordCount) -> None:
 
 
 @pytest.mark.parametrize("state", ["one", "other"], ids=["with its state", "from the changelog"])
+@pytest.mark.thorough
 def test_a_restarted_worker_goes_on_where_it_was(words: WordCount, state: str) -> None:
     with words.worker("one") as running:
         words.send(400)
@@ -230,6 +231,7 @@ def test_aggregates_over_windows_are_restored_from_the_changelog(
 
 
 # IT/KStreamRepartitionIntegrationTest#shouldGoThroughRebalancingCorrectly
+@pytest.mark.thorough
 def test_two_workers_share_and_one_takes_over(words: WordCount) -> None:
     with words.worker("one") as one:
         words.send(300)
@@ -252,6 +254,7 @@ def test_two_workers_share_and_one_takes_over(words: WordCount) -> None:
         wait_until(counted(words, one), what="taken over")
 
 
+@pytest.mark.thorough
 def test_a_group_goes_over_to_the_new_protocol_worker_by_worker(words: WordCount) -> None:
     with words.worker("two") as new:
         with words.worker("one", protocol="classic") as old:
@@ -270,6 +273,7 @@ def partitions_of_all(*workers: RunningWorker) -> list[int]:
 
 
 # IT/RestoreIntegrationTest#shouldRecycleStateFromStandbyTaskPromotedToActiveTaskAndNotRestore
+@pytest.mark.thorough
 def test_a_standby_takes_over_without_a_restore(words: WordCount) -> None:
     with words.worker("one", standbys=True) as one:
         with words.worker("two", standbys=True) as two:
@@ -292,6 +296,7 @@ def test_a_standby_takes_over_without_a_restore(words: WordCount) -> None:
         assert one.worker.state.restored_count == before
 
 
+@pytest.mark.thorough
 def test_a_failing_function_stops_its_worker_and_keeps_what_was_done(words: WordCount) -> None:
     with words.worker() as running:
         words.send(50)
@@ -308,6 +313,7 @@ def test_a_failing_function_stops_its_worker_and_keeps_what_was_done(words: Word
     assert dict(letter.headers())["__streams.errors.message"] == b"poisoned"
 
 
+@pytest.mark.thorough
 def test_state_without_offsets_is_refused_and_with_moved_offsets_kept(words: WordCount) -> None:
     with words.worker("one") as running:
         words.send(100)
@@ -324,6 +330,7 @@ def test_state_without_offsets_is_refused_and_with_moved_offsets_kept(words: Wor
         wait_until(counted(words, running), what="counted on")
 
 
+@pytest.mark.thorough
 def test_a_renamed_table_is_refused_and_its_old_name_keeps_its_state(words: WordCount) -> None:
     with words.worker() as running:
         words.send(100)

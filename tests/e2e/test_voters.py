@@ -106,6 +106,7 @@ def voters(broker: BrokerProcess) -> set[int]:
         return {member.node_id for member in admin.quorum().members if member.is_voter}
 
 
+@pytest.mark.thorough
 def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> None:
     [port] = free_ports(1)
     common = {JOIN: f"127.0.0.1:{port}", "offsets.topic.num.partitions": "4"}
@@ -183,6 +184,7 @@ def test_voters_that_listen_elsewhere_are_found_again(tmp_path: Path) -> None:
         flowlog(first, "topics", "create", "t", "-r", "2")
 
 
+@pytest.mark.thorough
 def test_a_voter_with_an_empty_disk_gets_its_vote_anew(flowlog_cluster: ClusterProcess) -> None:
     """Once voters have changed, the list names their folders, and another folder is another voter."""
     first, _, third = flowlog_cluster.brokers.values()

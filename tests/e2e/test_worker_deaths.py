@@ -98,6 +98,7 @@ class Sums:
         self.worker.lose_disk()
 
 
+@pytest.mark.thorough
 def test_compaction_keeps_the_committed_value_of_a_worker_that_died_after_its_flush(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -125,6 +126,7 @@ def test_compaction_keeps_the_committed_value_of_a_worker_that_died_after_its_fl
         assert app.add(1_000) == 1_111
 
 
+@pytest.mark.thorough
 def test_at_least_once_loses_nothing_when_its_worker_is_killed(
     bootstrap: str, tmp_path: Path
 ) -> None:
@@ -143,6 +145,7 @@ def test_at_least_once_loses_nothing_when_its_worker_is_killed(
     assert copied == [1, 10, 100, 1_000, 1_000, 10_000]
 
 
+@pytest.mark.thorough
 def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
     bootstrap: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -179,6 +182,7 @@ def test_a_first_commit_that_was_abandoned_is_ended_and_no_other_transaction(
 
 
 @pytest.mark.parametrize("age_days", [0, 30], ids=["kept", "removed"])
+@pytest.mark.thorough
 def test_rows_of_a_joined_table_outlast_a_short_stop_or_their_loss_is_logged(
     bootstrap: str,
     tmp_path: Path,
@@ -225,6 +229,7 @@ def test_rows_of_a_joined_table_outlast_a_short_stop_or_their_loss_is_logged(
 
 
 @pytest.mark.parametrize("keeps_deletes", [True, False])
+@pytest.mark.thorough
 def test_a_table_whose_topic_is_compacted_while_the_app_is_down(
     bootstrap: str, tmp_path: Path, keeps_deletes: bool, caplog: pytest.LogCaptureFixture
 ) -> None:

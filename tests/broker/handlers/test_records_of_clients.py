@@ -206,6 +206,7 @@ async def test_a_consumer_that_cannot_get_past_a_batch_hears_why(
 
 
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="memory is read from /proc")
+@pytest.mark.thorough
 async def test_hostile_batches_cost_no_memory_and_others_are_served(tmp_path: Path) -> None:
     rng = random.Random(20)
     zeros = [

@@ -328,6 +328,7 @@ class PartitionsOfABroker(RuleBasedStateMachine):
         assert refused.value.error_code is ErrorCode.not_leader_or_follower
 
 
+@pytest.mark.thorough
 def test_a_broker_has_the_partitions_that_the_metadata_gives_it() -> None:
     quick = settings(
         max_examples=50,

@@ -74,6 +74,7 @@ def test_a_wide_window_is_taken_for_content_of_its_size_alone() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the unit of ru_maxrss differs")
+@pytest.mark.thorough
 def test_150_mb_of_zeros_need_no_memory() -> None:
     """In a process of its own, whose greatest size so far the system knows."""
     run = subprocess.run([sys.executable, "-c", MEMORY], capture_output=True, text=True, check=True)

@@ -379,6 +379,7 @@ QUICK = settings(
 )
 
 
+@pytest.mark.thorough
 def test_transactions_show_as_they_ended() -> None:
     run_state_machine_as_test(TransactionsUnderCrashes, settings=QUICK)
 

@@ -6,5 +6,6 @@ import subprocess
 import sys
 
 
+@pytest.mark.thorough
 def test_every_story_ends_well() -> None:
     subprocess.run([sys.executable, "-m", "tests.simulation.full.stories"], check=True, timeout=240)

@@ -15,6 +15,7 @@ def simulate(*arguments: str) -> str:
     ).stdout
 
 
+@pytest.mark.thorough
 def test_a_cluster_survives_random_faults() -> None:
     assert simulate("--seeds", "3") == "3 seeds, 0 failed\n"
 

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -112,6 +113,7 @@ def run(example: Words, todo: list[Any], t: TopologyTestDriver) -> None:
 
 @settings(max_examples=settings.default.max_examples * 3 // 2, deadline=None)
 @given(actions, st.sampled_from([1, 3]))
+@pytest.mark.thorough
 def test_tables_are_the_same_whatever_happens(todo: list[Any], partitions: int) -> None:
     example = Words()
     sent = [action.line for action in todo if isinstance(action, Send)]

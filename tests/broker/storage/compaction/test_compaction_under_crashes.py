@@ -265,6 +265,7 @@ QUICK = settings(
 )
 
 
+@pytest.mark.thorough
 def test_compaction_keeps_what_counts_under_crashes() -> None:
     run_state_machine_as_test(CompactionUnderCrashes, settings=QUICK)
 

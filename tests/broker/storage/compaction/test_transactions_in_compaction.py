@@ -271,6 +271,7 @@ QUICK = settings(
 )
 
 
+@pytest.mark.thorough
 def test_compaction_keeps_what_was_committed() -> None:
     run_state_machine_as_test(CompactedTransactions, settings=QUICK)
 
