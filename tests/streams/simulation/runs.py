@@ -96,3 +96,12 @@ def run(seed):
             ]
 
         return Outcome(app, simulation, list(app.differences(read)), list(warnings))
+
+
+def problem(seed):
+    """What went wrong with this seed; "" if nothing did."""
+    try:
+        differences = run(seed).differences
+    except Exception as error:
+        differences = [repr(error)]
+    return f"seed {seed}: {differences[0]}" if differences else ""
