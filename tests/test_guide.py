@@ -68,13 +68,16 @@ def test_the_python_on_a_page_runs_from_top_to_bottom(
     for test in tests:
         assert isinstance(test, FunctionType)
         test()
+    vars(module).clear()  # closes the clients that a page has left open
 
 
 def commands(page: Path) -> Iterator[tuple[int, list[str]]]:
     """The arguments of every `flowlog` on a page, and its line."""
     for block in blocks(page, "console"):
         for number, line in enumerate(block.text.splitlines(), block.line):
-            words: list[str] = shlex.split(line.removeprefix("$ "), comments=True)
+            words: list[str] = shlex.split(
+                line.removeprefix("$ ").removesuffix("\\"), comments=True
+            )
             while words:
                 end = words.index("|") if "|" in words else len(words)
                 if words[0] == "flowlog":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -106,6 +107,26 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     terminal.run(copy)
     terminal.start(worker, until="worker started")
     terminal.start(f"{consume} -b 127.0.0.1:{port}", until="hello Ada")
+
+
+@pytest.mark.thorough
+def test_the_tutorials_table_counts_from_when_it_is_added(terminal: Terminal) -> None:
+    terminal.save("hello.py", "guide/first-app")
+    _, produce, consume = commands("guide/first-app")
+    terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
+    http = f"--http 127.0.0.1:{free_port()}"
+    worker = terminal.start(f"flowlog worker hello.py {http}", until="worker started")
+    terminal.run(produce)
+    terminal.start(consume, until="hello Ada")
+    terminal.press_ctrl_c(worker)
+
+    first, table, _ = blocks(DOCS / "guide" / "first-app.md", "python")
+    (terminal.folder / "hello.py").write_text(first.text + table.text)
+    terminal.start(f"flowlog worker hello.py {http}", until="worker started")
+    terminal.run(produce)
+    get = f"flowlog state get visits Ada {http} -q -o json"
+    wait_until(lambda: "found" in terminal.run(f"{get} && echo found; true").split()[-1:], what=get)
+    assert json.loads(terminal.run(get))["value"] == 1
 
 
 @pytest.mark.thorough
