@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -14,7 +15,7 @@ import pytest
 
 from flowlog.ports import free_port
 from tests.e2e.waiting import DEADLINE_S, wait_until
-from tests.test_guide import GUIDE, blocks
+from tests.test_guide import DOCS, blocks
 
 
 class Terminal:
@@ -31,7 +32,7 @@ class Terminal:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def save(self, name: str, page: str, block: int = 0) -> None:
-        text = list(blocks(GUIDE / f"{page}.md", "python"))[block].text
+        text = list(blocks(DOCS / f"{page}.md", "python"))[block].text
         (self.folder / name).write_text(text)
 
     def start(self, command: str, *, until: str) -> subprocess.Popen[bytes]:
@@ -80,14 +81,15 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 def commands(page: str) -> list[str]:
     lines = [
-        line for one in blocks(GUIDE / f"{page}.md", "console") for line in one.text.split("\n")
+        line for one in blocks(DOCS / f"{page}.md", "console") for line in one.text.split("\n")
     ]
     return [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
 
 
+@pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("hello.py", "first-app")
-    dev, produce, consume = commands("first-app")
+    terminal.save("hello.py", "guide/first-app")
+    dev, produce, consume = commands("guide/first-app")
     terminal.start(f"{dev} --port {terminal.port}", until="worker started")
     terminal.run(produce)
     terminal.start(consume, until="hello Ada")
@@ -95,12 +97,12 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     port = free_port()
     terminal.start(f"flowlog dev --port {port}", until=f":{port}")
     # The others need a cluster with SASL, or an address that is not the loopback.
-    worker, _, create, copy, _, _ = (
+    worker, create, copy = (
         command.replace("kafka1:9092", f"127.0.0.1:{port}")
         .replace(",kafka2:9092", "")
         .replace("/var/lib/", "")
         .replace("orders", "names")
-        for command in commands("kafka-cluster")
+        for command in (commands("operating/workers")[0], *commands("operating/migrate")[:2])
     )
     terminal.run(create)
     terminal.run(copy)
@@ -109,10 +111,31 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
 
 
 @pytest.mark.thorough
-def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
-    terminal.save("shop.py", "state")
+def test_the_tutorials_table_counts_from_when_it_is_added(terminal: Terminal) -> None:
+    terminal.save("hello.py", "guide/first-app")
+    _, produce, consume = commands("guide/first-app")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
-    get, scan, curl, worker = commands("state")
+    http = f"--http 127.0.0.1:{free_port()}"
+    worker = terminal.start(f"flowlog worker hello.py {http}", until="worker started")
+    terminal.run(produce)
+    terminal.start(consume, until="hello Ada")
+    terminal.press_ctrl_c(worker)
+
+    first, table, _ = blocks(DOCS / "guide" / "first-app.md", "python")
+    (terminal.folder / "hello.py").write_text(first.text + table.text)
+    terminal.start(f"flowlog worker hello.py {http}", until="worker started")
+    terminal.run(produce)
+    get = f"flowlog state get visits Ada {http} -q -o json"
+    wait_until(lambda: "found" in terminal.run(f"{get} && echo found; true").split()[-1:], what=get)
+    assert json.loads(terminal.run(get))["value"] == 1
+
+
+@pytest.mark.thorough
+def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
+    terminal.save("shop.py", "guide/queries")
+    terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")
+    get, scan, curl = commands("guide/queries")
+    [worker] = [one for one in commands("operating/workers") if "--standbys" in one]
     http, new_http = (f"127.0.0.1:{free_port()}" for _ in range(2))
     old = terminal.start(f"{worker} --http {http}", until="tasks")
     terminal.run("""echo '{"customer": "ada", "total": 25}' | flowlog produce orders""")
@@ -121,7 +144,7 @@ def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     assert "25" in terminal.run(f"{get} --http {http}")
     assert "ada" in terminal.run(f"{scan} --http {http}")
 
-    topology, describe, rebuild, reset = commands("changing-an-app")
+    topology, describe, rebuild, reset = commands("guide/changing-an-app")
     assert "spent" in terminal.run(topology)
     assert "spent" in terminal.run(describe)
     program = terminal.folder / "shop.py"

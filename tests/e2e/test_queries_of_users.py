@@ -92,6 +92,7 @@ def workers(
 
 
 @pytest.mark.parametrize("kind", KEYS)
+@pytest.mark.thorough
 def test_every_worker_finds_every_key(
     workers: list[tuple[RunningWorker, dict[str, Any]]], kind: str
 ) -> None:
@@ -158,11 +159,11 @@ def test_a_key_of_another_type_is_refused(
         ("int64/99999999999999999999", 400),
         ("text/a?stale=true", 400),
         ("text/a?stale_ok=yes", 400),
-        ("text/a?since=-1h", 400),
+        ("text/a?since=soon", 400),
         ("text/a?wait=long", 400),
         ("text/a?after=x", 400),
         ("text/a?after=9.YQ", 400),
-        ("text?limit=0", 400),
+        ("text?limit=1.5", 400),
         ("text?limit=x", 400),
         ("text?limit=1&limit=2", 400),
         ("text?prefix=a&from_key=a", 400),

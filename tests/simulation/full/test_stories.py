@@ -5,6 +5,9 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.thorough
 def test_every_story_ends_well() -> None:
     subprocess.run([sys.executable, "-m", "tests.simulation.full.stories"], check=True, timeout=240)
