@@ -1,9 +1,9 @@
 """Failures that were found stay fixed. The simulation patches modules, so it runs apart."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
+
+import pytest
 
 import pytest
 
