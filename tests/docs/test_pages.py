@@ -41,7 +41,7 @@ def test_the_pages_do_not_depend_on_the_environment(tmp_path):
     }
     output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment)
     assert output == b"[]\n"
-    for text in pages.generated(ROOT).values():
+    for text in pages.generated().values():
         assert str(ROOT) not in text
         assert " at 0x" not in text
 

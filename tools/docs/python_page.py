@@ -50,6 +50,7 @@ REACHED: Final = {
 }
 """Classes that users get from a call or catch, and that `flowlog` does not export."""
 INTERNAL: Final = {
+    "App.answer_with",
     "App.set_query_service",
     "Ctx.bind",
     "Ctx.close",

@@ -30,8 +30,9 @@ Table scans also accept:
 An answer has `warnings` if a parameter was ignored or windows may be missing. If `since` reaches
 past the retention, `complete_since` is the time from which none is.
 
-400: invalid query. 403: see `http_guard`. 404: no such table or key. 410: the whole time range is
-past the retention. 503 with Retry-After: no worker responded in time.
+400: invalid query. 403: the request's host name is not allowed; see `--http-allow-host`.
+404: no such table or key. 410: the whole time range is past the retention.
+503 with Retry-After: no worker responded in time.
 """
 
 from __future__ import annotations
