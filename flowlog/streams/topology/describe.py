@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import fields
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
@@ -30,7 +30,9 @@ from .nodes import (
 )
 from .rekeying import changes_key, leads_to_state
 from .segment import Segment
-from .topology import SubTopology, Topology
+
+if TYPE_CHECKING:
+    from .topology import SubTopology, Topology
 
 
 def describe(topology: Topology) -> dict[str, Any]:
