@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 from flowlog.streams.runtime.sandbox import Sandbox
 
 
@@ -276,9 +276,10 @@ def test_a_fold_of_rows_without_undo_is_refused(way: str) -> None:
     def names(state: list[str], user: User) -> list[str]:
         return [*state, user.name]
 
-    with pytest.raises(TopologyError, match=r"names folds the rows of a table") as caught:
+    with pytest.warns(FutureWarning, match="never takes one back"):
         app.topology()
-    assert "@names.undo" in caught.value.hint
+    with app.test() as t, pytest.raises(ProcessingError, match=r"@names\.undo"):
+        t.send(users, User(name="Ada", city="London"), key="ada")
 
 
 def test_streams_are_filtered_mapped_merged_and_written_on_the_way() -> None:
