@@ -56,7 +56,11 @@ class WorkerCommand(ProcessCommand):
     show_default=True,
     help="Number of worker processes; they share the partitions.",
 )
-@click.option("--state-dir", metavar="DIR", help="Where the tables are kept between runs (default flowlog-state).")
+@click.option(
+    "--state-dir",
+    metavar="DIR",
+    help="Where the tables are kept between runs (default flowlog-state).",
+)
 @click.option(
     "--state-memory",
     metavar="SIZE",

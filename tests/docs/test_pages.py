@@ -36,8 +36,13 @@ def test_the_pages_do_not_depend_on_the_environment(tmp_path):
     program = "from tools.docs import pages; print(pages.stale(pages.ROOT))"
     environment = {
         **os.environ,
-        "PYTHONPATH": str(ROOT), "PYTHONHASHSEED": "7", "HOME": str(tmp_path), "LC_ALL": "C",
-        "COLUMNS": "40", "TZ": "Asia/Tokyo", "FLOWLOG_BOOTSTRAP": "127.0.0.1:1",
+        "PYTHONPATH": str(ROOT),
+        "PYTHONHASHSEED": "7",
+        "HOME": str(tmp_path),
+        "LC_ALL": "C",
+        "COLUMNS": "40",
+        "TZ": "Asia/Tokyo",
+        "FLOWLOG_BOOTSTRAP": "127.0.0.1:1",
     }
     output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment)
     assert output == b"[]\n"
