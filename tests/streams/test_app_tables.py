@@ -523,7 +523,7 @@ def test_a_state_that_could_not_be_read_again_is_not_committed() -> None:
 
     @app.table(prices)
     def bounds(_: list[float], price: float) -> list[float]:
-        return [price, float("inf")]
+        return [price, None]
 
     with app.test() as t:
         with pytest.raises(StateError, match="bounds"):

@@ -37,6 +37,8 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     for name, part in old.items():
         if name in new:
             yield from losses(part, new[name], f"{path}[{name!r}]")
+        elif str(name) in new:
+            yield f"the key {name!r} of {path} would be read back as text; annotate the key type"
         elif not _is_derived(before, name):
             yield f"{path}[{name!r}] would not be read back"
 
