@@ -177,13 +177,15 @@ def late_loss(kind, **options):
         state.value = grow(state.value or {}, value)
 
     if kind == "step":
-        return app, app.stream(numbers)(keep)
-    return app, app.table(numbers, window=fl.tumbling("1m") if kind == "window" else None)(grow)
+        app.stream(numbers)(keep)
+    else:
+        app.table(numbers, window=fl.tumbling("1m") if kind == "window" else None)(grow)
+    return app
 
 
 @pytest.mark.parametrize("kind", ["table", "window", "step"])
 def test_a_late_value_that_cannot_be_stored_stops_the_worker(kind):
-    app, _ = late_loss(kind)
+    app = late_loss(kind)
     with app.test() as t:
         for value in range(100):
             t.send("in", value, key="k")
@@ -193,12 +195,13 @@ def test_a_late_value_that_cannot_be_stored_stops_the_worker(kind):
 
 @pytest.mark.parametrize("kind", ["table", "window", "step"])
 def test_on_error_applies_to_the_record_whose_state_cannot_be_stored(kind):
-    app, table = late_loss(kind, on_error=fl.dlq())
+    app = late_loss(kind, on_error=fl.dlq())
     with app.test() as t:
         for value in 99, 100, 101:
             t.send("in", value, key="k")
-        state = t.windows(table, "k")[0].value if kind == "window" else t.table(table)["k"]
-        assert state == {"count": 2, "day": None}
+        rows = t.read_raw("app-keep-changelog" if kind == "step" else "app-grow-changelog")
+        state = [row.value for row in rows if row.key.startswith(b"k")][-1]
+        assert json.loads(state) == {"count": 2, "day": None}
         assert [letter.value for letter in t.read_raw("app-dlq")] == [b"100"]
 
 
