@@ -317,7 +317,7 @@ def test_without_a_confirmation_only_the_plan_is_shown(ran: Shop, run: Run, ask:
     code, out, err = run("-b", ran.bootstrap, "app", "reset", ran.file)
     assert code == 1
     assert f"{ran.name}-spent-changelog" in out
-    assert err.splitlines()[1].startswith("error[CONFIRMATION_NEEDED]")
+    assert err.splitlines()[-2].startswith("error[CONFIRMATION_NEEDED]")
     assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 4
 
 

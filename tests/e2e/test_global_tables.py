@@ -18,10 +18,16 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_topic
 from flowlog.clock import SystemClock
 from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.restoring import global_tables
 from tests.e2e.running_worker import RunningWorker, producing
 
 pytestmark = pytest.mark.e2e
+
+
+def reader_of(cluster: Cluster, rows: global_tables.GlobalRows) -> global_tables.GlobalReader:
+    transport = KafkaTransport(cluster.settings)
+    return global_tables.GlobalReader(transport, transport.open_view(), rows)
 
 
 def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(
@@ -94,7 +100,7 @@ def test_a_global_table_is_not_loaded_while_a_transaction_hides_rows(flowlog_bro
         producer.produce(name, "2", "EUR")
     [table] = app.topology().global_tables
     rows = global_tables.GlobalRows([table])
-    with closing(global_tables.GlobalReader(cluster, cluster.settings, rows)) as reader:
+    with closing(reader_of(cluster, rows)) as reader:
         with ThreadPoolExecutor() as pool:
             loaded = pool.submit(reader.start)
             assert not wait([loaded], timeout=1).done
@@ -108,7 +114,7 @@ def test_a_broker_that_is_away_is_no_damage_to_a_global_table() -> None:
     app.global_table("rates", value=int)
     rows = global_tables.GlobalRows(app.topology().global_tables)
     with pytest.raises(ClientError):  # The worker tries again after this one.
-        global_tables.GlobalReader(cluster, cluster.settings, rows).start()
+        reader_of(cluster, rows).start()
 
 
 def test_of_a_key_in_several_partitions_the_newest_row_counts(

@@ -14,6 +14,7 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
+from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.clock import SystemClock
 from flowlog.streams.runtime.kafka.group_protocol import GroupProtocol
@@ -116,19 +117,11 @@ def test_a_keep_alive_while_partitions_are_revoked_does_not_abort_the_process(
     name, on_revoked = f"app-{uuid4().hex[:8]}", Mock()
     with producing(flowlog_broker.bootstrap) as producer:
         producer.produce(name, "1")
-    reader = GroupReader(
-        ClientSettings(flowlog_broker.bootstrap),
-        GroupProtocol.CLASSIC,
-        name,
-        [name],
-        tables=(),
-        before_assigned=lambda parts: parts,
-        on_assigned=lambda _: (),
-        on_revoked=on_revoked,
-        on_lost=Mock(),
-        on_no_offsets=Mock(),
-        stop=threading.Event(),
-    )
+    app = fl.App(name)
+    app.topic(name, value=int).to(f"{name}-out")
+    cluster = Cluster(ClientSettings(flowlog_broker.bootstrap))
+    reader = GroupReader(cluster, GroupProtocol.CLASSIC, app.topology(), threading.Event())
+    reader.subscribe(Mock(before_assigned=list, on_assigned=lambda _: (), on_revoked=on_revoked))
     on_revoked.side_effect = lambda _: reader.keep_alive()
     with closing(reader):
         wait_until(lambda: bool(reader.poll(0.1).ends), what="read to the end")

@@ -12,6 +12,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.controller.records import TopicRecord, encode_record
 from flowlog.broker.node import Node
 from flowlog.broker.raft.machine import EMPTY, Answer, Key, Role, State, Vote
 from flowlog.broker.storage.directory_files import START_ANEW
@@ -50,7 +51,8 @@ async def live_once(folder: Path, *, has_partition: bool = False) -> Path:
     node.quorum._states.write(VOTED, kraft_version=0)
     log = node.quorum.log
     for _ in range(3):
-        batch = build_batch([Record(None, b"metadata" * 100, timestamp_ms=1)])
+        value = encode_record(TopicRecord(name="metadata" * 100, topic_id=UUID(int=7)))
+        batch = build_batch([Record(None, value, timestamp_ms=1)])
         log.append_as_leader(batch, leader_epoch=4, now_ms=1, origin=AppendOrigin.COORDINATOR)
     log.flush()
     await node.directory.write_checkpoints()

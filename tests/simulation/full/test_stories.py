@@ -5,8 +5,6 @@ import sys
 
 import pytest
 
-import pytest
-
 
 @pytest.mark.thorough
 def test_every_story_ends_well() -> None:

@@ -66,11 +66,20 @@ def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
         return _text_field(name, data)
     try:
         if serde.name.startswith("json:"):
-            data.decode()
-            return {name: _check_json(data)}
+            return {name: _as_json(data)}
         return {name: serde.decode(data)}
     except Exception:  # a serde may raise anything on invalid input
         return _base64_field(name, data)
+
+
+def _as_json(data: bytes) -> msgspec.Raw:
+    """Raises if the bytes are not JSON. As in topics, it may have `NaN` and `Infinity`."""
+    text = data.decode()
+    try:
+        return _check_json(data)
+    except msgspec.DecodeError:
+        json.loads(text)
+        return msgspec.Raw(data)
 
 
 def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:

@@ -43,3 +43,8 @@ def test_a_key_is_shown_as_it_can_be_asked_for(key_type: Any, key: Any, text: st
     encoded = serde.encode(key)
     assert key_field(serde, encoded) == {"key": text}
     assert key_from_text(serde, text) == encoded
+
+
+def test_a_value_with_a_nan_stays_readable():
+    field = value_field("value", serde_for(dict), b'{"n":3,"mean":NaN}')
+    assert msgspec.json.encode(field) == b'{"value":{"n":3,"mean":NaN}}'
