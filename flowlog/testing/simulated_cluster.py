@@ -164,7 +164,7 @@ class _Listener:
         self.address = self._process.host, PORT
         self.on_made = self.on_lost = lambda _: None
 
-    async def open(self, _host: str, _port: int) -> None:
+    async def open(self, _host: str, _port: int, *, backlog: int) -> None:
         self._process.accept = self._make_protocol
         self._process.socket_context = contextvars.copy_context()
 
