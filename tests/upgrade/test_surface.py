@@ -35,6 +35,9 @@ OUTDATED_TESTS = {
     "b95a1ce7": {
         "(test_idle_close_does_not_move_the_time_of_steps_beside_it and other1)": "asserts a refusal",
         "test_a_fold_of_rows_without_undo_is_refused": "it is refused at its first row",
+        "test_deletes_that_a_repartition_topic_would_drop_are_refused": "deletes pass it",
+        "test_a_state_that_could_not_be_read_again_is_not_committed": "its infinity can be stored",
+        "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
     },
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
