@@ -132,7 +132,7 @@ class TaskLoop:
                     self._commit()
                 if self._steps.process(task):
                     is_busy = True
-                    if task.queries_tables:
+                    if task.pipeline.queries_tables:
                         self._queries_failing_since_s = None
         self._has_more_work = False
 
@@ -152,7 +152,9 @@ class TaskLoop:
         tasks = list(self._tasks.running.values())
         writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
-            tasks = [task for task in tasks if not task.queries_tables or task.inputs.is_loading]
+            tasks = [
+                task for task in tasks if not task.pipeline.queries_tables or task.inputs.is_loading
+            ]
         return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
@@ -164,7 +166,7 @@ class TaskLoop:
             for task in tasks:
                 task.upstream.tick(now_s, is_draining=bool(self._links.guard.drain_request))
         is_due = now_s >= self._committer.last_commit_s + interval_s
-        if is_due or sum(task.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
+        if is_due or sum(task.pipeline.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
             self._commit()
 
     def _commit(self) -> None:

@@ -379,10 +379,10 @@ def _describe_task(task: Task) -> dict[str, Any]:
         "stores": sorted(task.stores),
         "stream_time": task.stream_time_ms,
         "records": task.record_count,
-        "dropped": task.dropped_count,
+        "dropped": task.pipeline.dropped_count,
         "set_aside": task.times.set_aside_count,
-        "skipped": task.failures.skipped_count,
-        "dead_letters": task.failures.dead_letter_count,
+        "skipped": task.pipeline.failures.skipped_count,
+        "dead_letters": task.pipeline.failures.dead_letter_count,
     }
 
 

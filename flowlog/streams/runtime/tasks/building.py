@@ -73,11 +73,11 @@ from flowlog.streams.windows.kinds import (
     WindowKind,
 )
 
+from .async_stage import AsyncStage
 from .async_steps import AsyncRunner
 from .failures import AFTER_EXPIRY, AFTER_TIMER, PARTLY_LATE, LateWarning, log
 from .pulse import Pulse
 from .stages import (
-    AsyncStage,
     Continue,
     EachRowStage,
     ExpiringStage,
@@ -95,7 +95,7 @@ from .stages import (
 )
 
 if TYPE_CHECKING:
-    from .task import Task
+    from .pipeline import Pipeline
 
 
 AnyWindowTable = WindowTable | SessionTable | SlidingTable
@@ -136,7 +136,7 @@ def make_window_table(
     return WindowTable(store, serde, fold, window, **options)
 
 
-def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -> TaskStage:
+def build_stage(task: Pipeline, stage: Stage, then: Continue, runner: AsyncRunner) -> TaskStage:
     """Build a step's stage, backed by the task's store of the same name."""
     node, now_ms = stage.node, delayed_ms(task.stream_time_ms, stage.delay_ms)
     match node:
@@ -171,14 +171,14 @@ def build_stage(task: Task, stage: Stage, then: Continue, runner: AsyncRunner) -
     return (EachRowStage if emits_each_row else TableStage)(source, then)
 
 
-def build_side_store(task: Task, node: SideStoreNode, store: Store) -> Schedule | StateMaps:
+def build_side_store(task: Pipeline, node: SideStoreNode, store: Store) -> Schedule | StateMaps:
     """Build one more store of a step, before the step's own stage."""
     if isinstance(node, StateMapNode):
         return StateMaps(store, _state_serde(task, node))
     return Schedule(store)
 
 
-def _stateful(task: Task, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
+def _stateful(task: Pipeline, node: StatefulNode, then: Continue, now_ms: int) -> TaskStage:
     context, state = Ctx(node.state_key_serde, partial(task.send, node)), State[Any]()
     maps = {name: task.side_stores[one] for name, one in node.maps.items()}
     check = _state_serde(task, node).encode if _goes_on(task, node) else None
@@ -271,13 +271,13 @@ def _with_injected(
     return call
 
 
-def _stream_join(task: Task, node: StreamJoinNode, then: Continue, now_ms: int) -> TaskStage:
+def _stream_join(task: Pipeline, node: StreamJoinNode, then: Continue, now_ms: int) -> TaskStage:
     late = [_late(task, node, serde) for serde in node.side_serdes]
     join = _join_operator(task, node, now_ms)
     return StreamJoinStage(join, then, late, now_ms=now_ms)
 
 
-def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
+def _join_operator(task: Pipeline, node: StreamJoinNode, now_ms: int) -> StreamJoin | AsOfJoin:
     left, right = (_value_serde(task, node, one, keeps_shapes=True) for one in node.side_serdes)
     if isinstance(node, AsOfJoinNode):
         return AsOfJoin(
@@ -306,7 +306,7 @@ def _join_operator(task: Task, node: StreamJoinNode, now_ms: int) -> StreamJoin 
     )
 
 
-def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
+def _table_join(task: Pipeline, node: TableJoinNode, then: Continue) -> TaskStage:
     left, right = node.tables
     join = TableJoin(
         task.stores[node.name],
@@ -322,7 +322,7 @@ def _table_join(task: Task, node: TableJoinNode, then: Continue) -> TaskStage:
 
 
 def _table_stage(
-    task: Task, node: StoreNode, table: Any, then: Continue, *, sides: int = 1
+    task: Pipeline, node: StoreNode, table: Any, then: Continue, *, sides: int = 1
 ) -> TableStage:
     if (window := window_of_rows(node)) is None:
         return TableStage(table, then, sides=sides)
@@ -336,14 +336,14 @@ def _table_stage(
     return WindowRowsStage(table, then, expired, sides=sides)
 
 
-def _history(task: Task, node: HistoryNode, then: Continue) -> TaskStage:
+def _history(task: Pipeline, node: HistoryNode, then: Continue) -> TaskStage:
     store, serde = task.stores[node.name], node.table.result_serde
     history = TableHistory(node.name, store, serde, task.reader_of(node.table))
     stage = task.table_stage(node.table).history = HistoryStage(history, then, task.expects_records)
     return stage
 
 
-def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskStage:
+def _subscriptions(task: Pipeline, node: SubscriptionsNode, then: Continue) -> TaskStage:
     subscriptions = Subscriptions(
         task.stores[node.name],
         node.row_serde,
@@ -357,14 +357,14 @@ def _subscriptions(task: Task, node: SubscriptionsNode, then: Continue) -> TaskS
 
 
 def _value_serde(
-    task: Task, node: StoreNode, serde: Serde[Any], *, keeps_shapes: bool = False
+    task: Pipeline, node: StoreNode, serde: Serde[Any], *, keeps_shapes: bool = False
 ) -> Serde[Any]:
     return task.pulse.before_serde(
         with_round_trips(serde, "value", node.name, keeps_shapes=keeps_shapes)
     )
 
 
-def _state_serde(task: Task, node: UserStateNode) -> Serde[Any]:
+def _state_serde(task: Pipeline, node: UserStateNode) -> Serde[Any]:
     return task.pulse.before_serde(stored_state_serde(task.app, node))
 
 
@@ -397,7 +397,7 @@ def columns_not_in(node: UserStateNode, state: bytes) -> list[str]:
     return [name for name in names if name not in known]
 
 
-def _table(task: Task, node: FoldNode, then: Continue, now_ms: int) -> TaskStage:
+def _table(task: Pipeline, node: FoldNode, then: Continue, now_ms: int) -> TaskStage:
     fold = _fold(task, node)
     state_serde = _state_serde(task, node)
     if node.may_have_shapes:
@@ -472,7 +472,7 @@ def emits_old_values(node: StoreNode) -> bool:
     return any(isinstance(child, TableKeyNode | SubscribeNode) for child in node.children)
 
 
-def _fold(task: Task, node: FoldNode) -> Fold:
+def _fold(task: Pipeline, node: FoldNode) -> Fold:
     ready = node.aggregation
     result = None if ready is None else Result(ready.result, ready.result_serde.encode)
     if node.folds_rows:
@@ -505,11 +505,11 @@ def _fold(task: Task, node: FoldNode) -> Fold:
     return Fold(node.name, function, node.init, needs_guard=guard, bind=bind, merge=node.merge)
 
 
-def _needs_guard(task: Task, node: FoldNode | StatefulNode) -> bool:
+def _needs_guard(task: Pipeline, node: FoldNode | StatefulNode) -> bool:
     return _goes_on(task, node) and not node.state_serde.is_immutable
 
 
-def _goes_on(task: Task, node: FoldNode | StatefulNode) -> bool:
+def _goes_on(task: Pipeline, node: FoldNode | StatefulNode) -> bool:
     """Whether the step goes on after a record has failed."""
     return (node.on_error or task.failures.default) != STOP
 
@@ -572,13 +572,13 @@ def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
     return count + (new is not None) - (old is not None)
 
 
-def _on_failure(task: Task, node: StoreNode | MapNode) -> OnFailure:
+def _on_failure(task: Pipeline, node: StoreNode | MapNode) -> OnFailure:
     serde = node.parents[0].value_serde if len(node.parents) == 1 else None
     return lambda error, row: task.failures.handle(error, node, row[3], row, serde)
 
 
 def _late(
-    task: Task, node: FoldNode | StreamJoinNode, serde: Serde[Any] | None
+    task: Pipeline, node: FoldNode | StreamJoinNode, serde: Serde[Any] | None
 ) -> Callable[[Sequence[Row]], None]:
     """Writes late rows to their topic; without one, warns that they are dropped."""
     if node.late_topic is None:

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
-from functools import wraps
 from itertools import islice
 from typing import Any, Protocol
 
-from flowlog.streams.context import Ctx, Send
-from flowlog.streams.errors import TableMovingError
 from flowlog.streams.operators.rate_limit import RateLimit
-from flowlog.streams.operators.rows import RIGHT, OnFailure, Row
+from flowlog.streams.operators.rows import RIGHT, Row
 from flowlog.streams.operators.timers import StreamTimers, WallClockTimers
 from flowlog.streams.operators.window_rows import ExpiredRows
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
-from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
-from flowlog.streams.topology.nodes import MapNode, Node, UserStateNode
+from flowlog.streams.topology.nodes import Node, UserStateNode
 from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
-
-from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend
 
 Continue = Callable[[Sequence[Any]], None]
 """Runs the segment after a stage over rows."""
@@ -320,80 +313,3 @@ class StreamJoinStage(TimedStage):
     def _take(self, side: int, rows: Sequence[Row]) -> None:
         self._emit(self.table.process(side, rows))
         self._put_late_aside(side)
-
-
-class AsyncStage:
-    """An `async def` step: a batch at a time, its results in input order."""
-
-    def __init__(
-        self,
-        node: MapNode,
-        runner: AsyncRunner,
-        send: Send,
-        fail: OnFailure,
-        then: Continue,
-    ) -> None:
-        self.inputs: Sequence[list[Any]] = ([],)
-        self.node = node
-        self._runner = runner
-        self._send = send
-        self._fail = fail
-        self._then = then
-        self.may_suspend = may_suspend(node.function.call)
-        self.concurrency = Concurrency(node.concurrency, by_key=node.ordered == "key")
-
-    def process(self, stream_time_ms: int) -> None:
-        [gathered] = self.inputs
-        if not gathered:
-            return
-        rows = list(gathered)
-        gathered.clear()
-        calls = [(row[0], self._arguments(row)) for row in rows]
-        function = self.node.function.call
-        if self.may_suspend:
-            if self.node.function.takes_context:
-                function = _closing_context(function)
-            results = self._runner.run(function, calls, self.concurrency)
-        else:
-            results = self._runner.run_at_once(function, calls)
-        done = []
-        for (key, values, timestamp_ms, message, row_time_ms, headers), call, result in zip(
-            rows, calls, results, strict=True
-        ):
-            if isinstance(result, BaseException):
-                if isinstance(result, TableMovingError) or not isinstance(result, Exception):
-                    raise result
-                if self.node.function.takes_context:
-                    context: Ctx = call[1][-1]
-                    context.take_back()
-                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
-            else:
-                done.append((key, result, timestamp_ms, message, row_time_ms, headers))
-        self._then(done)
-
-    def has_room(self, limit: int) -> bool:
-        """Whether more rows would run in the time of `limit` sequential calls."""
-        [rows] = self.inputs
-        keys = Counter(row[0] for row in rows if self.concurrency.by_key and row[0] is not None)
-        return len(rows) < self.concurrency.calls and max(keys.values(), default=0) <= limit
-
-    def _arguments(self, row: Any) -> tuple[Any, ...]:
-        key, values, timestamp_ms, message, _, _ = row
-        if not self.node.function.takes_context:
-            return tuple(values)
-        context = Ctx(self.node.input_key_serde or STR, self._send)
-        context.bind(message, key, timestamp_ms)
-        return (*values, context)
-
-
-def _closing_context(function: AsyncFunction) -> AsyncFunction:
-    """A task that outlives the call must not send: its record may have failed, or be committed."""
-
-    @wraps(function)
-    async def call(*arguments: Any) -> Any:
-        try:
-            return await function(*arguments)
-        finally:
-            arguments[-1].close()
-
-    return call

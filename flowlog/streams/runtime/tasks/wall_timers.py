@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
 from flowlog.logs import RARELY
 
 from .mark_reader import MarkReader
-from .stages import StatefulStage, TaskStage
+from .pipeline import Pipeline
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -24,24 +24,25 @@ class WallTimers:
     def __init__(
         self,
         names: tuple[str, str],
-        stages: Iterable[TaskStage],
+        pipeline: Pipeline,
         upstream: MarkReader,
         wall_clock: Callable[[], int],
     ) -> None:
         """`names`: of the app and the task, for the log."""
         self._names = names
-        self._stages = [one for one in stages if isinstance(one, StatefulStage) and one.wall_timers]
+        self._pipeline = pipeline
+        self._has_timers = pipeline.has_wall_timers
         self._upstream = upstream
         self._wall_clock = wall_clock
         self._reached_ms = wall_clock()
         self._may_be_due = False
 
     def __bool__(self) -> bool:
-        return bool(self._stages)
+        return self._has_timers
 
     def advance(self, *, lag_s: float) -> None:
         """The task has processed all input that is older than `lag_s`."""
-        if not self._stages:
+        if not self._has_timers:
             return
         now_ms = self._wall_clock()
         if lag_s < inf and self._upstream.has_everything and not self._upstream.has_silent_writer:
@@ -49,11 +50,10 @@ class WallTimers:
         if (late_ms := now_ms - self._reached_ms) > LATE_MS:
             log.warning(_LATE, *self._names, late_ms // 1000, extra=RARELY)
 
-    def fire(self, stream_time_ms: int, limit: int) -> int:
+    def fire(self, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
         if self._may_be_due:
-            for stage in self._stages:
-                if count := stage.fire_wall_timers(self._reached_ms, stream_time_ms, limit):
-                    return count
+            if count := self._pipeline.fire_wall_timers(self._reached_ms, limit):
+                return count
             self._may_be_due = False
         return 0

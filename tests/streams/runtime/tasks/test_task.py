@@ -67,15 +67,15 @@ def test_a_task_says_that_it_has_finished_until_more_comes() -> None:
 
 def test_a_store_knows_how_much_of_its_changelog_it_has() -> None:
     sandbox, task = counting()
-    assert task.written_changelogs() == {}
+    assert task.pipeline.written_changelogs() == {}
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
     task.process()
     task.flush()
     task.written()
-    assert task.written_changelogs() == {"lines-seen": "app-lines-seen-changelog"}
-    task.note_changelog_end("lines-seen", 4)
+    assert task.pipeline.written_changelogs() == {"lines-seen": "app-lines-seen-changelog"}
+    task.pipeline.note_changelog_end("lines-seen", 4)
     assert task.stores["lines-seen"].position().changelog_offset == 4
-    assert task.written_changelogs() == {}
+    assert task.pipeline.written_changelogs() == {}
     sandbox.close()
 
 
@@ -177,7 +177,11 @@ def test_an_oversized_result_follows_the_policy_of_the_step_that_made_it() -> No
         sandbox.write("sizes", (b"k", value, 5, None, None))
     sandbox.run()
     [task] = sandbox.running().values()
-    assert (task.failures.skipped_count, task.failures.dead_letter_count, task.dropped_count) == (
+    assert (
+        task.pipeline.failures.skipped_count,
+        task.pipeline.failures.dead_letter_count,
+        task.pipeline.dropped_count,
+    ) == (
         1,
         0,
         1,

@@ -1,0 +1,419 @@
+"""The steps of one task: its stages, and the generated code that carries rows between them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from msgspec import structs
+
+from flowlog.streams.context import Ctx
+from flowlog.streams.errors import RecordTooLargeError
+from flowlog.streams.operators.expiring_table import read_at
+from flowlog.streams.operators.rows import Lookup
+from flowlog.streams.records import Headers, Tombstone
+from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
+from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
+from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.store import Store
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    GlobalTableNode,
+    Node,
+    SideStoreNode,
+    SinkNode,
+    StoreNode,
+    expiring_tables,
+)
+from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.topology import SubTopology, Topology
+
+from .async_stage import AsyncStage, find_gathering_step, may_query, shared_concurrency
+from .async_steps import AsyncRunner
+from .building import build_side_store, build_stage
+from .failures import Failures
+from .outputs import Outputs, OutRow, Refused, SentBy
+from .pulse import Pulse
+from .stages import (
+    DelayedStage,
+    ExpiringStage,
+    HistoryStage,
+    StatefulStage,
+    StoreStage,
+    TableStage,
+    TaskStage,
+    TimedStage,
+)
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+InputsRead = dict[str, tuple[str, int]]
+"""By topic: its id, and the next offset to read."""
+
+TimeArguments = Callable[[Segment, str], Mapping[str, Any]]
+"""Returns what a segment needs to keep time. The topic is the one it reads; "" after a stage."""
+
+
+class Pipeline:
+    """Runs messages through the steps of a sub-topology, into stores and outputs.
+
+    It does not decide which message comes next, or when to commit. Call `bind` before `run`.
+    """
+
+    def __init__(
+        self,
+        topology: Topology,
+        sub_topology: SubTopology,
+        partition: int,
+        *,
+        stores: Mapping[str, Store],
+        stream_time_ms: int,
+        partition_counts: Mapping[str, int],
+        runner: AsyncRunner,
+        global_rows: GlobalRows,
+        wall_clock: Callable[[], int],
+        memory: StateMemory,
+        pulse: Pulse,
+        expects_records: Callable[[], bool],
+    ) -> None:
+        """`expects_records`: whether records in flight may still need a table's current rows."""
+        self.app = topology.app
+        self.sub_topology = sub_topology
+        self.partition = partition
+        self.stores = stores
+        self.stream_time_ms = stream_time_ms
+        """Records advance it. The task may too."""
+        self.wall_clock = wall_clock
+        self.pulse = pulse
+        self.expects_records = expects_records
+        self.outputs = Outputs(self._on_refused)
+        self.failures = Failures(topology.app, topology.on_error, self.outputs)
+        self.dropped_count = 0
+        self._memory = memory
+        self.cache_entries = memory.rows(USUAL_ROW_BYTES)
+        self._topology = topology
+        self._declared_topics = {topic.name: topic for topic in topology.external_topics}
+        self._partition_counts = partition_counts
+        self._global_rows = global_rows
+        self._written_changelogs: set[str] = set()
+        self._keyless_topics: set[str] = set()
+        self._tombstone_topics: set[str] = set()
+        self._keyless_steps: set[str] = set()
+        self._flushed: dict[str, Flushed] = {}
+        self.side_stores: dict[SideStoreNode, Any] = {
+            node: build_side_store(self, node, stores[node.name])
+            for node in sub_topology.stores
+            if isinstance(node, SideStoreNode)
+        }
+        self._stages: dict[Node, TaskStage] = {}
+        self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
+        """The segment downstream of each stage; bound once all stages exist."""
+        for stage in sub_topology.stages:
+            then = partial(self._follow, stage.node)
+            self._stages[stage.node] = build_stage(self, stage, then, runner)
+        self._in_order = [
+            self._stages[stage.node]
+            if stage.delay_ms is None
+            else DelayedStage(self._stages[stage.node], stage.delay_ms, self.stream_time_ms)
+            for stage in sub_topology.stages
+        ]
+        async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
+        self.queries_tables = may_query(sub_topology)
+        self.concurrency = shared_concurrency(sub_topology, async_stages)
+        self.gathering, held = find_gathering_step(sub_topology, async_stages)
+        stages = zip(sub_topology.stages, self._in_order, strict=True)
+        self._after_turn = [stage for one, stage in stages if one.node not in held]
+        self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
+        self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
+
+    def bind(self, time_arguments: TimeArguments) -> None:
+        """Connect the generated code to the stages, the outputs and the task's time."""
+        for stage in self.sub_topology.stages:
+            self._followers[stage.node] = self._bind(stage.segment, stage.node, time_arguments)
+        for source in self.sub_topology.sources:
+            topic = source.topic.name
+            self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
+
+    # Work
+
+    def run(self, topic: str, messages: Sequence[Any]) -> None:
+        """Process messages of a topic. A `gathering` step keeps its rows for `process_stages`."""
+        run = self._runs[topic]
+        if topic in self._one_by_one:
+            for message in messages:
+                run((message,))
+                self.process_stages()
+        else:
+            run(messages)
+            for stage in self._after_turn:
+                stage.process(self.stream_time_ms)
+
+    def process_stages(self) -> None:
+        """Let each stage process its buffered rows, and see the stream time."""
+        for stage in self._in_order:
+            stage.process(self.stream_time_ms)
+
+    def _follow(self, node: Node, rows: Sequence[Any]) -> None:
+        self._followers[node](rows)
+
+    @property
+    def has_wall_timers(self) -> bool:
+        """Whether a step can set wall-clock timers."""
+        return bool(self._wall_timer_stages())
+
+    def fire_wall_timers(self, until_ms: int, limit: int) -> int:
+        """Call one step for at most `limit` timers that are due; return how many."""
+        for stage in self._wall_timer_stages():
+            if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
+                self.process_stages()
+                return count
+        return 0
+
+    def _wall_timer_stages(self) -> list[StatefulStage]:
+        stages = self._stages.values()
+        return [one for one in stages if isinstance(one, StatefulStage) and one.wall_timers]
+
+    def held_until_ms(self, node: Node) -> int | None:
+        """The step's own time at which its open windows are all closed; None if it has none."""
+        stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
+        return stage.table.idle_stream_time_ms() if isinstance(stage, TimedStage) else None
+
+    def is_holding(self, node: Node) -> bool:
+        """Whether a step holds results back until time advances."""
+        if self.held_until_ms(node) is not None:
+            return True
+        schedule = node.schedule if isinstance(node, StoreNode) else None
+        return schedule in self.side_stores and not self.side_stores[schedule].is_empty
+
+    # Commit
+
+    def dirty_count(self) -> int:
+        """How many keys wait for the next commit."""
+        return sum(stage.table.dirty_count() for _, stage in self._store_stages())
+
+    def flush(self, inputs: InputsRead) -> None:
+        """Encode what changed: changelog rows and updates go to the outputs."""
+        for (node, stage), timed in zip(self._stages_by_node(), self._in_order, strict=True):
+            timed.process(self.stream_time_ms)
+            if isinstance(timed, DelayedStage):
+                timed.catch_up(self.stream_time_ms)
+            if isinstance(stage, StoreStage):
+                if stage.keyless is not None:
+                    self._warn_of_keyless(node, stage.keyless.topic())
+                    stage.keyless = None
+                flushed = stage.flush(node)
+                self._flushed[node.name] = flushed
+                if flushed.changelog:
+                    self._written_changelogs.add(node.name)
+                    read = (INPUTS_KEY, encode_inputs(inputs), 0)
+                    flushed.changelog.append(read)
+                topic = self.changelog_of(node.name)
+                self.outputs.add_to(topic, self.partition, flushed.changelog)
+
+    def written(self, inputs: InputsRead, commit_number: int) -> None:
+        """The commit is durable: write the stores."""
+        for node, stage in self._stages_by_node():
+            if not isinstance(stage, StoreStage):
+                continue
+            flushed = self._flushed.pop(node.name, Flushed())
+            store = self.stores[node.name]
+            before = store.position()
+            position = structs.replace(
+                before,
+                stream_time_ms=stage.now_ms
+                if isinstance(stage, TimedStage)
+                else self.stream_time_ms,
+                inputs=inputs,
+            )
+            if flushed.changes or position != before:
+                position = structs.replace(position, commit_number=commit_number)
+                store.write(flushed.changes, position)
+            stage.fit_into(self._memory)
+            stage.written(self.stream_time_ms)
+
+    def _warn_of_keyless(self, node: Node, topic: str) -> None:
+        """Warn once per topic that a table drops keyless records."""
+        if topic not in self._keyless_topics:
+            self._keyless_topics.add(topic)
+            log.warning(
+                "%s skips records of %s that have no key: set a key in the producer%s",
+                node.name,
+                topic,
+                ", or fold by something else, with by=" if isinstance(node, FoldNode) else "",
+            )
+
+    def written_changelogs(self) -> dict[str, str]:
+        """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
+        return {name: self.changelog_of(name) for name in self._written_changelogs}
+
+    def note_changelog_end(self, store: str, end_offset: int) -> None:
+        """Right after a commit: the store has all of its changelog below this offset."""
+        self._written_changelogs.discard(store)
+        position = structs.replace(
+            self.stores[store].position(), changelog_offset=end_offset, current_ms=self.wall_clock()
+        )
+        self.stores[store].write((), position)
+
+    def changelog_of(self, store: str) -> str:
+        """The changelog topic of one of its stores."""
+        node = next(node for node in self.sub_topology.stores if node.name == store)
+        return self._topology.changelog_of(node)
+
+    # Wiring
+
+    def send(
+        self,
+        step: Node,
+        topic: Any,
+        key: Any,
+        value: Any,
+        timestamp_ms: int,
+        headers: Headers | None,
+        message: Any,
+    ) -> Callable[[], None]:
+        """See `Send`."""
+        if isinstance(topic, str):
+            if topic not in self._declared_topics:
+                raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
+            topic = self._declared_topics[topic]
+        if reader := self._topology.combined_topics.get(topic.name):
+            self._warn_of_own_topic(topic.name, reader)
+        key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
+        encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
+        row = (key_bytes, encoded, timestamp_ms, headers, SentBy(step, message))
+        if topic.partitioner is None:
+            self.outputs.append_to(topic.name)(row)
+        else:
+            self._append_partitioned(topic, row)
+        return lambda: self.outputs.remove(topic.name, row)
+
+    def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
+        """The function that adds a row for the topic. It raises if the topic's partitioner does."""
+        append = self.outputs.append_to(topic.name)
+        return append if topic.partitioner is None else partial(self._append_partitioned, topic)
+
+    def _append_partitioned(self, topic: Topic[Any, Any], row: OutRow) -> None:
+        partition = topic.choose_partition(row[0], row[1], self._partition_counts[topic.name])
+        self.outputs.append_at(topic.name, partition, row)
+
+    def _warn_of_own_topic(self, topic: str, step: str) -> None:
+        """The compiler refuses `to=` such a topic, but cannot see `ctx.send`."""
+        if topic not in self.outputs.topics:
+            log.warning(
+                "ctx.send writes %s, which %s combines with another topic: on a backlog their"
+                " records meet in the wrong order. Return the records from a step, and use that step",
+                topic,
+                step,
+            )
+
+    def lookup_in(self, table: StoreNode) -> Callable[..., Any]:
+        """A function that returns a key's value in one of this task's tables, or None.
+
+        If a `ttl` applies, it also takes the stream time; for a history, the record's time.
+        """
+        if isinstance(history := self._stages[table], HistoryStage):
+            value_at: Callable[..., Any] = history.table.value_at
+            return value_at
+        stage = self.table_stage(table)
+        if isinstance(stage, ExpiringStage):
+            return stage.value_at
+        expiring = [self.table_stage(node).table for node in expiring_tables(table)]
+        return partial(read_at, expiring, stage.value_of) if expiring else stage.value_of
+
+    def reader_of(self, table: StoreNode) -> Lookup:
+        """Like `lookup_in`, but the function also returns the value's timestamp."""
+        value_of: Lookup = self.table_stage(table).table.value_of
+        return value_of
+
+    def table_stage(self, table: StoreNode) -> TableStage:
+        """The stage of one of its tables."""
+        stage = self._stages[table]
+        assert isinstance(stage, TableStage), table.name
+        return stage
+
+    def _bind(
+        self, segment: Segment | None, origin: Node, time_arguments: TimeArguments, topic: str = ""
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment to this task; the result runs it and advances stream time."""
+        if segment is None:
+            return lambda rows: None
+        bound = segment
+        arguments = {**bound.constants, **time_arguments(bound, topic)}
+        arguments["fail"] = lambda error, message, row=None: self.failures.handle(
+            error, bound.step_of(error.__traceback__), message, row, origin.value_serde
+        )
+        arguments["pulse"] = self.pulse
+        arguments["dropped"] = self._count_dropped
+        arguments["keyless"] = self._count_keyless
+        for parameter, written in bound.sinks.items():
+            arguments[parameter] = self.append_to(written)
+        for parameter, (node, side) in bound.stages.items():
+            arguments[parameter] = self._stages[node].inputs[side].append
+        for parameter, table in bound.lookups.items():
+            if isinstance(table, GlobalTableNode):
+                arguments[parameter] = self._global_rows.reader_of(table)
+            else:
+                arguments[parameter] = self.lookup_in(table)
+        for parameter, (step, serde) in bound.contexts.items():
+            arguments[parameter] = Ctx(serde, partial(self.send, step))
+        run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
+
+        def run_and_advance(rows: Sequence[Any]) -> None:
+            self.stream_time_ms = run(rows, self.stream_time_ms)
+
+        return run_and_advance
+
+    def _on_refused(self, topic: str, refused: Refused) -> None:
+        error, (key, value, timestamp_ms, _, origin) = refused
+        step: Node | None
+        if isinstance(origin, SentBy):
+            step, message = origin
+        else:  # A row does not say which step wrote it.
+            step, message = self.failures.strictest(self._writers_of(topic)), origin
+        row = key, None if isinstance(error, RecordTooLargeError) else value, timestamp_ms
+        is_letter = topic in self._topology.dead_letter_topics
+        self.failures.handle(error, step, message, None if is_letter else row)
+
+    def _writers_of(self, topic: str) -> Iterator[Node]:
+        """The steps whose results go to a topic."""
+        left: list[Node] = [source.node for source in self.sub_topology.sources]
+        seen: set[Node] = set()
+        while left:
+            node = left.pop()
+            if node not in seen:
+                seen.add(node)
+                if any(isinstance(c, SinkNode) and c.topic.name == topic for c in node.children):
+                    yield node
+                left += node.children
+
+    def _count_dropped(self, message: Any) -> None:
+        """Count a record without a value, which steps skip."""
+        self.dropped_count += 1
+        if (topic := message.topic()) not in self._tombstone_topics:
+            self._tombstone_topics.add(topic)
+            log.warning(
+                "steps skip the records of %s that have no value; a function gets these deletes"
+                " if its value may be None and it reads the topic directly, without by= or window=",
+                topic,
+            )
+
+    def _count_keyless(self, step: str) -> None:
+        """Count a record that a rekeying step or a join drops because its key is None."""
+        self.dropped_count += 1
+        if step not in self._keyless_steps:
+            self._keyless_steps.add(step)
+            log.warning("%s skips records whose key is None", step)
+
+    def _stages_by_node(self) -> list[tuple[Node, TaskStage]]:
+        return [(stage.node, self._stages[stage.node]) for stage in self.sub_topology.stages]
+
+    def _store_stages(self) -> list[tuple[str, StoreStage]]:
+        return [
+            (node.name, stage)
+            for node, stage in self._stages_by_node()
+            if isinstance(stage, StoreStage)
+        ]
