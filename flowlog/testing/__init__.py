@@ -1,0 +1,22 @@
+"""Tools for tests. pytest imports this package at every start, so `check` loads on first use."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from flowlog.testing.checking.check import check as check
+    from flowlog.testing.checking.inputs import Inputs as Inputs
+
+_HOMES = {"check": "checking.check", "Inputs": "checking.inputs"}
+
+
+def __getattr__(name: str) -> Any:
+    if name not in _HOMES:
+        raise AttributeError(f"module 'flowlog.testing' has no attribute {name!r}")
+    return getattr(import_module(f"flowlog.testing.{_HOMES[name]}"), name)
+
+
+def __dir__() -> list[str]:
+    return sorted([*globals(), *_HOMES])

@@ -10,11 +10,14 @@ import random
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
+from heapq import heappop, heappush
+from itertools import count
 from math import inf
-from typing import Final
+from typing import Final, Literal, get_args
 
 from flowlog.streams.errors import NotHereError, TableMovingError
-from flowlog.streams.runtime.memory.cluster import START_MS, MemoryCluster, VirtualClock
+from flowlog.streams.runtime.memory.cluster import MemoryCluster, VirtualClock
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.log import Transaction
 from flowlog.streams.runtime.memory.machine import Killed, Point
@@ -38,9 +41,26 @@ SETTLE_MAX_S: Final = 300.0
 FREEZES_S: Final = (0.3, 2.0, 6.0)
 """Shorter than any wait of a task, shorter than a session's timeout, and longer."""
 
+Fault = Literal["dies", "freezes", "is refused"]
+"""What can happen to a worker within a step."""
+
 
 class NotSettledError(AssertionError):
     """The workers did not come to an end."""
+
+
+@dataclass(frozen=True, slots=True)
+class Faults:
+    """What a simulation may do besides starting and freezing workers.
+
+    ends_workers: they stop.
+    loses_work: they die with work or freeze until the group drops them, and commits are refused.
+    splits_fetches: records that were committed together may arrive apart.
+    """
+
+    ends_workers: bool = True
+    loses_work: bool = True
+    splits_fetches: bool = True
 
 
 @dataclass(slots=True, eq=False)
@@ -57,34 +77,50 @@ class _Slot:
 class WorkerSimulation:
     """Write input, call `disturb` and `settle`, and read the results from `cluster`."""
 
-    def __init__(self, app: RunnableApp, seed: int, *, now_ms: int = START_MS) -> None:
+    def __init__(
+        self,
+        app: RunnableApp,
+        seed: int,
+        *,
+        clock: VirtualClock | None = None,
+        faults: Faults | None = None,
+    ) -> None:
         """The app's topics exist at once; no worker runs yet."""
         self.random = random.Random(seed)
-        self.cluster = MemoryCluster(VirtualClock(now_ms), is_incremental=self._chance(0.6))
+        self.cluster = MemoryCluster(clock, is_incremental=self._chance(0.6))
+        self.on_switch: Callable[[MemoryWorker | None], None] = lambda worker: None
+        """Called with the worker whose code runs from now on."""
         self.events: list[str] = []
         """What happened, for a report."""
         self.fault_counts: Counter[str] = Counter()
         self._app = app
+        self._faults = faults or Faults()
         self._clock = self.cluster.clock
         self._clock.on_sleep = self.run_for
         self._slots = [_Slot(f"worker {number}", Disk()) for number in range(WORKERS_MAX)]
         self._current: _Slot | None = None
         self._fault_rate = 0.0
+        self._next_fault: tuple[Point, Fault | None] | None = None
         self._fetch_limit = self.random.choice((2, 10, 1_000))
         self._keeps_standbys = self._chance(0.25)
-        self._open: list[tuple[float, Transaction, bool]] = []
-        """The producers' transactions: when each ends, and whether it aborts."""
+        self._planned: list[tuple[float, int, Callable[[], object]]] = []
+        self._numbers = count()
         create_topics(self.cluster, app.topology(), app.partitions or 1)
-        app.set_query_service(_AnyWorkersTables(self))
+        self.tables = _AnyWorkersTables(self)
+        app.set_query_service(self.tables)
 
     def close(self) -> None:
         """End all workers."""
-        self._fault_rate = 0
+        self._fault_rate, self._next_fault = 0, None
         for slot in self._slots:
             self._kill(slot)
         self._app.set_query_service(None)
 
     # Input
+
+    def plan(self, delay_s: float, action: Callable[[], object]) -> None:
+        """Do something later, while the workers run. They do not settle before."""
+        heappush(self._planned, (self._clock.now_s + delay_s, next(self._numbers), action))
 
     def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> None:
         """Append a record."""
@@ -95,9 +131,8 @@ class WorkerSimulation:
         for is_aborted in (True, False) if self._chance(0.5) else (False,):
             transaction = Transaction(self._clock.now_s)
             partition = self.cluster.write(topic, row, partition, transaction).partition()
-            self._open.append(
-                (self._clock.now_s + self.random.uniform(0, 3), transaction, is_aborted)
-            )
+            end = partial(self.cluster.end_transaction, transaction, is_aborted=is_aborted)
+            self.plan(self.random.uniform(0, 3), end)
             self.fault_counts["aborted input" if is_aborted else "open input"] += 1
 
     # Running
@@ -116,7 +151,7 @@ class WorkerSimulation:
 
     def disturb(self, duration_s: float, fault_count: float) -> None:
         """Run for a while, with about so many faults between steps, and as many within steps."""
-        self._fault_rate = fault_count / 40
+        self._fault_rate = fault_count / 40 if self._faults.loses_work else 0
         end_s = self._clock.now_s + duration_s
         while (left_s := end_s - self._clock.now_s) > 0:
             pause_s = self.random.expovariate(fault_count / duration_s)
@@ -125,24 +160,30 @@ class WorkerSimulation:
                 self._disturb_a_worker()
         self._fault_rate = 0
 
-    def settle(self) -> None:
-        """Run without faults until all input is processed and nothing more is written.
+    def fail_next_commit(self, fault: Fault | None = None) -> None:
+        """The next worker that commits meets a fault there, unless the workers settle first."""
+        if self._faults.loses_work:
+            self._next_fault = self.random.choice(("flushed", "offsets", "committed")), fault
+
+    def settle(self, quiet_s: float = QUIET_S) -> None:
+        """Run until all input is processed, and nothing has been written for `quiet_s`.
 
         Raises:
             NotSettledError: that does not happen.
         """
         if not self._workers():
             self.start_workers(1)
-        end_s, quiet_s, count = self._clock.now_s + SETTLE_MAX_S, 0.0, -1
-        while quiet_s < QUIET_S:
-            reason = self._busy_reason()
-            if self._clock.now_s > end_s:
-                raise NotSettledError(
-                    f"the app does not come to rest: {reason or 'it keeps writing'}"
-                )
-            quiet_s = 0 if reason or count != self.cluster.change_count else quiet_s + 0.25
-            count = self.cluster.change_count
+        end_s, left_s = self._clock.now_s + SETTLE_MAX_S, quiet_s
+        while left_s > 0:
+            change_count = self.cluster.change_count
             self.run_for(0.25)
+            reason = self._busy_reason()
+            if change_count != self.cluster.change_count:
+                reason = reason or "it keeps writing"
+            if reason and self._clock.now_s > end_s:
+                raise NotSettledError(f"the app does not come to rest: {reason}")
+            left_s = quiet_s if reason else left_s - 0.25
+        self._next_fault = None
 
     def run_for(self, duration_s: float) -> None:
         """Step the workers, each when its poll would return. One that called this is asleep."""
@@ -150,12 +191,15 @@ class WorkerSimulation:
         while True:
             awake = [slot for slot in self._slots if slot.worker and not slot.is_in_step]
             slot = min(awake, key=lambda one: one.due_s, default=None)
-            due_s = inf if slot is None else slot.due_s
+            step_s = inf if slot is None else slot.due_s
+            due_s = min(step_s, self._planned[0][0] if self._planned else inf)
             clock.now_s = max(clock.now_s, min(due_s, end_s))
-            self._end_transactions()
-            if slot is None or due_s > end_s:
+            if due_s > end_s:
                 return
-            self._step(slot)
+            if slot is not None and due_s == step_s:
+                self._step(slot)
+            else:
+                heappop(self._planned)[2]()
 
     def _step(self, slot: _Slot) -> None:
         worker = slot.worker
@@ -173,23 +217,22 @@ class WorkerSimulation:
 
     def _within(self, slot: _Slot, action: Callable[[], None]) -> None:
         before, self._current, slot.is_in_step = self._current, slot, True
+        self.on_switch(slot.worker)
         try:
             action()
         finally:
             self._current, slot.is_in_step = before, False
+            self.on_switch(before and before.worker)
         if slot.worker is not None and slot.worker.machine.is_dead:
             slot.worker = None
 
-    def _end_transactions(self) -> None:
-        for entry in [entry for entry in self._open if entry[0] <= self._clock.now_s]:
-            self._open.remove(entry)
-            self.cluster.end_transaction(entry[1], is_aborted=entry[2])
-
     def _busy_reason(self) -> str:
         sessions = self.sessions()
-        if len(sessions) < len(self._workers()) or self._open:
-            return "a worker is starting, or input is not committed"
-        if not self.cluster.group(self._app.topology().app).is_stable:
+        if len(sessions) < len(self._workers()) or self._planned:
+            return "a worker is starting, or more input comes"
+        if any(worker.machine.silent_since_s < inf for worker in self._workers()):
+            return "a worker is frozen"
+        if not sessions or not self.cluster.group(self._app.topology().app).is_stable:
             return "the group is rebalancing"
         if any(session.tasks.restoring_jobs() for session in sessions):
             return "a task is being restored"
@@ -200,7 +243,8 @@ class WorkerSimulation:
         if len(parts) < sum(len(self.cluster.topics[name]) for name in topics):
             return "a partition has no task"
         tasks = (task for session in sessions for task in session.tasks.running.values())
-        return next((f"task {task.id} has input" for task in tasks if not task.inputs.is_idle), "")
+        busy = (task for task in tasks if task.is_dirty or not task.inputs.is_idle)
+        return next((f"task {task.id} has work" for task in busy), "")
 
     # Faults
 
@@ -208,28 +252,35 @@ class WorkerSimulation:
         slot = self.random.choice(self._slots)
         if slot.worker is None:
             self._start(slot)
-        elif self._chance(0.25):
-            freeze_s = self.random.choice(FREEZES_S)
-            self._note(slot, "freezes", f"for {freeze_s} s")
-            machine = slot.worker.machine
-            machine.silent_since_s = min(machine.silent_since_s, self._clock.now_s)
-            slot.due_s = self._clock.now_s + freeze_s
+        elif self._chance(0.25) or not self._faults.ends_workers:
+            self._freeze(slot, slot.worker)
         else:
-            self.random.choice((self._stop, self._kill))(slot)
+            self.random.choice((self._stop, self._kill)[: 1 + self._faults.loses_work])(slot)
             if not self._workers() or self._chance(0.5):
                 self._start(slot)
 
+    def _freeze(self, slot: _Slot, worker: MemoryWorker) -> None:
+        machine, loses_work = worker.machine, self._faults.loses_work
+        if loses_work or machine.silent_since_s == inf:
+            freeze_s = self.random.choice(FREEZES_S if loses_work else FREEZES_S[:-1])
+            self._note(slot, "freezes", f"for {freeze_s} s")
+            machine.silent_since_s = min(machine.silent_since_s, self._clock.now_s)
+            slot.due_s = self._clock.now_s + freeze_s
+
     def _at(self, slot: _Slot, worker: MemoryWorker, point: Point) -> None:
         """A worker is at a point within its step."""
-        if not self._fault_rate or not self._chance(
-            self._fault_rate / (4 if point == "sent" else 1)
-        ):
+        fault = None
+        if self._next_fault is not None and self._next_fault[0] == point:
+            fault, self._next_fault = self._next_fault[1], None
+        elif self._fault_rate and self._chance(self._fault_rate / (4 if point == "sent" else 1)):
+            self._fault_rate *= 0.7
+        else:
             return
-        self._fault_rate *= 0.7
-        fault = self.random.choice(("dies", "freezes", "is refused"))
+        fault = fault or self.random.choice(get_args(Fault))
         if fault == "dies":
             self._note(slot, fault, f"at {point}")
             worker.kill(self._some)
+            self.plan(self.random.uniform(0, 5), partial(self._maybe_replace, slot))
             raise Killed
         if fault == "freezes":
             freeze_s = self.random.choice(FREEZES_S)
@@ -241,6 +292,10 @@ class WorkerSimulation:
             self._note(slot, fault, f"at {point}")
             raise CommitRefusedError("a fault of the simulation")
 
+    def _maybe_replace(self, slot: _Slot) -> None:
+        if slot.worker is None and (not self._workers() or self._chance(0.5)):
+            self._start(slot)
+
     def _start(self, slot: _Slot) -> None:
         if self._chance(0.3):
             self._note(slot, "loses its state folder")
@@ -248,9 +303,10 @@ class WorkerSimulation:
         self._note(slot, "starts")
         worker = MemoryWorker(self._app, self.cluster, slot.disk, standbys=self._keeps_standbys)
         worker.machine.at = lambda point: self._at(slot, worker, point)
-        worker.machine.fetch_limit = lambda most: min(
-            most, self.random.randint(1, self._fetch_limit)
-        )
+        if self._faults.splits_fetches:
+            worker.machine.fetch_limit = lambda most: min(
+                most, self.random.randint(1, self._fetch_limit)
+            )
         slot.worker, slot.due_s = worker, self._clock.now_s + self.random.uniform(0, 0.2)
 
     def _stop(self, slot: _Slot) -> None:

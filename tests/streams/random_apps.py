@@ -5,6 +5,7 @@ Records are out of order by at most the grace, so none may be late. Heartbeats f
 with negative values that pass all steps, reach all partitions and close all windows.
 """
 
+import asyncio
 import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -119,6 +120,7 @@ class RandomApp:
         ]
         steps += [self.changes, self.updates, self.global_lookup, self.deleting, self.to_table]
         steps += [self.step_with_deletes, self.fold_with_deletes, self.copy]
+        steps += [self.suspending]
         steps = steps[:step_count]
         # Few kinds of steps in one app make rare combinations of them likely.
         steps = self.random.sample(steps, self.random.choice((4, 6, len(steps))))
@@ -251,6 +253,18 @@ class RandomApp:
 
         source = self.stream()
         return self.step("awaited", source, call, [(t, k, mix(v, 2)) for t, k, v in source.events])
+
+    def suspending(self) -> Stream:
+        """Its calls run on the event loop, and later ones may finish first."""
+
+        async def call(value: int) -> int:
+            for _ in range(1 + value % 3):
+                await asyncio.sleep(0)
+            return mix(value, 4)
+
+        source = self.stream()
+        events = [(t, k, mix(v, 4)) for t, k, v in source.events]
+        return self.step("suspending", source, call, events)
 
     def merge(self) -> Stream | None:
         one, other = self.stream(), self.stream(new=0.4)

@@ -4,6 +4,7 @@ import logging
 import re
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.runtime.memory.cluster import MemoryCluster
@@ -70,18 +71,46 @@ def write(simulation, records, transaction_rate=0.0):
         (simulation.write_in_transaction if is_open else simulation.write)(topic, row)
 
 
-def run(seed):
-    """The workers meet the input as a backlog, or in a few parts with a rest after each."""
+def backlog(simulation, app):
+    """The workers find all input at their start."""
+    pick = simulation.random
+    simulation.stop_workers()
+    write(simulation, app.inputs, transaction_rate=pick.choice((0, 0.1)))
+    simulation.start_workers(pick.randint(1, 3))
+    simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
+
+
+def feed(simulation, app):
+    """Plan the input for the next seconds, in its order; return how many."""
+    pick = simulation.random
+    duration_s, rate = pick.choice((0.5, 3, 8)), pick.choice((0, 0.1))
+    delays_s = sorted(pick.uniform(0, duration_s) for _ in app.inputs)
+    for delay_s, record in zip(delays_s, app.inputs, strict=True):
+        simulation.plan(delay_s, partial(write, simulation, [record], rate))
+    simulation.events.append(f"input for {duration_s} s, {rate:.0%} of it in transactions")
+    return duration_s
+
+
+def live(simulation, app):
+    """The input arrives while the workers run."""
+    simulation.run_for(feed(simulation, app))
+
+
+def live_with_faults(simulation, app):
+    """The input arrives while workers come and go."""
+    duration_s = feed(simulation, app)
+    simulation.disturb(duration_s + 0.5, fault_count=simulation.random.choice((1, 3, 6)))
+
+
+def run(seed, drive=backlog):
+    """Load the tables, drive the input through the app, and close all windows."""
     app = accepted_app(seed)
     with Warnings() as warnings, closing(WorkerSimulation(app.app, seed)) as simulation:
         pick = simulation.random
         write(simulation, app.first)
         simulation.start_workers(pick.randint(1, 3))
         simulation.settle()
-        simulation.stop_workers()
-        write(simulation, app.inputs, transaction_rate=pick.choice((0, 0.1)))
-        simulation.start_workers(pick.randint(1, 3))
-        simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
+        drive(simulation, app)
         simulation.settle()
         for records in app.heartbeats:
             write(simulation, records)

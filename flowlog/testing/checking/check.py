@@ -1,0 +1,155 @@
+"""`fl.testing.check`: do an app's results survive faults?"""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache, cached_property
+from typing import Final
+
+from flowlog.errors import ConfigError
+from flowlog.streams.app import App
+
+from .inputs import GivenInputs, steps_of
+from .results import Difference, Results, differences
+from .runs import Runs
+
+RUNS_MAX: Final = 10
+RUNS_MIN: Final = 3
+RECORDS_IN_ALL_RUNS: Final = 300
+DELAYED_RUNS: Final = 10
+
+
+def check(
+    app: App,
+    inputs: GivenInputs,
+    *,
+    seed: int | None = None,
+    runs: int | None = None,
+    partitions: int | None = None,
+) -> None:
+    """Check that an app gives the same results on several workers that fail as on one that does not.
+
+    The workers are simulated in this process. They stop, die, freeze and lose their disks, and each
+    has its own copy of the app's global variables. Tables, output topics and dead letters are compared.
+
+    Args:
+        inputs: a dict from topics to lists of values or `fl.rec(value, key=...)`, sent topic after
+            topic; or a function that gets an `Inputs` and calls its `send`, as with `app.test()`.
+        seed: make only this run, to replay a failure.
+        runs: how many seeds to try, from 0 on; 3 to 10 unless given, fewer for more records.
+        partitions: the partition count of topics that do not specify one. Unless given it is the
+            app's, or that of a topic that has one, or 3.
+
+    Raises:
+        AssertionError: a result differs, or the app fails only with faults. The message has the seed.
+        ProcessingError: a step raised without any fault, and its policy is to stop.
+        ConfigError: there are no records, or the app has no such topic.
+    """
+    __tracebackhide__ = True  # for pytest
+    for name, number in ("runs", runs), ("partitions", partitions):
+        if number is not None and number < 1:
+            raise ConfigError(f"{name}={number}", hint="at least 1")
+    if seed is not None and runs is not None:
+        raise ConfigError("seed= makes one run", hint="leave out runs=")
+    steps = steps_of(app.topology(), inputs)
+    runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
+    comparison = _Comparison(Runs(app, steps, partitions))
+    with _without_logs():
+        for one in range(runs) if seed is None else [seed]:
+            if problem := comparison.problem(one):
+                raise AssertionError(f"{problem}\n{_replay(one)}")
+    for place in sorted(comparison.unfixed):
+        warnings.warn(_UNFIXED % place, stacklevel=2)
+
+
+_UNFIXED: Final = (
+    "%s is not fully checked: even without faults it depends on when tables commit their updates,"
+    " or on the order of records from different partitions"
+)
+
+
+class _Comparison:
+    """Compares runs with an undisturbed one, which it makes at once."""
+
+    def __init__(self, runs: Runs) -> None:
+        self.unfixed: set[str] = set()
+        """The topics and tables whose differences mere delays explain."""
+        self._runs = runs
+        self._varying: set[str] = set()
+        self._delayed_seeds = list(range(DELAYED_RUNS))
+        self._expected = runs.run("undisturbed")
+        runs.variables.keep_changed()
+
+    def problem(self, seed: int) -> str:
+        """What is wrong with this seed; "" if nothing is."""
+        self._runs.variables.forget()
+        try:
+            results = self._runs.run("faults", seed)
+        except Exception as error:
+            lines = f"the app fails only with faults: {error}", self._hint(), _replay(seed)
+            raise AssertionError("\n".join(filter(None, lines))) from error
+        uses_variables = cache(lambda: self._uses_variables(seed, results))
+        for difference in differences(self._expected, results):
+            if self._unrepeatable is not None:
+                return _describe(self._unrepeatable, "first run", "second run") + _UNREPEATABLE
+            if uses_variables() or not self._varies(difference.place.title):
+                text = _describe(difference, "undisturbed", "with faults")
+                return f"{text}\n{self._hint() or _LOST}"
+            self.unfixed.add(difference.place.title)
+        return ""
+
+    def _uses_variables(self, seed: int, results: Results) -> bool:
+        """Whether the same run gives other results if no worker loses its variables."""
+        if not self._runs.variables.changed:
+            return False
+        return any(differences(results, self._runs.run("faults", seed, shares_variables=True)))
+
+    @cached_property
+    def _unrepeatable(self) -> Difference | None:
+        return next(differences(self._expected, self._runs.run("undisturbed")), None)
+
+    def _varies(self, title: str) -> bool:
+        """Whether mere delays change a topic or table: flowlog promises no fixed result for it."""
+        while title not in self._varying and self._delayed_seeds:
+            results = self._runs.run("delays", self._delayed_seeds.pop())
+            self._varying.update(one.place.title for one in differences(self._expected, results))
+        return title in self._varying
+
+    def _hint(self) -> str:
+        names = ", ".join(self._runs.variables.changed)
+        return names and (
+            f"The app changes the variable {names}. Each worker has its own, and loses it when it"
+            " stops: keep state in a table or an fl.State."
+        )
+
+
+_UNREPEATABLE: Final = (
+    "\nNeither run had a fault. Does a step read the clock or random numbers, or keep state in an"
+    " object of its own?"
+)
+_LOST: Final = "Does a step keep something that is not stored, or change a value that it only reads?"
+
+
+def _describe(difference: Difference, first: str, second: str) -> str:
+    width = max(len(first), len(second)) + 1
+    sides = zip((first, second), difference.sides(), strict=True)
+    return "\n  ".join([str(difference.place), *(f"{f'{a}:':{width}} {b}" for a, b in sides)])
+
+
+def _replay(seed: int) -> str:
+    return f"To replay it: fl.testing.check(app, inputs, seed={seed})"
+
+
+@contextmanager
+def _without_logs() -> Iterator[None]:
+    """The undisturbed run has logged what concerns the user; the others would log each fault."""
+    logger = logging.getLogger("flowlog")
+    level = logger.level
+    logger.setLevel(logging.CRITICAL)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)

@@ -1,0 +1,137 @@
+"""The input of `check`: collected once, and written again in every run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, TypeVar
+
+from flowlog.errors import ConfigError
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.records import Headers, Rec, Tombstone, rec, timestamp_ms_of
+from flowlog.streams.runtime.memory.cluster import START_MS
+from flowlog.streams.runtime.tasks.outputs import OutRow
+from flowlog.streams.table import GlobalTable, Table
+from flowlog.streams.testing import _topic_of
+from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.topology import Topology
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+@dataclass(frozen=True, slots=True)
+class Send:
+    """A record for a topic."""
+
+    topic: Topic[Any, Any]
+    row: OutRow
+    partition: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Advance:
+    """A step of the wall clock."""
+
+    duration_ms: int
+
+
+class Inputs:
+    """Collects the records for `check`. Its methods take the same arguments as those of `app.test()`."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._topology = topology
+        self._now_ms = START_MS
+        self._steps: list[Send | Advance] = []
+
+    def send(
+        self,
+        topic: str | Topic[K, V] | Table[K, V] | GlobalTable[K, V],
+        value: V | type[Tombstone] | None,
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+    ) -> None:
+        """Add a record for a topic, given as itself, by its name, or by its table."""
+        found = self._topic(topic)
+        self.send_raw(
+            found,
+            None if value is None or value is Tombstone else found.value_serde.encode(value),
+            key=None if key is None else found.key_serde_or_text.encode(key),
+            timestamp=None if timestamp is None else timestamp_ms_of(timestamp),
+            headers=headers,
+            partition=partition,
+        )
+
+    def send_raw(
+        self,
+        topic: str | Topic[Any, Any],
+        value: bytes | None,
+        *,
+        key: bytes | None = None,
+        timestamp: int | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+    ) -> None:
+        """Like `send`, with key and value as bytes."""
+        row = key, value, self._now_ms if timestamp is None else timestamp, headers, None
+        self._steps.append(Send(self._topic(topic), row, partition))
+
+    def advance(self, duration: Duration) -> None:
+        """Advance the wall clock, which otherwise stands still."""
+        self._steps.append(step := Advance(to_ms(duration)))
+        self._now_ms += step.duration_ms
+
+    @property
+    def now_ms(self) -> int:
+        """The wall clock."""
+        return self._now_ms
+
+    def _topic(self, topic: object) -> Topic[Any, Any]:
+        if isinstance(topic, Table | GlobalTable):
+            topic = _topic_of(topic)
+        name = topic.name if isinstance(topic, Topic) else topic
+        topics = {one.name: one for one in self._topology.external_topics}
+        if isinstance(name, str) and (found := topics.get(name)):
+            return found
+        if isinstance(name, str) and (pattern := pattern_of(self._topology, name)):
+            return pattern.topic(name)
+        known = [*topics, *(pattern.name for pattern in self._topology.patterns)]
+        raise ConfigError(f"the app has no topic {name!r}", hint=f"one of {', '.join(known)}")
+
+
+GivenInputs = Mapping[Any, Iterable[Any]] | Callable[[Inputs], object]
+
+
+def steps_of(topology: Topology, given: GivenInputs) -> list[Send | Advance]:
+    """Raises ConfigError if the inputs have neither form, or no record."""
+    inputs = Inputs(topology)
+    if isinstance(given, Mapping):
+        for topic, values in given.items():
+            _send_all(inputs, topic, values)
+    elif callable(given):
+        given(inputs)
+    if not any(isinstance(step, Send) for step in inputs._steps):
+        raise ConfigError(
+            "check has no records to send",
+            hint="give a dict such as {topic: [value, ...]}, or a function that calls t.send(...)",
+        )
+    return inputs._steps
+
+
+def _send_all(inputs: Inputs, topic: Any, values: Iterable[Any]) -> None:
+    # A set has no order, so no seed would replay it.
+    if isinstance(values, str | bytes | Mapping | set) or not isinstance(values, Iterable):
+        raise ConfigError(
+            f"the records for {topic!r} are not a list",
+            hint="give a list of values, or of fl.rec(value, key=...)",
+        )
+    no_key = rec(None).key
+    for value in values:
+        one = value if isinstance(value, Rec) else rec(value)
+        key = None if one.key is no_key else one.key
+        inputs.send(topic, one.value, key=key, timestamp=one.timestamp_ms, headers=one.headers)

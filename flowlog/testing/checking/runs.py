@@ -1,0 +1,136 @@
+"""One run of `check`: the records go to simulated workers one at a time, as in `app.test()`.
+
+A fault delays a record. If later ones overtook it, a correct app could give other results, so each
+record is finished before the next is written. For the same reason the wall clock stands still.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from itertools import count
+from typing import Final, Literal
+
+from flowlog.errors import ConfigError
+from flowlog.streams.runtime.memory.cluster import START_MS, VirtualClock
+from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.runtime.runnable import RunnableApp
+from flowlog.streams.runtime.tasks.outputs import BY_KEY
+from flowlog.streams.topology.delays import depends_on_time
+from flowlog.streams.topology.topology import Topology
+from flowlog.testing.workers import QUIET_S, WORKERS_MAX, Faults, WorkerSimulation
+
+from .inputs import Advance, Send
+from .results import Results, results_of
+from .variables import Variables
+
+PARTITIONS: Final = 3
+FAULTS_PER_RUN: Final = 6
+
+Kind = Literal["undisturbed", "delays", "faults"]
+"""undisturbed: one worker. delays: several, which only start late and pause briefly."""
+
+
+class _StillClock(VirtualClock):
+    wall_ms = START_MS
+
+    def now_ms(self) -> int:
+        return self.wall_ms
+
+
+class _TestedApp:
+    """A `RunnableApp` with the time rules of a test, and several partitions."""
+
+    def __init__(self, app: RunnableApp, partitions: int | None) -> None:
+        self._app = app
+        self._topology = app.topology().for_tests()
+        declared = (topic.partitions for topic in self._topology.external_topics)
+        self.name, self.processing = app.name, app.processing
+        self.partitions = partitions or app.partitions or next(filter(None, declared), PARTITIONS)
+
+    def topology(self) -> Topology:
+        return self._topology
+
+    def set_query_service(self, queries: QueryService | None) -> None:
+        self._app.set_query_service(queries)
+
+
+class Runs:
+    """Runs one app on one input, any number of times."""
+
+    def __init__(
+        self, app: RunnableApp, steps: Sequence[Send | Advance], partitions: int | None
+    ) -> None:
+        self._app = _TestedApp(app, partitions)
+        self._steps = steps
+        topology = self._app.topology()
+        self.variables = Variables(topology)
+        is_timed = any(depends_on_time(node) for _, node in topology.stores())
+        self._quiet_s = QUIET_S if is_timed else 0.25
+
+    def run(self, kind: Kind, seed: int = 0, *, shares_variables: bool = False) -> Results:
+        """Raises whatever stops a worker. Without faults the workers always share variables."""
+        has_faults = kind == "faults"
+        faults = Faults(
+            ends_workers=has_faults,
+            loses_work=has_faults and self._app.processing != "at_least_once",
+            splits_fetches=False,
+        )
+        clock = _StillClock()
+        simulation = WorkerSimulation(self._app, seed, clock=clock, faults=faults)
+        if has_faults and not shares_variables:
+            simulation.on_switch = self.variables.switch
+        else:
+            self.variables.switch(simulation)
+        try:
+            with closing(simulation):
+                self._drive(simulation, clock, kind)
+                return results_of(simulation, self._app.topology())
+        finally:
+            self.variables.switch(None)
+
+    def _drive(self, simulation: WorkerSimulation, clock: _StillClock, kind: Kind) -> None:
+        pick, cluster, turns = simulation.random, simulation.cluster, count()
+        for step in self._steps:
+            if isinstance(step, Send) and step.topic.name not in cluster.topics:
+                cluster.create_topic(step.topic.name, self._app.partitions)
+        simulation.start_workers(1 if kind == "undisturbed" else pick.randint(2, WORKERS_MAX))
+        simulation.settle(self._quiet_s)
+        rate = {"undisturbed": 0, "delays": 1, "faults": FAULTS_PER_RUN / len(self._steps)}[kind]
+        for step in self._steps:
+            is_disturbed = pick.random() < rate
+            if is_disturbed and kind == "faults" and pick.random() < 0.4:
+                self._restart(simulation)
+            if isinstance(step, Advance):
+                clock.wall_ms += step.duration_ms
+                simulation.settle()
+                continue
+            simulation.write(step.topic.name, step.row, _partition(simulation, step, turns))
+            if is_disturbed and kind == "faults" and pick.random() < 0.5:
+                simulation.fail_next_commit()
+            elif is_disturbed:
+                simulation.disturb(0.5, fault_count=2)
+            simulation.settle(self._quiet_s)
+        if kind == "faults":  # The tables must also be right after a restore.
+            self._restart(simulation)
+
+    def _restart(self, simulation: WorkerSimulation) -> None:
+        simulation.stop_workers()
+        simulation.start_workers(simulation.random.randint(1, WORKERS_MAX))
+        simulation.settle()
+
+
+def _partition(simulation: WorkerSimulation, send: Send, turns: count[int]) -> int:
+    """Records without a key take turns of their own, so that all runs place them alike."""
+    topic, (key, value, *_) = send.topic, send.row
+    partition_count = len(simulation.cluster.topics[topic.name])
+    if send.partition is not None:
+        if not 0 <= send.partition < partition_count:
+            raise ConfigError(
+                f"topic {topic.name} has no partition {send.partition}",
+                hint=f"it has {partition_count}; check takes partitions=",
+            )
+        return send.partition
+    if topic.partitioner is not None:
+        return topic.choose_partition(key, value, partition_count)
+    return BY_KEY if key is not None else next(turns) % partition_count
