@@ -9,14 +9,14 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
 from typing import Final, Literal, get_args
 
-from flowlog.streams.errors import NotHereError, TableMovingError
+from flowlog.streams.errors import NotHereError, StateError, TableMovingError
 from flowlog.streams.runtime.memory.cluster import MemoryCluster, VirtualClock
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.log import Transaction
@@ -68,7 +68,8 @@ class _Slot:
     """A machine, with or without a running worker."""
 
     name: str
-    disk: Disk
+    app: RunnableApp
+    disk: Disk = field(default_factory=Disk)
     worker: MemoryWorker | None = None
     due_s: float = -inf
     is_in_step: bool = False
@@ -93,11 +94,11 @@ class WorkerSimulation:
         self.events: list[str] = []
         """What happened, for a report."""
         self.fault_counts: Counter[str] = Counter()
-        self._app = app
+        self._apps: list[RunnableApp] = []
         self._faults = faults or Faults()
         self._clock = self.cluster.clock
         self._clock.on_sleep = self.run_for
-        self._slots = [_Slot(f"worker {number}", Disk()) for number in range(WORKERS_MAX)]
+        self._slots: list[_Slot] = []
         self._current: _Slot | None = None
         self._fault_rate = 0.0
         self._next_fault: tuple[Point, Fault | None] | None = None
@@ -105,8 +106,15 @@ class WorkerSimulation:
         self._keeps_standbys = self._chance(0.25)
         self._planned: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
-        create_topics(self.cluster, app.topology(), app.partitions or 1)
         self.tables = _AnyWorkersTables(self)
+        self.add_version(app)
+
+    def add_version(self, app: RunnableApp) -> None:
+        """Add machines for a version of the app. The workers of a replaced one end by themselves."""
+        self._apps.append(app)
+        first = WORKERS_MAX * (len(self._apps) - 1)
+        self._slots += [_Slot(f"worker {first + n}", app) for n in range(WORKERS_MAX)]
+        create_topics(self.cluster, app.topology(), app.partitions or 1)
         app.set_query_service(self.tables)
 
     def close(self) -> None:
@@ -114,7 +122,8 @@ class WorkerSimulation:
         self._fault_rate, self._next_fault = 0, None
         for slot in self._slots:
             self._kill(slot)
-        self._app.set_query_service(None)
+        for app in self._apps:
+            app.set_query_service(None)
 
     # Input
 
@@ -138,8 +147,8 @@ class WorkerSimulation:
     # Running
 
     def start_workers(self, count: int) -> None:
-        """Have at least so many workers."""
-        for slot in self._slots[:count]:
+        """Have at least so many workers of the latest version."""
+        for slot in self._slots[-WORKERS_MAX:][:count]:
             if slot.worker is None:
                 self._start(slot)
 
@@ -171,8 +180,6 @@ class WorkerSimulation:
         Raises:
             NotSettledError: that does not happen.
         """
-        if not self._workers():
-            self.start_workers(1)
         end_s, left_s = self._clock.now_s + SETTLE_MAX_S, quiet_s
         while left_s > 0:
             change_count = self.cluster.change_count
@@ -220,6 +227,12 @@ class WorkerSimulation:
         self.on_switch(slot.worker)
         try:
             action()
+        except StateError as error:
+            if error.code != "APP_REPLACED":
+                raise
+            self._note(slot, "is replaced")
+            slot.worker = None
+            self._slots.remove(slot)
         finally:
             self._current, slot.is_in_step = before, False
             self.on_switch(before and before.worker)
@@ -232,7 +245,7 @@ class WorkerSimulation:
             return "a worker is starting, or more input comes"
         if any(worker.machine.silent_since_s < inf for worker in self._workers()):
             return "a worker is frozen"
-        if not sessions or not self.cluster.group(self._app.topology().app).is_stable:
+        if not sessions or not self.cluster.group(sessions[0].topology.app).is_stable:
             return "the group is rebalancing"
         if any(session.tasks.restoring_jobs() for session in sessions):
             return "a task is being restored"
@@ -256,8 +269,7 @@ class WorkerSimulation:
             self._freeze(slot, slot.worker)
         else:
             self.random.choice((self._stop, self._kill)[: 1 + self._faults.loses_work])(slot)
-            if not self._workers() or self._chance(0.5):
-                self._start(slot)
+            self._maybe_replace(slot)
 
     def _freeze(self, slot: _Slot, worker: MemoryWorker) -> None:
         machine, loses_work = worker.machine, self._faults.loses_work
@@ -293,7 +305,8 @@ class WorkerSimulation:
             raise CommitRefusedError("a fault of the simulation")
 
     def _maybe_replace(self, slot: _Slot) -> None:
-        if slot.worker is None and (not self._workers() or self._chance(0.5)):
+        is_last = not any(one.worker for one in self._slots if one.app is slot.app)
+        if slot.worker is None and slot in self._slots and (is_last or self._chance(0.5)):
             self._start(slot)
 
     def _start(self, slot: _Slot) -> None:
@@ -301,7 +314,7 @@ class WorkerSimulation:
             self._note(slot, "loses its state folder")
             slot.disk.wipe()
         self._note(slot, "starts")
-        worker = MemoryWorker(self._app, self.cluster, slot.disk, standbys=self._keeps_standbys)
+        worker = MemoryWorker(slot.app, self.cluster, slot.disk, standbys=self._keeps_standbys)
         worker.machine.at = lambda point: self._at(slot, worker, point)
         if self._faults.splits_fetches:
             worker.machine.fetch_limit = lambda most: min(
@@ -324,7 +337,11 @@ class WorkerSimulation:
 
     def _note(self, slot: _Slot, event: str, detail: str = "") -> None:
         self.fault_counts[event] += 1
-        self.events.append(f"{self._clock.now_s:8.2f} s: {slot.name} {event} {detail}".rstrip())
+        self.note(f"{slot.name} {event} {detail}".rstrip())
+
+    def note(self, event: str) -> None:
+        """Add to `events`."""
+        self.events.append(f"{self._clock.now_s:8.2f} s: {event}")
 
     def _chance(self, probability: float) -> bool:
         return self.random.random() < probability

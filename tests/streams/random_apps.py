@@ -17,6 +17,8 @@ import flowlog as fl
 KEYS = ("a", "b", "c", "d")
 HEARTBEATS = ("z", "y", "t")  # on all of 2 or 3 partitions
 START_MS, END_MS = 1_000, 10_000
+BY = frozenset(["by"])
+"""Among the `topics` of a stream or table: its records have passed a repartition topic."""
 
 Event = tuple[int, str, int]
 """Time, key and value."""
@@ -95,12 +97,33 @@ def spans(kind: str, size: int, times: list[int]) -> set[tuple[int, int]]:
     return {(s, s + size - 1) for t in times for s in range(t - t % step, t - size, -step)}
 
 
+@dataclass(frozen=True)
+class Promises:
+    """What the guide promises for the way in which the app is run; see its tables of exceptions.
+
+    rows: a record is joined with the row of its time. rows_after_by: also after `by`.
+    order_after_by: a key's records from several partitions are processed in order.
+    """
+
+    rows: bool = True
+    rows_after_by: bool = True
+    order_after_by: bool = True
+
+
 class RandomApp:
-    def __init__(self, seed: int, step_count: int | None = None) -> None:
+    def __init__(
+        self,
+        seed: int,
+        step_count: int | None = None,
+        promises: Promises | None = None,
+        version: int = 1,
+    ) -> None:
         """`step_count`: draw from so many steps only, to get the app from before more were added."""
+        self.seed = seed
+        self.promises = promises or Promises()
         self.random = random.Random(seed)
         self.partitions = self.random.choice((1, 2, 2, 3))
-        self.app = fl.App(f"random{seed}", partitions=self.partitions)
+        self.app = fl.App(f"random{seed}", partitions=self.partitions, version=version)
         self.late = self.app.topic("late", value=int)
         self.lines: list[str] = []
         self.inputs: list[Input] = []
@@ -279,15 +302,19 @@ class RandomApp:
         source = self.stream()
         name = self.name("by", source)
         events = [(t, key_of(v), v) for t, _, v in source.events]
-        return replace(source, name=name, handle=source.handle.by(key_of, name=name), events=events)
+        handle = source.handle.by(key_of, name=name)
+        return self.after_by(replace(source, name=name, handle=handle, events=events))
+
+    def after_by(self, stream: Stream) -> Stream:
+        prompt = stream.prompt and self.promises.order_after_by
+        return replace(stream, topics=stream.topics | BY, prompt=prompt)
 
     def repartition(self) -> Stream:
         source = self.stream()
         partitions = self.random.choice((None, None, 1, 3))
         name = self.name("repartition", source, partitions)
-        return replace(
-            source, name=name, handle=source.handle.repartition(name=name, partitions=partitions)
-        )
+        handle = source.handle.repartition(name=name, partitions=partitions)
+        return self.after_by(replace(source, name=name, handle=handle))
 
     # Steps with fl.State
 
@@ -427,6 +454,8 @@ class RandomApp:
     def fold(self) -> Table:
         source = self.stream()
         kind = self.random.choice(("plain", "plain", "ttl", "every"))
+        if kind == "ttl" and not (source.prompt or self.promises.order_after_by):
+            kind = "plain"
         name = self.name("fold", source, kind)
         ttl = 50 if kind == "ttl" else None
         emit: Any = fl.every(30) if kind == "every" else "update"
@@ -563,7 +592,9 @@ class RandomApp:
     def lookup(self) -> Stream:
         source, table = self.stream(new=0.2), self.table()
         # Otherwise the guide does not say which row a record meets, only that it comes once.
-        exact = source.prompt and table.prompt and not source.topics & table.topics
+        exact = source.prompt and table.prompt and not source.topics & table.topics - BY
+        has_by = BY <= source.topics | table.topics
+        exact = exact and (self.promises.rows_after_by if has_by else self.promises.rows)
 
         def meet(value: int, row: int | None) -> int:
             return mix(value, row if exact else None)

@@ -10,7 +10,8 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.views import create_topics
 from flowlog.testing.workers import WorkerSimulation
-from tests.streams.random_apps import RandomApp
+from tests.streams.random_apps import Promises, RandomApp
+from tests.streams.simulation.rebuilds import RebuildLeader
 
 REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED", "DELETES_LOST")
 APPS_PER_SEED = 1_000_000
@@ -34,10 +35,10 @@ class Warnings(logging.Handler):
         self.lines.append(record.getMessage())
 
 
-def accepted_app(seed):
+def accepted_app(seed, promises=None):
     """The seed's first app whose results the guide promises. A refused app is no run."""
     for number in range(seed, seed + 100 * APPS_PER_SEED, APPS_PER_SEED):
-        app = RandomApp(number)
+        app = RandomApp(number, promises=promises)
         try:
             with Warnings() as lines:
                 create_topics(MemoryCluster(), app.app.topology(), app.partitions)
@@ -71,40 +72,65 @@ def write(simulation, records, transaction_rate=0.0):
         (simulation.write_in_transaction if is_open else simulation.write)(topic, row)
 
 
-def backlog(simulation, app):
-    """The workers find all input at their start."""
+def backlog(simulation, app, count=None):
+    """The workers find all input, or so many records of it, at their start."""
     pick = simulation.random
     simulation.stop_workers()
-    write(simulation, app.inputs, transaction_rate=pick.choice((0, 0.1)))
+    write(simulation, app.inputs[:count], transaction_rate=pick.choice((0, 0.1)))
     simulation.start_workers(pick.randint(1, 3))
     simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
 
 
-def feed(simulation, app):
+def feed(simulation, records):
     """Plan the input for the next seconds, in its order; return how many."""
     pick = simulation.random
     duration_s, rate = pick.choice((0.5, 3, 8)), pick.choice((0, 0.1))
-    delays_s = sorted(pick.uniform(0, duration_s) for _ in app.inputs)
-    for delay_s, record in zip(delays_s, app.inputs, strict=True):
+    delays_s = sorted(pick.uniform(0, duration_s) for _ in records)
+    for delay_s, record in zip(delays_s, records, strict=True):
         simulation.plan(delay_s, partial(write, simulation, [record], rate))
-    simulation.events.append(f"input for {duration_s} s, {rate:.0%} of it in transactions")
+    simulation.note(f"input for {duration_s} s, {rate:.0%} of it in transactions")
     return duration_s
 
 
 def live(simulation, app):
     """The input arrives while the workers run."""
-    simulation.run_for(feed(simulation, app))
+    simulation.run_for(feed(simulation, app.inputs))
 
 
 def live_with_faults(simulation, app):
     """The input arrives while workers come and go."""
-    duration_s = feed(simulation, app)
+    duration_s = feed(simulation, app.inputs)
     simulation.disturb(duration_s + 0.5, fault_count=simulation.random.choice((1, 3, 6)))
 
 
-def run(seed, drive=backlog):
+def rebuild(simulation, app):
+    """A second version with the same steps takes over in the middle of the input."""
+    pick = simulation.random
+    done_count = pick.randint(0, len(app.inputs))
+    backlog(simulation, app, done_count)
+    simulation.settle()
+    new = RandomApp(app.seed, promises=app.promises, version=2).app
+    RebuildLeader(simulation, app.app, new)
+    simulation.start_workers(pick.randint(1, 2))
+    duration_s = feed(simulation, app.inputs[done_count:])
+    if pick.random() < 0.6:
+        simulation.disturb(duration_s + 3, fault_count=pick.choice((1, 3)))
+
+
+DRIVES = {
+    backlog: Promises(),
+    live: Promises(rows_after_by=False),
+    live_with_faults: Promises(rows_after_by=False, order_after_by=False),
+    rebuild: Promises(rows=False, rows_after_by=False, order_after_by=False),
+}
+"""The ways to run an app, each with what the guide promises for it."""
+TURNS = (backlog, live_with_faults, backlog, live, backlog, live_with_faults, rebuild)
+
+
+def run(seed, drive=None):
     """Load the tables, drive the input through the app, and close all windows."""
-    app = accepted_app(seed)
+    drive = drive or TURNS[seed % len(TURNS)]
+    app = accepted_app(seed, DRIVES[drive])
     with Warnings() as warnings, closing(WorkerSimulation(app.app, seed)) as simulation:
         pick = simulation.random
         write(simulation, app.first)
