@@ -1,21 +1,19 @@
 """Random compositions of steps give the results of a batch computation, however they are run."""
 
 import random
-import re
 from collections.abc import Callable
 from contextlib import closing
 
 import pytest
 
-from flowlog.streams.errors import TopologyError
 from flowlog.streams.runtime.sandbox import Sandbox
+from tests.streams.accepted_apps import accepted_app
 from tests.streams.random_apps import Input, RandomApp
 from tests.wire.samples import examples
 
 FOUND_BUGS = [(301, 26), (606, 26), (2158, 26)]
 """Seeds that found rare bugs, and how many steps there were to draw from."""
 SEEDS = [*((seed, None) for seed in range(examples(20))), *FOUND_BUGS]
-REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED")
 
 Drive = Callable[[Sandbox, RandomApp], None]
 
@@ -99,21 +97,13 @@ def differences(app: RandomApp, drive: Drive) -> list[str]:
 @pytest.mark.parametrize("drive", [live, backlog, rebalances])
 @pytest.mark.parametrize(("seed", "step_count"), SEEDS)
 def test_a_random_app_gives_the_batch_results(
-    seed: int, step_count: int | None, drive: Drive, caplog: pytest.LogCaptureFixture
+    seed: int, step_count: int | None, drive: Drive
 ) -> None:
-    app = RandomApp(seed, step_count)
-    try:
-        app.app.topology()
-        for name in re.findall(r"(\w+) gets a key's records out of timestamp order", caplog.text):
-            if drive is not live and f"{name} = to_table" in str(app):
-                pytest.skip("the app is warned that it cannot know which value is the latest")
-        assert not differences(app, drive), f"in this app:\n{app}"
-    except TopologyError as error:
-        if error.code not in REFUSALS:
-            raise
+    app = accepted_app(seed) if step_count is None else RandomApp(seed, step_count)
+    assert not differences(app, drive), f"in this app:\n{app}"
 
 
 def test_a_lost_record_is_noticed() -> None:
-    app = RandomApp(1)
+    app = accepted_app(1)
     app.inputs.remove(next(record for record in app.inputs if record[1] in app.stream_topics))
     assert differences(app, backlog)

@@ -15,7 +15,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime.memory.output import MemoryOutput
-from tests.streams.simulation.runs import accepted_app
+from tests.streams.accepted_apps import accepted_app
 
 ORDERS = [fl.rec(total, key=key) for total, key in zip(range(1, 7), "abcabc", strict=True)]
 TOTALS = {}

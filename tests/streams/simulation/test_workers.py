@@ -1,52 +1,46 @@
 """Random apps on several workers with faults give the results of a batch computation."""
 
+from collections import Counter
+
 import pytest
 
-from flowlog.streams.runtime.committer import Committer
-from flowlog.streams.runtime.restoring.changelog import Restoring
-from flowlog.streams.runtime.tasks.mark_reader import MarkReader
-from flowlog.streams.runtime.tasks.task_set import TaskSet
-from tests.streams.simulation.runs import problem, run
+from tests.streams.simulation.planted import BUGS
+from tests.streams.simulation.runs import TURNS, problem, run
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(2 * len(TURNS)))
 def test_a_random_app_gives_the_batch_results(seed):
     outcome = run(seed)
     assert not outcome.differences, str(outcome)
 
 
 def test_a_seed_gives_the_same_run():
-    first, second = run(3).simulation, run(3).simulation
-    assert (first.events, first.cluster.change_count) == (
-        second.events,
-        second.cluster.change_count,
-    )
-
-
-def write_stores_first(flush):
-    def planted(self, tasks, started_s):
-        flush(self, tasks, started_s)
-        for task in tasks:
-            task.written()
-
-    return planted
-
-
-def skip_rows(apply):
-    return lambda self, messages: apply(self, messages[2:] or messages)
-
-
-PLANTED = {
-    "stores are written before the commit": (Committer, "_flush", write_stores_first),
-    "a rollback keeps the tasks": (TaskSet, "roll_back", lambda _: lambda self: None),
-    "a restore skips rows": (Restoring, "apply", skip_rows),
-    "stale marks are trusted": (MarkReader, "invalidate", lambda _: lambda *_: None),
-}
+    first, second = run(1).simulation, run(1).simulation
+    assert first.events == second.events
+    assert first.cluster.change_count == second.cluster.change_count
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("bug", PLANTED)
-def test_a_planted_bug_is_found(monkeypatch, bug):
-    owner, name, plant = PLANTED[bug]
-    monkeypatch.setattr(owner, name, plant(getattr(owner, name)))
-    assert any(map(problem, range(100)))
+def test_the_seeds_cover_every_fault():
+    counts = sum((run(seed).simulation.fault_counts for seed in range(28)), Counter())
+    assert counts.keys() == {
+        *("starts", "stops", "dies", "freezes", "is refused", "is replaced"),
+        *("loses its state folder", "open input", "aborted input"),
+    }
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_bug_can_be_planted(name):
+    function, wrong = BUGS[name].compiled()
+    assert wrong.co_name == function.__name__
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_is_found(name):
+    bug = BUGS[name]
+    with bug.planted():
+        seed = next(filter(problem, [*range(bug.seed, 1_000), *range(bug.seed)]))
+        found = problem(seed)
+    assert not found.partition(": ")[2].startswith(("AttributeError", "NameError", "TypeError"))
+    assert not problem(seed)

@@ -1,0 +1,81 @@
+"""Bugs that the simulation must find. Each replaces a piece of one function's source."""
+
+import inspect
+import textwrap
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pkgutil import resolve_name
+
+
+@dataclass(frozen=True)
+class Bug:
+    """`seed`: one that has found it. The search starts there."""
+
+    function: str
+    right: str
+    wrong: str
+    seed: int = 0
+
+    def compiled(self):
+        """The function, and its code with the bug. Fails if the right code is gone."""
+        function = resolve_name(f"flowlog.streams.{self.function}")
+        function = function.fget if isinstance(function, property) else function
+        source = textwrap.dedent(inspect.getsource(function))
+        assert source.count(self.right) == 1, f"{self.function} has changed: plant the bug anew"
+        made = {}
+        source = "from __future__ import annotations\n" + source.replace(self.right, self.wrong)
+        exec(source, function.__globals__, made)
+        wrong = made[function.__name__]
+        return function, (wrong.fget if isinstance(wrong, property) else wrong).__code__
+
+    @contextmanager
+    def planted(self):
+        function, wrong = self.compiled()
+        right, function.__code__ = function.__code__, wrong
+        try:
+            yield
+        finally:
+            function.__code__ = right
+
+
+BUGS = {
+    # The order of a commit
+    "stores are written before the commit": Bug(
+        "runtime.committer:Committer._flush",
+        "self._steps.send(task)",
+        "self._steps.send(task); task.pipeline.written(task._inputs_read(), task._stamp.number)",
+    ),
+    "a rollback leaves the transaction open": Bug(
+        "runtime.committer:Committer.roll_back", "links.output.roll_back()", "pass"
+    ),
+    "a rollback keeps the state of the tasks": Bug(
+        "runtime.committer:Committer.roll_back", "self._tasks.roll_back()", "pass"
+    ),
+    # Restore
+    "a restore skips deletes": Bug(
+        "runtime.restoring.changelog:Restoring.apply",
+        "if key is None:",
+        "if key is None or message.value() is None:",
+    ),
+    "a restore ends after its first batch": Bug(
+        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end"
+    ),
+    "a task resumes although another worker has run it": Bug(
+        "runtime.tasks.task_set:TaskSet._start", "suspended.committed_offsets == offsets", "True"
+    ),
+    # Progress
+    "stale marks are trusted": Bug(
+        "runtime.tasks.backlogs:detect_backlogs", "task.invalidate_marks(behind, own)", "pass"
+    ),
+    "an open transaction counts as the end of the input": Bug(
+        "runtime.tasks.watermark:Watermark.sample",
+        "samples.append((high_watermark, now_s))",
+        "samples.append((0, now_s))",
+    ),
+    "a commit forgets which writer's records are processed": Bug(
+        "runtime.tasks.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
+    ),
+    "records are sorted up to the fastest writer": Bug(
+        "topology.progress:Progress.note", "min(self._times)", "max(self._times)"
+    ),
+}
