@@ -27,7 +27,7 @@ from flowlog.streams.runtime.queries.query import (
 )
 from flowlog.streams.runtime.queries.retention import incomplete_text
 from flowlog.streams.runtime.queries.texts import Time, time_span
-from flowlog.streams.runtime.tasks.async_steps import is_in_step
+from flowlog.streams.runtime.tasks.call_pool import is_in_step
 from flowlog.streams.topology.nodes import StoreNode
 
 K = TypeVar("K")

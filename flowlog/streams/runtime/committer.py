@@ -67,28 +67,50 @@ class Committer:
         topics = self._links.topics
         detect_backlogs(self._links.view, topics.topology, topics.counts, self._tasks.running)
         self.commit()
-        for task in self._tasks.running.values():
-            task.start_marks()
         self.commit()
 
     def commit(self, *, released: Collection[TaskId] = ()) -> bool:
-        """Commit all tasks; False if no broker answered while the worker had to stop.
+        """Commit all tasks, except those that wait for async calls.
+
+        Returns False if no broker answered while the worker had to stop.
 
         Args:
             released: the tasks that the worker is releasing; the commit records this.
 
         Raises:
             CommitRefusedError: the work since the last commit has to be done again.
+            BatchEndedError: a released task still waits for async calls. The others are committed.
         """
-        links, running = self._links, self._tasks.running.values()
-        tasks = [task for task in running if task.is_dirty or task.id in released]
+        running = self._tasks.running.values()
+        leaving = [task for task in running if task.id in released and task.calls.stages]
+        end_s = self._steps.finish(leaving)
+        tasks = []
+        for task in running:
+            if task.is_dirty or task.id in released:
+                task.calls.owes_commit = task.calls.is_waiting
+                if not task.calls.is_waiting or self._may_end_flush(task, released):
+                    tasks.append(task)
+        if tasks and not self._commit(tasks, released, end_s):
+            return False
+        for task in leaving:
+            if task.calls.is_waiting:
+                raise BatchEndedError(task.id, "it has to leave, and its async calls take too long")
+        return True
+
+    def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
+        return task.pipeline.is_flushing and (task.calls.may_go_on or task.id in released)
+
+    def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
+        links = self._links
+        started_s = links.clock.monotonic_s()
+        self._check_topics(tasks, is_releasing=bool(released))
+        give_up = self._patience(started_s, is_releasing=bool(released))
+        self._check.maybe_check(self._tasks.running.values(), give_up)
+        tasks = [task for task in tasks if self._flush(task, started_s, task.id in released, end_s)]
         if not tasks:
             return True
-        started_s = links.clock.monotonic_s()
-        give_up = self._patience(started_s, is_releasing=bool(released))
-        self._check_topics(tasks, is_releasing=bool(released))
-        self._check.maybe_check(running, give_up)
-        self._flush(tasks, started_s)
+        for task in tasks:  # All steps have run, so no transaction waits for them.
+            self._steps.send(task)
         offsets = [one for task in tasks for one in self._offsets(task, task.id in released)]
         try:
             is_committed = links.output.commit(offsets, links.input, give_up)
@@ -101,6 +123,7 @@ class Committer:
             return False
         for task in tasks:
             task.written()
+            task.start_marks()
         self.last_commit_s = links.clock.monotonic_s()
         if offsets:
             self.on_commit(started_s)
@@ -158,14 +181,15 @@ class Committer:
         if any(task.next_offsets != task.committed_offsets for task in tasks):
             self._links.topics.check_before_commit()
 
-    def _flush(self, tasks: Sequence[Task], started_s: float) -> None:
-        """All steps run before anything is sent, so that no transaction waits for them."""
-        for task in tasks:
+    def _flush(self, task: Task, started_s: float, is_released: bool, end_s: float) -> bool:
+        """False if the flush waits for async calls. A released task gets until `end_s` for them."""
+        if not task.pipeline.is_flushing:
             task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
+        while True:
             with self._steps.calling(task):
-                task.flush()
-        for task in tasks:
-            self._steps.send(task)
+                task.calls.owes_commit = not task.flush()
+            if not (task.calls.owes_commit and is_released and self._steps.wait(end_s)):
+                return not task.calls.owes_commit
 
     def _offsets(self, task: Task, is_released: bool) -> list[Committed]:
         links = self._links
@@ -182,7 +206,7 @@ class Committer:
     def _flush_stores(self) -> None:
         """Flush the stores to bound the restore after a crash: they have no log of their own."""
         self._next_store_flush_s = self._links.clock.monotonic_s() + STORE_FLUSH_S
-        tasks = list(self._tasks.running.values())
+        tasks = [task for task in self._tasks.running.values() if not task.calls.is_waiting]
         self._note_changelog_ends(tasks)
         for task in tasks:
             for kept in task.stores.values():

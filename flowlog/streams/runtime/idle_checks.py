@@ -45,7 +45,9 @@ class IdleChecks:
         is_restoring = bool(self._tasks.restoring_jobs())
         if not self._guard.drain_request:  # Then idle tasks leave their input unread.
             self._idle_writers.maybe_check(self._tasks.running, now_s)
-        for task in self._tasks.running.values():
+        tasks = [task for task in self._tasks.running.values() if not task.calls.is_waiting]
+        is_restoring |= len(tasks) < len(self._tasks.running)
+        for task in tasks:
             task.note_held(now_s, is_restoring=is_restoring)
             if task.marks.sent or task.wall_timers or self._idleness.has_idle_close(task):
                 task.marks.is_recent = self._freshness.is_recent(task, now_s)
@@ -54,8 +56,9 @@ class IdleChecks:
             if self._guard.may_idle(task):
                 self._check_idle_task(task, now_s)
         if self._guard.drain_request:
-            for task in self._tasks.running.values():
-                task.finish(self._guard.drain_request, now_s)
+            for task in tasks:
+                if not task.calls.is_waiting:
+                    task.finish(self._guard.drain_request, now_s)
 
     def _check_idle_task(self, task: Task, now_s: float) -> None:
         if self._misses_broker(now_s):

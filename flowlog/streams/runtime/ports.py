@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from flowlog.client.settings import ClientSettings
     from flowlog.client.topics import TopicIdentity
     from flowlog.streams.runtime.kafka.positions import TaskPosition
+    from flowlog.streams.runtime.tasks.call_pool import CallPool
     from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
     from flowlog.streams.runtime.versions.log import Versions
     from flowlog.streams.state.entry import ChangelogRow
@@ -405,6 +406,10 @@ class Transport(Protocol):
 
     def start(self, name: str, work: Work) -> Background:
         """Run work beside the tasks."""
+        ...
+
+    def open_calls(self) -> CallPool:
+        """Where the calls of async steps run."""
         ...
 
     def open_view(self, *, is_quick: bool = False) -> ClusterView:

@@ -13,11 +13,13 @@ from typing import Final
 from flowlog.streams.errors import RecordTooLargeError, StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position, encode_position
+from flowlog.streams.runtime.memory.calls import SteppedCalls
+from flowlog.streams.runtime.memory.cluster import VirtualClock
 from flowlog.streams.runtime.memory.log import Message as Message
+from flowlog.streams.runtime.memory.machine import Machine
 from flowlog.streams.runtime.queries.local import LocalTables
 from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
-from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.backlogs import tasks_behind
 from flowlog.streams.runtime.tasks.copartitioning import PlacementCheck
 from flowlog.streams.runtime.tasks.idleness import Idleness
@@ -60,7 +62,7 @@ class Sandbox:
         self._tasks: dict[TaskId, Task] = {}
         self._given: dict[tuple[str, int], int] = {}
         """How many records of each partition have been delivered to its task."""
-        self._runner = AsyncRunner()
+        self._runner = SteppedCalls(Machine(VirtualClock()))
         self._idleness = Idleness(topology)
         self._null_key_turn = 0
         self.is_running = False
@@ -144,6 +146,7 @@ class Sandbox:
         """Return whether any was due."""
         for task in self._tasks.values():
             task.wall_timers.advance(lag_s=0)
+            task.calls.look_ahead(task.inputs)
             if task.process():
                 task.outputs.drain(self)
         return self._is_dirty
@@ -155,6 +158,7 @@ class Sandbox:
     def process(self, task: Task, *, limit: int) -> bool:
         """Process one batch of at most `limit` records; return whether there were any."""
         self._give_messages(task)
+        task.calls.look_ahead(task.inputs)
         if not task.process(limit):
             return False
         task.outputs.drain(self)

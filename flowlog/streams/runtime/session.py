@@ -11,7 +11,6 @@ from typing import Final, Self
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
-from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.pulse import Pulse
@@ -91,7 +90,7 @@ class Session:
         global_reader = GlobalReader(transport, links.view, self.global_rows)
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
-        runner = stack.enter_context(closing(AsyncRunner(pulse)))
+        runner = stack.enter_context(closing(transport.open_calls()))
         restorer = stack.enter_context(closing(Restorer(transport, links.view, topology.app)))
         tasks = self.tasks = TaskSet(
             topology,
@@ -116,7 +115,7 @@ class Session:
         freshness = Freshness(links.input.seen_ends, clock.monotonic_s())
         idleness = Idleness(topology)
         intake = Intake(links, tasks, freshness, idleness)
-        steps = StepRunner(links, self.watchdog)
+        steps = StepRunner(links, self.watchdog, runner)
         self.committer = Committer(links, tasks, intake, steps, freshness)
         self.membership = Membership(links, tasks, intake, self.committer, freshness, idleness)
         self.loop = TaskLoop(

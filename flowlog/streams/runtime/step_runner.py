@@ -1,18 +1,20 @@
 """Calls the app's functions on the thread that also polls; see docs/decisions/0034-long-batches.md.
 
-It sizes the batches (`Pace`), lets the `Watchdog` look between two calls, and decides when results may
-open a transaction before the commit.
+It sizes the batches (`Pace`), lets the `Watchdog` look between two calls, decides when results may open
+a transaction before the commit, and goes on with the tasks whose async calls have ended.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from math import inf
 from typing import Final
 
+from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.topology import TaskId
 
 from .links import Links
 from .watchdog import Watchdog
@@ -21,30 +23,99 @@ EARLY_ROWS: Final = 1_000  # so many results are worth sending before the commit
 BURST_S: Final = 5.0  # steps that run this long at once may outlast a transaction next time
 CALM_S: Final = 60.0
 """Nothing is sent early for this long after a burst; ten times longer after each that had to be redone."""
+FINISH_S: Final = 10.0
+"""Tasks that leave wait this long for their async calls, or a third of the poll interval."""
+CALL_CHECK_S: Final = 0.005, 0.05
+"""The loop looks at running calls within these bounds: the longer nothing happens, the less often."""
 
 
 class StepRunner:
     """Used by the task thread only."""
 
-    def __init__(self, links: Links, watchdog: Watchdog) -> None:
+    def __init__(self, links: Links, watchdog: Watchdog, pool: CallPool) -> None:
         self.pace = Pace()
         self.watchdog = watchdog
+        self._pool = pool
         self._clock = links.clock
+        self._input = links.input
         self._output = links.output
         self._outlet = links.guard.wrap_sender(links.output)
         self._calm_s = CALM_S
         self._sends_early_s = -inf
+        self._waits: dict[TaskId, tuple[int, float]] = {}
+        """The batches that wait for async calls: their size, and since when."""
 
     def process(self, task: Task) -> int:
-        """Process a task's next batch; return its size."""
+        """Start async calls ahead, and process a task's next batch; return its size."""
+        calls = task.calls
+        if calls.look_aheads and not task.inputs.is_loading:
+            with self.calling(task):
+                calls.look_ahead(task.inputs)
+        return 0 if calls.owes_commit or calls.is_waiting else self._process(task)
+
+    def _process(self, task: Task) -> int:
         started_s = self._clock.monotonic_s()
-        limit, fills_steps = self.pace.limit(task.id), self.pace.may_fill_steps(task.id)
         with self.calling(task):
-            if count := task.process(limit, fills_steps=fills_steps):
-                self.pace.note(task.id, count, self._clock.monotonic_s() - started_s)
+            count = task.process(self.pace.limit(task.id))
         if count:
+            now_s = self._clock.monotonic_s()
+            self.pace.note(task.id, count, now_s - started_s)
+            if task.calls.is_waiting:
+                self._waits[task.id] = count, now_s
             self.maybe_send(task)
         return count
+
+    # Async calls
+
+    def resume(self, tasks: Sequence[Task]) -> None:
+        """Go on with the batches whose calls have ended."""
+        self._pool.check()
+        for task in tasks:
+            calls = task.calls
+            if not calls.is_waiting or task.pipeline.is_flushing or not calls.may_go_on:
+                continue
+            with self.calling(task):
+                task.pipeline.process_stages()
+            if not calls.is_waiting and task.id in self._waits:
+                count, since_s = self._waits.pop(task.id)
+                waited_s = self._clock.monotonic_s() - since_s
+                self.pace.note_wait(task.id, count, waited_s, call_s=calls.longest_s)
+
+    def check_wait_s(self) -> float:
+        """How long to wait before the next look at running calls."""
+        least_s, most_s = CALL_CHECK_S
+        return min(most_s, max(least_s, (self._clock.monotonic_s() - self._pool.changed_s) / 8))
+
+    def finish(self, tasks: Sequence[Task]) -> float:
+        """These tasks leave: take the results of their running calls, and cancel what takes too long.
+
+        Returns the time until which their last flush may wait.
+        """
+        end_s = self._clock.monotonic_s() + min(FINISH_S, self._input.poll_interval_s / 3)
+        for task in tasks:
+            task.calls.drop_unstarted()
+        while True:
+            is_running = any(task.calls.is_running for task in tasks)
+            self.resume(tasks)
+            for task in tasks:
+                while task.calls.is_ahead and not task.calls.is_waiting and self._process(task):
+                    pass
+            is_running |= any(t.calls.is_waiting and not t.pipeline.is_flushing for t in tasks)
+            if not is_running or not self.wait(end_s):
+                break
+        for task in tasks:
+            task.calls.stop_looking_ahead()
+        return end_s
+
+    def wait(self, end_s: float) -> bool:
+        """Let async calls run for a moment; False if that time has come."""
+        if self._clock.monotonic_s() >= end_s:
+            return False
+        self._clock.sleep(self.check_wait_s())
+        self._pool.check()
+        return True
+
+    # Any call
 
     @contextmanager
     def calling(self, task: Task) -> Iterator[None]:
@@ -61,9 +132,13 @@ class StepRunner:
                 self._sends_early_s = now_s + self._calm_s
 
     def maybe_send(self, task: Task) -> None:
-        """Send the results if there are many. That opens a transaction, which a burst may outlast."""
+        """Send the results if there are many. That opens a transaction, which a burst may outlast.
+
+        A task with async calls may be left out of the next commit, so it must have no rows in it.
+        """
         if not self._output.transactional_id or (
-            task.outputs.row_count() >= EARLY_ROWS
+            not task.calls.stages
+            and task.outputs.row_count() >= EARLY_ROWS
             and self._clock.monotonic_s() >= self._sends_early_s
         ):
             self.send(task)

@@ -113,7 +113,9 @@ class TaskLoop:
     def _poll_wait_s(self) -> float:
         tasks = self._tasks.running.values()
         wait_s = SETTLE_S if any(task.inputs.is_settling for task in tasks) else IDLE_POLL_S
-        if any(task.is_dirty for task in tasks):
+        if any(task.calls.is_waiting or task.calls.is_ahead for task in tasks):
+            wait_s = min(wait_s, self._steps.check_wait_s())
+        if any(task.is_dirty and not task.calls.is_waiting for task in tasks):
             commit_s = self._committer.last_commit_s + self._commit_interval_s
             return min(wait_s, max(0.0, commit_s - self._clock.monotonic_s()))
         return wait_s
@@ -124,6 +126,7 @@ class TaskLoop:
         is_busy = self._has_more_work = True
         while is_busy and not self._links.stop.is_set():
             is_busy = False
+            self._steps.resume(list(self._tasks.running.values()))
             for task in self._from_next_turn(self._tasks_to_run()):
                 if self._clock.monotonic_s() >= end_s:
                     self._next_turn = task
@@ -132,7 +135,7 @@ class TaskLoop:
                     self._commit()
                 if self._steps.process(task):
                     is_busy = True
-                    if task.pipeline.queries_tables:
+                    if task.calls.stages:
                         self._queries_failing_since_s = None
         self._has_more_work = False
 
@@ -152,9 +155,7 @@ class TaskLoop:
         tasks = list(self._tasks.running.values())
         writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
-            tasks = [
-                task for task in tasks if not task.pipeline.queries_tables or task.inputs.is_loading
-            ]
+            tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
         return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
@@ -166,11 +167,17 @@ class TaskLoop:
             for task in tasks:
                 task.upstream.tick(now_s, is_draining=bool(self._links.guard.drain_request))
         is_due = now_s >= self._committer.last_commit_s + interval_s
-        if is_due or sum(task.pipeline.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
+        is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
+        dirty_count = sum(
+            task.pipeline.dirty_count() for task in tasks if not task.calls.is_waiting
+        )
+        if is_due or dirty_count >= DIRTY_KEYS_MAX:
             self._commit()
 
     def _commit(self) -> None:
-        self._has_more_work |= any(task.marks.is_waking for task in self._tasks.running.values())
+        tasks = self._tasks.running.values()
+        self._has_more_work |= any(task.marks.is_waking for task in tasks)
+        self._has_more_work |= any(t.calls.owes_commit and t.calls.may_go_on for t in tasks)
         self._committer.commit()
 
     def _roll_back(self, error: FlowlogError) -> None:

@@ -19,7 +19,7 @@ from typing import Final
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
-from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
+from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.topology.topology import TaskId
 
@@ -38,6 +38,10 @@ _STUCK: Final = (
 _LONG: Final = (
     "task %s has been calling %s for %d s in one batch, and the whole worker waits. If many results"
     " come at once, write them to a topic and let the slow step read that"
+)
+_SLOW_CALL: Final = (
+    "a call of %s has been running for %d s, and task %s commits nothing after it. Does it need a"
+    " timeout?"
 )
 _STOPPING: Final = "task %s has been in %s for %d s. The worker stops after this batch"
 
@@ -68,9 +72,7 @@ class _Escape(BaseException):
 class Watchdog:
     """Watches the thread that creates it."""
 
-    def __init__(
-        self, transport: Transport, links: Links, pulse: Pulse, runner: AsyncRunner
-    ) -> None:
+    def __init__(self, transport: Transport, links: Links, pulse: Pulse, runner: CallPool) -> None:
         """Start watching."""
         self._clock = links.clock
         self.progress_s = self._group_checked_s = self._clock.monotonic_s()
@@ -159,6 +161,11 @@ class Watchdog:
             self._pulse.is_due = True
             if (batch := self._batch) is not None:
                 self._maybe_warn(*batch)
+            if (call := self._runner.oldest()) is not None and call.started_s is not None:
+                call_s = self._clock.monotonic_s() - call.started_s
+                if call_s > PATIENCE_S:
+                    caller = call.caller
+                    log.warning(_SLOW_CALL, caller.step.name, call_s, caller.task, extra=RARELY)
 
     def _maybe_warn(self, task_id: TaskId, started_s: float) -> None:
         now_s = self._clock.monotonic_s()
@@ -172,8 +179,6 @@ class Watchdog:
 
     def _place(self) -> str:
         """The function that flowlog called last, and the line that it is at."""
-        if (function := self._runner.awaited) is not None:
-            return getattr(function, "__name__", "an async step")
         place = "a step"
         for frame, line in traceback.walk_stack(sys._current_frames().get(self._watched)):
             if frame.f_globals.get("__name__", "flowlog").partition(".")[0] == "flowlog":

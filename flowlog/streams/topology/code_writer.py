@@ -62,6 +62,7 @@ class CodeWriter:
         self._step: Node | None = None
         self._serial = 0
         self._constants = dict(constants)
+        self._functions: dict[str, Node] = {}
         self._sinks: dict[str, Topic[Any, Any]] = {}
         self._stages: dict[str, tuple[Node, int]] = {}
         self._lookups: dict[str, StoreNode | GlobalTableNode] = {}
@@ -111,6 +112,11 @@ class CodeWriter:
     def _constant(self, what: str, value: Any) -> str:
         name = self._name_for(what)
         self._constants[name] = value
+        return name
+
+    def _function_of(self, node: Node, function: Any, what: str = "function") -> str:
+        name = self._constant(what, function)
+        self._functions[name] = node
         return name
 
     def _append_to(self, topic: Topic[Any, Any]) -> str:
@@ -186,6 +192,7 @@ class CodeWriter:
             make=_compile(source, self._name),
             parameters=parameters,
             constants=self._constants,
+            functions=self._functions,
             sinks=self._sinks,
             stages=self._stages,
             lookups=self._lookups,

@@ -312,7 +312,7 @@ class Fuser(CodeWriter):
     def _filter(self, node: FilterNode, cursor: Cursor) -> None:
         outside = self._indent
         cursor = self._value_only(cursor)
-        function = self._constant("function", node.function)
+        function = self._function_of(node, node.function)
         self._open(f"if {function}({cursor.value}):")
         self._children(node, cursor)
         self._indent = outside
@@ -347,7 +347,7 @@ class Fuser(CodeWriter):
         if node.function.form is Form.COROUTINE:
             self._gather_for_results(node, f"({arguments},)", cursor)
             return
-        function = self._constant("function", node.function.call)
+        function = self._function_of(node, node.function.call)
         take_back = None
         if node.function.takes_context:
             context = self._name_for("context")
@@ -443,7 +443,7 @@ class Fuser(CodeWriter):
             return
         cursor = self._value_only(cursor)
         key = self._name_for("key")
-        function = self._constant("key_of", node.key_of)
+        function = self._function_of(node, node.key_of, "key_of")
         encode = self._constant("encode", _known(node.key_serde, node).encode)
         self._line(f"{key} = {function}({cursor.value})")
         here = self._indent

@@ -16,6 +16,7 @@ from flowlog.streams.runtime.admin.starting import check_start
 from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
 from flowlog.streams.runtime.ports import TopicPart, Work
+from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.runtime.threads import WorkThread
 from flowlog.streams.runtime.versions.log import VersionLog
 from flowlog.streams.topology.topology import Topology
@@ -36,6 +37,9 @@ class KafkaTransport:
 
     def start(self, name: str, work: Work) -> WorkThread:
         return WorkThread(name, work)
+
+    def open_calls(self) -> CallPool:
+        return CallPool(self.clock)
 
     def open_view(self, *, is_quick: bool = False) -> KafkaView:
         return KafkaView(self.cluster.quick() if is_quick else self.cluster)

@@ -38,6 +38,8 @@ class Machine:
         """May raise `Killed` or `CommitRefusedError`, or let time pass."""
         self.fetch_limit: Callable[[int], int] = lambda limit: limit
         """How many records of a partition a poll gets, if it asks for so many."""
+        self.call_s: Callable[[], float] = lambda: 0.0
+        """How long the next call of an async step takes."""
         self._background: list[SteppedWork] = []
 
     def kill(self) -> None:

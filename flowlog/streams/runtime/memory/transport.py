@@ -6,8 +6,10 @@ import threading
 
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.ports import Work
+from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.topology.topology import Topology
 
+from .calls import SteppedCalls
 from .cluster import MemoryCluster
 from .machine import Machine, SteppedWork
 from .output import MemoryOutput
@@ -26,6 +28,9 @@ class MemoryTransport:
 
     def start(self, name: str, work: Work) -> SteppedWork:
         return self.machine.start(work)
+
+    def open_calls(self) -> CallPool:
+        return SteppedCalls(self.machine)
 
     def open_view(self, *, is_quick: bool = False) -> MemoryView:
         return MemoryView(self._cluster, self.machine)

@@ -1,91 +1,155 @@
-"""The stage of an `async def` step."""
+"""The stage of an `async def` step. Its results keep the order of their records."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-from functools import wraps
-from typing import Any
+import dis
+from collections.abc import Callable, Hashable, Sequence
+from inspect import CO_COROUTINE
+from typing import Any, Final
 
-from flowlog.streams.context import Ctx, Send
+from flowlog.streams.context import Ctx
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.operators.rows import OnFailure
+from flowlog.streams.records import Headers
 from flowlog.streams.serdes.serde import STR
-from flowlog.streams.topology.nodes import MapNode, Node
-from flowlog.streams.topology.topology import SubTopology
+from flowlog.streams.topology.nodes import MapNode
+from flowlog.streams.topology.topology import TaskId
 
-from .async_steps import AsyncFunction, AsyncRunner, Concurrency, may_suspend
-from .stages import Continue
+from .call_pool import AsyncFunction, Call, Caller, CallPool, as_result
+from .pulse import Pulse
+
+PrepareSend = Callable[[Any, Any, Any, int, Headers | None, Any], Callable[[], object]]
+"""Like `Send`, but it only encodes the record. It returns the function that adds it to the outputs."""
+
+_SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
+_NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
+
+
+def may_suspend(function: AsyncFunction) -> bool:
+    """Whether the function's code has an `await`, `async for` or `async with`, or needs a loop."""
+    code = getattr(function, "__code__", None)
+    if (
+        code is None
+        or not code.co_flags & CO_COROUTINE
+        or not _NEED_A_LOOP.isdisjoint(code.co_names)
+    ):
+        return True
+    return any(instruction.opname in _SUSPENDING for instruction in dis.get_instructions(code))
 
 
 class AsyncStage:
-    """An `async def` step: a batch at a time, its results in input order."""
+    """Starts a call for each row, and emits the results once all have ended.
+
+    A function that never suspends is called on the task thread, without the pool.
+    """
 
     def __init__(
         self,
         node: MapNode,
-        runner: AsyncRunner,
-        send: Send,
+        task: TaskId,
+        pool: CallPool,
+        pulse: Pulse,
+        *,
+        prepare_send: PrepareSend,
         fail: OnFailure,
-        then: Continue,
+        then: Callable[[Sequence[Any]], None],
     ) -> None:
         self.inputs: Sequence[list[Any]] = ([],)
         self.node = node
-        self._runner = runner
-        self._send = send
+        self.may_suspend = may_suspend(node.function.call)
+        function = node.function.call
+        if node.function.takes_context:
+            function = _closing_context(function)
+        self.caller = Caller(node, task, function)
+        self.calls: list[Call] = []
+        """For the first rows of `inputs`. `LookAhead` adds those that it has started."""
+        self.is_waiting = False
+        self.longest_s = 0.0
+        """The duration of the slowest call that it last waited for."""
+        self._done_count = 0
+        self._pool = pool
+        self._pulse = pulse
+        self._prepare_send = prepare_send
         self._fail = fail
         self._then = then
-        self.may_suspend = may_suspend(node.function.call)
-        self.concurrency = Concurrency(node.concurrency, by_key=node.ordered == "key")
 
     def process(self, stream_time_ms: int) -> None:
-        [gathered] = self.inputs
-        if not gathered:
-            return
-        rows = list(gathered)
-        gathered.clear()
-        calls = [(row[0], self._arguments(row)) for row in rows]
-        function = self.node.function.call
-        if self.may_suspend:
-            if self.node.function.takes_context:
-                function = _closing_context(function)
-            results = self._runner.run(function, calls, self.concurrency)
-        else:
-            results = self._runner.run_at_once(function, calls)
-        done = []
-        for (key, values, timestamp_ms, message, row_time_ms, headers), call, result in zip(
-            rows, calls, results, strict=True
-        ):
-            if isinstance(result, BaseException):
-                if isinstance(result, TableMovingError) or not isinstance(result, Exception):
-                    raise result
-                if self.node.function.takes_context:
-                    context: Ctx = call[1][-1]
-                    context.take_back()
-                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
-            else:
-                done.append((key, result, timestamp_ms, message, row_time_ms, headers))
-        self._then(done)
-
-    def has_room(self, limit: int) -> bool:
-        """Whether more rows would run in the time of `limit` sequential calls."""
+        """If `is_waiting` afterwards, call it again before any later stage gets its turn."""
         [rows] = self.inputs
-        keys = Counter(row[0] for row in rows if self.concurrency.by_key and row[0] is not None)
-        return len(rows) < self.concurrency.calls and max(keys.values(), default=0) <= limit
+        if not rows:
+            return
+        new = [self.new_call(*row[:4]) for row in rows[len(self.calls) :]]
+        self.calls += new
+        if self.may_suspend:
+            self._pool.start(new)
+        else:
+            self._call_at_once(new)
+        self.is_waiting = not self.are_calls_done()
+        if not self.is_waiting:
+            self._emit(rows)
 
-    def _arguments(self, row: Any) -> tuple[Any, ...]:
-        key, values, timestamp_ms, message, _, _ = row
+    def are_calls_done(self) -> bool:
+        """Whether `process` would emit."""
+        while self._done_count < len(self.calls) and self.calls[self._done_count].is_done:
+            self._done_count += 1
+        return self._done_count == len(self.calls)
+
+    def new_call(
+        self, key: bytes | None, values: tuple[Any, ...], timestamp_ms: int, message: Any
+    ) -> Call:
+        """The call for a record. It is not started."""
         if not self.node.function.takes_context:
-            return tuple(values)
-        context = Ctx(self.node.input_key_serde or STR, self._send)
+            return Call(self.caller, self._lane(key), values)
+        sends: list[Callable[[], object]] = []
+
+        def send(*record: Any) -> Callable[[], None]:
+            sends.append(self._prepare_send(*record))
+            return sends.clear
+
+        context = Ctx(self.node.input_key_serde or STR, send)
         context.bind(message, key, timestamp_ms)
-        return (*values, context)
+        return Call(self.caller, self._lane(key), (*values, context), sends)
+
+    def _lane(self, key: bytes | None) -> Hashable | None:
+        if self.node.ordered == "partition":
+            return self.caller.task
+        return None if key is None or self.node.ordered == "none" else (self.caller.task, key)
+
+    def _call_at_once(self, calls: Sequence[Call]) -> None:
+        for call in calls:
+            if self._pulse.is_due:
+                self._pulse.beat()
+            try:
+                self.caller.function(*call.arguments).send(None)
+            except StopIteration as stop:
+                call.result = stop.value
+            except BaseException as error:  # `_emit` applies `on_error=` to it, or raises it.
+                call.result = as_result(error)
+            else:
+                raise AssertionError(f"{self.node.name} suspended without an await")
+            call.is_done = True
+
+    def _emit(self, rows: list[Any]) -> None:
+        ended, done = list(zip(rows, self.calls, strict=True)), []
+        self.longest_s = max(call.duration_s for call in self.calls)
+        rows.clear()
+        self.calls, self._done_count = [], 0
+        for (key, values, timestamp_ms, message, row_time_ms, headers), call in ended:
+            result = call.result
+            if not isinstance(result, BaseException):
+                for add in call.sends:
+                    add()
+                done.append((key, result, timestamp_ms, message, row_time_ms, headers))
+            elif isinstance(result, TableMovingError) or not isinstance(result, Exception):
+                raise result
+            else:
+                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
+        self._then(done)
 
 
 def _closing_context(function: AsyncFunction) -> AsyncFunction:
     """A task that outlives the call must not send: its record may have failed, or be committed."""
 
-    @wraps(function)
     async def call(*arguments: Any) -> Any:
         try:
             return await function(*arguments)
@@ -93,35 +157,3 @@ def _closing_context(function: AsyncFunction) -> AsyncFunction:
             arguments[-1].close()
 
     return call
-
-
-def may_query(sub_topology: SubTopology) -> bool:
-    """Whether a step may query any table and wait for the result."""
-    nodes = (stage.node for stage in sub_topology.stages)
-    return any(isinstance(node, MapNode) and may_suspend(node.function.call) for node in nodes)
-
-
-def shared_concurrency(
-    sub_topology: SubTopology, stages: Sequence[AsyncStage]
-) -> Concurrency | None:
-    """The concurrency all suspending async steps allow; None if calls cannot overlap."""
-    steps = [stage.concurrency for stage in stages if stage.may_suspend]
-    if not steps or any(source.is_one_by_one for source in sub_topology.sources):
-        return None
-    return Concurrency(min(step.calls for step in steps), any(step.by_key for step in steps))
-
-
-def find_gathering_step(
-    sub_topology: SubTopology, stages: Sequence[AsyncStage]
-) -> tuple[AsyncStage | None, set[Node]]:
-    """The step that gathers rows over several turns, and the steps that wait for it.
-
-    Inputs may alternate with every record, so a turn alone would run one call at a time.
-    """
-    if shared_concurrency(sub_topology, stages) is None or len(sub_topology.sources) == 1:
-        return None, set()
-    steps = [step for step in stages if step.may_suspend]
-    held = sub_topology.independent_from(steps[0].node)
-    if not held.issuperset(step.node for step in steps):
-        return None, set()
-    return steps[0], set(held)

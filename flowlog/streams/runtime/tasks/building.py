@@ -63,7 +63,7 @@ from flowlog.streams.topology.nodes import (
     window_of_rows,
 )
 from flowlog.streams.topology.table_rows import repeatable
-from flowlog.streams.topology.topology import Stage
+from flowlog.streams.topology.topology import Stage, TaskId
 from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.kinds import (
     CustomWindow,
@@ -74,7 +74,7 @@ from flowlog.streams.windows.kinds import (
 )
 
 from .async_stage import AsyncStage
-from .async_steps import AsyncRunner
+from .call_pool import CallPool
 from .failures import AFTER_EXPIRY, AFTER_TIMER, PARTLY_LATE, LateWarning, log
 from .pulse import Pulse
 from .stages import (
@@ -136,12 +136,20 @@ def make_window_table(
     return WindowTable(store, serde, fold, window, **options)
 
 
-def build_stage(task: Pipeline, stage: Stage, then: Continue, runner: AsyncRunner) -> TaskStage:
+def build_stage(task: Pipeline, stage: Stage, then: Continue, runner: CallPool) -> TaskStage:
     """Build a step's stage, backed by the task's store of the same name."""
     node, now_ms = stage.node, delayed_ms(task.stream_time_ms, stage.delay_ms)
     match node:
         case MapNode():
-            return AsyncStage(node, runner, partial(task.send, node), _on_failure(task, node), then)
+            return AsyncStage(
+                node,
+                TaskId(task.sub_topology.number, task.partition),
+                runner,
+                task.pulse,
+                prepare_send=partial(task.prepare_send, node),
+                fail=_on_failure(task, node),
+                then=then,
+            )
         case StatefulNode():
             return _stateful(task, node, then, now_ms)
         case StreamJoinNode():

@@ -24,10 +24,11 @@ from typing import Any, ClassVar, Final, Protocol
 
 from flowlog.streams.topology.progress import EVERYTHING
 
-from .async_steps import Concurrency
 from .watermark import Watermark, WriteTimes
 
 TimeOf = Callable[[Any], int]
+Allowed = Callable[[str, int], int]
+"""Returns how many of a topic's next messages may be taken, at most the given number."""
 
 FEW_MESSAGES: Final = 8
 SOME_MESSAGES: Final = 256
@@ -192,11 +193,9 @@ class InputTopic:
         """How many buffered messages are ready to process."""
         return len(self)
 
-    def widen(self, limit: int, concurrency: Concurrency | None) -> int:
-        """How many messages to take for `limit`; see `Concurrency.widen`."""
-        if concurrency is None or limit >= concurrency.calls:
-            return limit
-        return concurrency.widen(limit, self._messages[self._at : self._at + concurrency.calls])
+    def peek(self, skip: int, limit: int) -> Sequence[Any]:
+        """At most `limit` buffered messages after the first `skip`. Not for a sorted topic."""
+        return self._messages[self._at + skip : self._at + skip + limit]
 
     def take(self, limit: int) -> Sequence[Any]:
         """The next messages, at most `limit`."""
@@ -307,18 +306,14 @@ class Inputs:
         """The topics that have, or may have, unprocessed messages."""
         return [t.name for t in self.topics if t or t.has_more or t.watermark.is_behind]
 
-    def take(
-        self, limit: int, concurrency: Concurrency | None = None
-    ) -> tuple[str, Sequence[Any]] | None:
-        """The next topic to process and its messages; None if no message is ready.
-
-        Takes at most `limit`, or as many as async steps can process concurrently in the same time.
-        """
+    def take(self, limit: int, allowed: Allowed | None = None) -> tuple[str, Sequence[Any]] | None:
+        """The next topic to process and at most `limit` of its messages; None if none is ready."""
         if self.is_loading:
             return self._take_loading(limit)
         self.is_held = self.is_settling = False
         if (only := self._only) is not None and not only.is_sorted:
-            return (only.name, only.take(only.widen(limit, concurrency))) if only else None
+            limit = limit if allowed is None else allowed(only.name, limit)
+            return (only.name, only.take(limit)) if only and limit else None
         if any(not topic and topic.has_more for topic in self.topics):
             return None
         waiting = [topic for topic in self.topics if topic]
@@ -331,12 +326,14 @@ class Inputs:
             if first.head_ms >= end_ms:
                 self.is_held = True
                 return None
-        most, limit = limit, first.widen(limit, concurrency)
+        most, limit = limit, limit if allowed is None else allowed(first.name, limit)
+        if not limit:
+            return None
         if self.waits_to_settle:
             limit = min(limit, first.undelayed_count, self._settled_count(first))
             if not limit:
                 self.is_settling = True
-                return self._take_overdue(most)
+                return self._take_overdue(most, allowed)
         if end_ms >= EVERYTHING:
             return first.name, first.take(limit)
         messages = first.take_until(end_ms, limit)
@@ -345,7 +342,9 @@ class Inputs:
                 topic.note_passed(first)
         return first.name, messages
 
-    def _take_overdue(self, limit: int) -> tuple[str, Sequence[Any]] | None:
+    def _take_overdue(
+        self, limit: int, allowed: Allowed | None
+    ) -> tuple[str, Sequence[Any]] | None:
         """Messages that would wait for ever, as another topic always has a new one that is earlier."""
         if any(topic.until_ms < EVERYTHING for topic in self.topics):
             return None
@@ -353,6 +352,7 @@ class Inputs:
         for at, topic in enumerate(waiting[1:], 1):
             until_s = min(earlier.taken_s for earlier in waiting[:at]) - SKEW_S
             count = min(limit, topic.undelayed_count, self._settled_count(topic))
+            count = count if allowed is None else allowed(topic.name, count)
             if count := min(count, topic.count_written_by(until_s)):
                 end_ms = min((later.head_ms for later in waiting[at + 1 :]), default=EVERYTHING)
                 return topic.name, topic.take_until(end_ms, count)

@@ -23,7 +23,6 @@ from typing import Any, Final
 from flowlog.streams.topology.progress import EVERYTHING, UNKNOWN_WRITER, Progress, take_signature
 from flowlog.streams.topology.stream_time import AT_END, IDLE, NEAR_END, RECENT_S, read_mark
 
-from .async_steps import Concurrency
 from .inputs import MANY_MESSAGES, InputTopic
 
 HELD_MAX: Final = 200_000
@@ -311,12 +310,6 @@ class MergedInput(InputTopic):
             self.progress.forget(self._stalled.pop())
         if self.delay is not None:
             self.delay.forget_writers()
-
-    def widen(self, limit: int, concurrency: Concurrency | None) -> int:
-        if concurrency is None or limit >= concurrency.calls:
-            return limit
-        rows = self._rows[self._at : self._at + concurrency.calls]
-        return concurrency.widen(limit, [message for _, _, _, message in rows])
 
     def take(self, limit: int) -> Sequence[Any]:
         return self._take_to(self._at + limit)

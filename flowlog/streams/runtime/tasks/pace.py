@@ -15,7 +15,9 @@ FIRST: Final = 1
 MOST: Final = 2_000
 MOMENT_S: Final = 0.1
 SLOW_S: Final = 1.0
-FILLED_MAX_S: Final = 60.0
+WAIT_S: Final = 1.0
+WAIT_CALLS: Final = 4
+"""A batch may wait for async calls for `WAIT_S`, or as long as so many of its slowest call take."""
 
 
 class Pace:
@@ -26,11 +28,13 @@ class Pace:
         self._recent: dict[TaskId, tuple[float, float]] = {}
         """Messages and seconds; older batches weigh less."""
         self._slow: set[TaskId] = set()
-        self._unfilled: set[TaskId] = set()
+        self._wait_limits: dict[TaskId, int] = {}
+        self._moments_s: dict[TaskId, float] = {}
+        """Beside slow calls a batch may use the task thread for longer, or it could not fill the pool."""
 
     def limit(self, task_id: TaskId) -> int:
         """How many messages the task should get now."""
-        return self._limits.get(task_id, FIRST)
+        return min(self._limits.get(task_id, FIRST), self._wait_limits.get(task_id, MOST))
 
     def rate(self, task_id: TaskId) -> float:
         """Messages per second over the task's last second or so of work; 0 before the first."""
@@ -41,25 +45,25 @@ class Pace:
         """Whether the next batch may take so long that no transaction should be open meanwhile."""
         return task_id in self._slow
 
-    def may_fill_steps(self, task_id: TaskId) -> bool:
-        """Whether a batch may exceed `limit` when async steps process it concurrently.
-
-        False once such a batch has taken too long: something else in the task is slow too.
-        """
-        return task_id not in self._unfilled
+    def note_wait(self, task_id: TaskId, count: int, waited_s: float, *, call_s: float) -> None:
+        """Record that a batch has waited for async calls, of which the slowest took `call_s`."""
+        most_s = max(WAIT_S, WAIT_CALLS * call_s)
+        fitting = max(1, round(count * most_s / max(waited_s, most_s / MOST)))
+        before = self._wait_limits.get(task_id, FIRST) if waited_s < most_s else FIRST
+        self._wait_limits[task_id] = max(before, fitting)
+        self._moments_s[task_id] = min(SLOW_S, max(MOMENT_S, call_s))
 
     def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
         """Record that the task processed `count` messages."""
         before, before_s = self._recent.get(task_id, (0, 0))
         weight = exp(-duration_s)
         self._recent[task_id] = before * weight + count, before_s * weight + duration_s
-        if duration_s > FILLED_MAX_S and count > self.limit(task_id):
-            self._unfilled.add(task_id)
         if duration_s > SLOW_S:
             self._slow.add(task_id)
         else:
             self._slow.discard(task_id)
-        if duration_s > MOMENT_S:
-            self._limits[task_id] = max(1, int(count * MOMENT_S / duration_s))
-        elif count >= self.limit(task_id) and duration_s < MOMENT_S / 4:
+        moment_s = self._moments_s.get(task_id, MOMENT_S)
+        if duration_s > moment_s:
+            self._limits[task_id] = max(1, int(count * moment_s / duration_s))
+        elif count >= self.limit(task_id) and duration_s < moment_s / 4:
             self._limits[task_id] = min(MOST, 4 * count)

@@ -32,9 +32,9 @@ from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import SubTopology, Topology
 
-from .async_stage import AsyncStage, find_gathering_step, may_query, shared_concurrency
-from .async_steps import AsyncRunner
+from .async_stage import AsyncStage
 from .building import build_side_store, build_stage
+from .call_pool import CallPool
 from .failures import Failures
 from .outputs import Outputs, OutRow, Refused, SentBy
 from .pulse import Pulse
@@ -48,6 +48,7 @@ from .stages import (
     TaskStage,
     TimedStage,
 )
+from .task_calls import TaskCalls
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -73,7 +74,7 @@ class Pipeline:
         stores: Mapping[str, Store],
         stream_time_ms: int,
         partition_counts: Mapping[str, int],
-        runner: AsyncRunner,
+        runner: CallPool,
         global_rows: GlobalRows,
         wall_clock: Callable[[], int],
         memory: StateMemory,
@@ -122,11 +123,11 @@ class Pipeline:
             for stage in sub_topology.stages
         ]
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
-        self.queries_tables = may_query(sub_topology)
-        self.concurrency = shared_concurrency(sub_topology, async_stages)
-        self.gathering, held = find_gathering_step(sub_topology, async_stages)
+        self.calls = TaskCalls(topology, sub_topology, async_stages, runner, pulse)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
-        self._after_turn = [stage for one, stage in stages if one.node not in held]
+        self._after_turn = [stage for one, stage in stages if one.node not in self.calls.held]
+        self._flush_at: int | None = None
+        """The place in `_in_order` at which a flush waits for async calls."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
         self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
 
@@ -141,21 +142,31 @@ class Pipeline:
     # Work
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
-        """Process messages of a topic. A `gathering` step keeps its rows for `process_stages`."""
+        """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
         run = self._runs[topic]
         if topic in self._one_by_one:
             for message in messages:
                 run((message,))
-                self.process_stages()
+                self._process(self._in_order)
         else:
             run(messages)
-            for stage in self._after_turn:
-                stage.process(self.stream_time_ms)
+            self._process(self._after_turn)
 
     def process_stages(self) -> None:
         """Let each stage process its buffered rows, and see the stream time."""
-        for stage in self._in_order:
+        self._process(self._in_order)
+
+    def _process(self, stages: Sequence[TaskStage]) -> None:
+        calls = self.calls if self.calls.stages else None
+        for stage in stages:
             stage.process(self.stream_time_ms)
+            if calls is not None and calls.stops_at(stage):
+                return
+
+    @property
+    def is_flushing(self) -> bool:
+        """Whether a flush waits for async calls. Only another `flush` may go on with it."""
+        return self._flush_at is not None
 
     def _follow(self, node: Node, rows: Sequence[Any]) -> None:
         self._followers[node](rows)
@@ -195,10 +206,18 @@ class Pipeline:
         """How many keys wait for the next commit."""
         return sum(stage.table.dirty_count() for _, stage in self._store_stages())
 
-    def flush(self, inputs: InputsRead) -> None:
-        """Encode what changed: changelog rows and updates go to the outputs."""
-        for (node, stage), timed in zip(self._stages_by_node(), self._in_order, strict=True):
+    def flush(self, inputs: InputsRead) -> bool:
+        """Encode what changed: changelog rows and updates go to the outputs.
+
+        Returns False if it has to wait for async calls; call it again then.
+        """
+        steps = list(zip(self._stages_by_node(), self._in_order, strict=True))
+        first, self._flush_at = self._flush_at or 0, None
+        for at, ((node, stage), timed) in enumerate(steps[first:], first):
             timed.process(self.stream_time_ms)
+            if self.calls.stops_at(timed):
+                self._flush_at = at
+                return False
             if isinstance(timed, DelayedStage):
                 timed.catch_up(self.stream_time_ms)
             if isinstance(stage, StoreStage):
@@ -213,6 +232,7 @@ class Pipeline:
                     flushed.changelog.append(read)
                 topic = self.changelog_of(node.name)
                 self.outputs.add_to(topic, self.partition, flushed.changelog)
+        return True
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores."""
@@ -265,7 +285,11 @@ class Pipeline:
 
     # Wiring
 
-    def send(
+    def send(self, step: Node, *record: Any) -> Callable[[], None]:
+        """See `Send`."""
+        return self.prepare_send(step, *record)()
+
+    def prepare_send(
         self,
         step: Node,
         topic: Any,
@@ -274,22 +298,29 @@ class Pipeline:
         timestamp_ms: int,
         headers: Headers | None,
         message: Any,
-    ) -> Callable[[], None]:
-        """See `Send`."""
+    ) -> Callable[[], Callable[[], None]]:
+        """See `PrepareSend`. It changes nothing, so any thread may call it."""
         if isinstance(topic, str):
             if topic not in self._declared_topics:
                 raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
             topic = self._declared_topics[topic]
-        if reader := self._topology.combined_topics.get(topic.name):
-            self._warn_of_own_topic(topic.name, reader)
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
         row = (key_bytes, encoded, timestamp_ms, headers, SentBy(step, message))
-        if topic.partitioner is None:
-            self.outputs.append_to(topic.name)(row)
+        partition = None
+        if topic.partitioner is not None:
+            count = self._partition_counts[topic.name]
+            partition = topic.choose_partition(key_bytes, encoded, count)
+        return partial(self._add_sent, topic.name, partition, row)
+
+    def _add_sent(self, topic: str, partition: int | None, row: OutRow) -> Callable[[], None]:
+        if reader := self._topology.combined_topics.get(topic):
+            self._warn_of_own_topic(topic, reader)
+        if partition is None:
+            self.outputs.append_to(topic)(row)
         else:
-            self._append_partitioned(topic, row)
-        return lambda: self.outputs.remove(topic.name, row)
+            self.outputs.append_at(topic, partition, row)
+        return lambda: self.outputs.remove(topic, row)
 
     def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic. It raises if the topic's partitioner does."""
@@ -360,12 +391,15 @@ class Pipeline:
                 arguments[parameter] = self.lookup_in(table)
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.send, step))
+        look_ahead = self.calls.look_aheads.get(topic)
+        if look_ahead is not None:
+            look_ahead.replace(arguments)
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
 
         def run_and_advance(rows: Sequence[Any]) -> None:
             self.stream_time_ms = run(rows, self.stream_time_ms)
 
-        return run_and_advance
+        return run_and_advance if look_ahead is None else partial(look_ahead.run, run_and_advance)
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
         error, (key, value, timestamp_ms, _, origin) = refused

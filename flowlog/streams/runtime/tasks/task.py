@@ -26,17 +26,16 @@ from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.stream_time import SETTLE_S, time_in
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 
-from .async_stage import may_query
-from .async_steps import AsyncRunner, Concurrency
+from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
-from .pace import MOST
 from .pipeline import Pipeline
 from .pulse import Pulse
 from .table_input import FoldedInput, TableInput
+from .task_calls import may_query
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
@@ -67,7 +66,7 @@ class Task:
         offsets: Mapping[str, int],
         topics: Collection[str],
         partition_counts: Mapping[str, int],
-        runner: AsyncRunner,
+        runner: CallPool,
         global_rows: GlobalRows,
         wall_clock: Callable[[], int],
         topic_ids: Mapping[str, str] | None = None,
@@ -103,7 +102,7 @@ class Task:
             pulse=pulse or Pulse(),
             expects_records=self.expects_records,
         )
-        self.outputs = self.pipeline.outputs
+        self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
         self.committed_offsets = dict(offsets)
         self._next_input = dict(offsets)
@@ -206,6 +205,7 @@ class Task:
         """Drop buffered input; it will be fetched again from the next offset."""
         self._next_input = dict(self.next_offsets)
         self.inputs.clear()
+        self.calls.cancel()
 
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
@@ -241,11 +241,10 @@ class Task:
             if lag_s > LONG_TRANSACTION_S and not self.has_received(topic.name, at):
                 log.warning(_LONG_TRANSACTION, lag_s, topic.name, self.partition, at, extra=RARELY)
 
-    def process(self, limit: int = ALL, *, fills_steps: bool = False) -> int:
+    def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
 
-        Args:
-            fills_steps: exceed `limit` if async steps process the messages concurrently.
+        The batch may then wait for async calls; see `TaskCalls`.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
@@ -253,20 +252,16 @@ class Task:
         if fired := self.wall_timers.fire(limit):
             self._is_dirty = True
             return fired
-        concurrency = self.pipeline.concurrency if fills_steps else None
-        count = self._take_turn(limit, concurrency)
-        if self.pipeline.gathering is not None and count:
-            has_room = self.pipeline.gathering.has_room
-            while count < limit or (fills_steps and count < MOST and has_room(limit)):
-                if not (more := self._take_turn(limit, concurrency)):
-                    break
+        count = self._take_turn(limit)
+        if self.calls.held and count:
+            while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
         return count
 
-    def _take_turn(self, limit: int, concurrency: Concurrency | None) -> int:
+    def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""
-        taken = self.inputs.take(limit, concurrency)
+        taken = self.inputs.take(limit, self.calls.allowed_count if self.calls.stages else None)
         if taken is None:
             return 0
         topic, messages = taken
@@ -337,14 +332,19 @@ class Task:
         """Whether there is anything to commit."""
         return self._is_dirty
 
-    def flush(self) -> None:
-        """Encode what changed: changelog rows, updates and marks of time go to the outputs."""
+    def flush(self) -> bool:
+        """Encode what changed: changelog rows, updates and marks of time go to the outputs.
+
+        Returns False if it has to wait for async calls. Commit the task at once if it returns True.
+        """
         for name, merged in self.upstream.merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
-        self.pipeline.flush(self._inputs_read())
+        if not self.pipeline.flush(self._inputs_read()):
+            return False
         if not self._defers_marks:
             self.marks.write(self.stream_time_ms, self.pipeline.is_holding)
+        return True
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
         ids = self._topic_ids
@@ -393,7 +393,8 @@ class Task:
         self._defers_marks = False
 
     def close(self) -> None:
-        """Close the stores."""
+        """Cancel its async calls, and close the stores."""
+        self.calls.cancel()
         for store in self.stores.values():
             store.close()
 

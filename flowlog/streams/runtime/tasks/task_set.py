@@ -42,8 +42,8 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId, Topology
 
-from .async_steps import AsyncRunner
 from .building import columns_not_in, stored_state_serde
+from .call_pool import CallPool
 from .copartitioning import PlacementCheck
 from .pulse import Pulse
 from .start_position import start_position
@@ -109,7 +109,7 @@ class TaskSet:
         topology: Topology,
         open_store: OpenStore,
         restorer: Restorer,
-        runner: AsyncRunner,
+        runner: CallPool,
         global_rows: GlobalRows,
         *,
         partition_counts: Mapping[str, int],
@@ -266,6 +266,7 @@ class TaskSet:
     def roll_back(self) -> None:
         """Recreate the running tasks from their last commit."""
         for task_id, task in list(self.running.items()):
+            task.calls.cancel()
             self.running[task_id] = self._make(
                 task_id,
                 Start(

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 import pytest
+from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks import merged_input
-from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
 from flowlog.streams.runtime.tasks.merged_input import (
     DELAY_COMMITS,

@@ -1,0 +1,50 @@
+"""Async calls in simulated time."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from typing import Final
+
+from flowlog.streams.runtime.tasks.call_pool import Call, CallPool
+from flowlog.streams.topology.nodes import MapNode
+
+from .machine import Machine
+
+CHECK_S: Final = 0.05
+
+
+class SteppedCalls(CallPool):
+    """`start` runs the calls to their end, in real time. The worker sees each end `Machine.call_s` later.
+
+    So what the worker does depends on the seed alone, not on the pool's thread.
+    """
+
+    def __init__(self, machine: Machine) -> None:
+        super().__init__(machine.clock)
+        self._machine = machine
+        self._ended = threading.Semaphore(0)
+        self._hidden: list[tuple[float, Call]] = []
+
+    def start(self, calls: Sequence[Call]) -> None:
+        super().start(calls)
+        for _ in calls:
+            while not self._ended.acquire(timeout=CHECK_S):
+                super().check()
+        for call in calls:
+            call.duration_s = self._machine.call_s()
+            self._hidden.append((self._clock.monotonic_s() + call.duration_s, call))
+        self.check()
+
+    def check(self) -> None:
+        super().check()
+        now_s = self._clock.monotonic_s()
+        for end_s, call in self._hidden:
+            call.is_done = end_s <= now_s
+        self._hidden = [entry for entry in self._hidden if not entry[1].is_done]
+
+    def has_free_place(self, step: MapNode) -> bool:
+        return True
+
+    def _note_end(self, call: Call) -> None:
+        self._ended.release()
