@@ -18,6 +18,7 @@ from flowlog.streams.runtime.kafka import group_protocol, group_reader, sender
 from . import docstrings
 from .cli_page import option_table, own_options
 from .markdown import code, link, prose, table
+from .quantities import readable
 
 
 def blocks() -> Iterator[str]:
@@ -88,7 +89,7 @@ def _client_rows() -> Iterator[tuple[str, str, str]]:
         "producer": sender._SETTINGS,
     }.items():
         for name, value in sorted(properties.items()):
-            yield code(name), code(str(value).lower()), user
+            yield code(name), code(str(value).lower()) + _gloss(name, value), user
 
 
 def _sections(keys: Mapping[str, ConfigKey]) -> Iterator[str]:
@@ -101,7 +102,7 @@ def _sections(keys: Mapping[str, ConfigKey]) -> Iterator[str]:
 
 def _facts(key: ConfigKey) -> Iterator[str]:
     default = code(key.default) if key.default else "none" if key.default is None else "empty"
-    yield f"**Default:** {default}"
+    yield f"**Default:** {default}{_gloss(key.name, key.default)}"
     yield key.type.name.lower()
     if key.is_fixed:
         yield "only the default is supported"
@@ -109,13 +110,18 @@ def _facts(key: ConfigKey) -> Iterator[str]:
         yield ", ".join(map(code, key.choices))
     else:
         if key.low is not None and key.low > -LONG_MAX:
-            yield f"at least {key.low}"
+            yield f"at least {key.low}{_gloss(key.name, key.low)}"
         if key.high not in (None, INT_MAX, LONG_MAX):
-            yield f"at most {key.high}"
+            yield f"at most {key.high}{_gloss(key.name, key.high)}"
     if key.dynamic:
         yield "dynamic"
     if key.broker_key:
         yield f"broker setting: {code(key.broker_key)}"
+
+
+def _gloss(name: str, value: object) -> str:
+    text = readable(name, str(value))
+    return f" ({text})" if text else ""
 
 
 def _by_reason(keys: Mapping[str, ConfigKey]) -> str:
