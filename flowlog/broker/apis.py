@@ -134,7 +134,7 @@ HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
 |---|---|---|---|
 """
 
-_USERS = "no: users and credentials are not implemented yet"
+_USERS = "no: users and credentials are not implemented"
 _NODES = "between the nodes of a cluster; not advertised to clients"
 _VOTERS = "by a cluster, whose voters can change; not by a standalone broker"
 _METRICS = "no: as Kafka without a receiver of clients' metrics"
