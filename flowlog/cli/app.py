@@ -233,7 +233,7 @@ def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
     A bare name means the live version.
     """
     from flowlog.streams.runtime.admin.matches import with_current_matches
-    from flowlog.streams.runtime.versions.log import VersionLog
+    from flowlog.streams.runtime.kafka.version_log import VersionLog
     from flowlog.streams.topology.names import application_id
 
     if not _is_code(app):
@@ -245,7 +245,7 @@ def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
 def _refuse_other_version(cluster: Any, app: str) -> None:
     """Resetting a version that cannot start would look like a success and change nothing."""
     from flowlog.streams.runtime.admin.inventory import take_inventory
-    from flowlog.streams.runtime.versions.log import VersionLog
+    from flowlog.streams.runtime.kafka.version_log import VersionLog
     from flowlog.streams.topology.names import application_id, name_and_version
 
     name, version = name_and_version(app)

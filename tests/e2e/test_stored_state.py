@@ -19,7 +19,7 @@ from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.versions.log import VersionLog
+from flowlog.streams.runtime.kafka.version_log import VersionLog
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER

@@ -16,9 +16,9 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
-from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position, fingerprint
 from flowlog.streams.runtime.kafka.ranges import read_ranges
+from flowlog.streams.runtime.refusals import move_command
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.topology.nodes import Node, StoreNode, TableSourceNode
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -167,19 +167,3 @@ def warn_of_repeated_results(cluster: Cluster, topology: Topology, inventory: In
             move_command(topology.app, min(filled & inputs)),
             cluster.settings.option,
         )
-
-
-def move_command(app: str, topic: str, position: str = "@TIME") -> str:
-    """The command that sets an app's offsets, and keeps its tables."""
-    return f"flowlog groups reset {app} -t {topic} --to {position} --force --execute"
-
-
-def offsets_moved(app: str, message: str, topic: str) -> StateError:
-    """The error for offsets that would replay records a table has already counted."""
-    return StateError(
-        message,
-        code="OFFSETS_MOVED",
-        hint="to keep the tables, go on from the TIME at which the app stopped, or from the end;"
-        f" to recompute them from the input that is left: flowlog app reset {app}",
-        try_command=move_command(app, topic),
-    )

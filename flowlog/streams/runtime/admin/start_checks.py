@@ -27,8 +27,9 @@ from flowlog.client.offsets import (
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.refusals import offsets_moved, unfinished_reset
 from flowlog.streams.runtime.tasks.start_position import steps_moved_ahead
-from flowlog.streams.topology.names import changelog_topic, reset_topic
+from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import (
     FoldNode,
     StateMapNode,
@@ -47,7 +48,7 @@ from flowlog.streams.topology.topology import (
 from flowlog.streams.topology.wiring import code_checksums, derived_from, is_other_code, wiring
 
 from .inventory import Inventory, kind_of, members_of
-from .lost_offsets import may_resume, offsets_moved
+from .lost_offsets import may_resume
 
 log: Final = logging.getLogger("flowlog.streams.start")
 
@@ -233,15 +234,6 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
             check_partition_counts(topology, counts)
         except TopologyError as error:
             yield error
-
-
-def unfinished_reset(app: str) -> StateError:
-    """The error for a worker that finds the reset topic."""
-    return StateError(
-        f"a reset of {app} is running or was interrupted: the topic {reset_topic(app)} exists",
-        code="RESET_UNFINISHED",
-        hint="wait for it to finish, or run flowlog app reset again with the same options",
-    )
 
 
 def check_partition_counts(topology: Topology, counts: Mapping[str, int]) -> dict[str, int]:

@@ -7,6 +7,7 @@ from typing import Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.streams.runtime.kafka.positions import committed_positions
+from flowlog.streams.runtime.refusals import offsets_moved
 from flowlog.streams.runtime.upgrading.from_first import upgrade
 from flowlog.streams.runtime.upgrading.key_spelling import (
     choose_spelling,
@@ -16,7 +17,6 @@ from flowlog.streams.topology.topology import Topology
 
 from .inventory import Inventory, take_inventory
 from .lost_offsets import (
-    offsets_moved,
     read_changelog_ends,
     recover_offsets,
     warn_of_repeated_results,

@@ -13,6 +13,7 @@ from flowlog.client.configs import settings_of
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import NewTopic, create_topic, topic_ids
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.runtime.refusals import replaced
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import InternalTopic, Topology
 
@@ -315,18 +316,3 @@ class TopicWatch:
     def _check_id(self, name: str, topic_id: Any) -> None:
         if self.ids.get(name) and str(topic_id) != self.ids[name]:
             raise replaced(self._app, name, self._cluster.settings.option)
-
-
-def replaced(app: str, topic: str, option: str) -> StateError:
-    """The error for a recreated topic: the app's offsets refer to the old topic, or to both.
-
-    `option`: see `ClientSettings`.
-    """
-    return StateError(
-        f"topic {topic} was deleted and recreated while {app} was reading it: the offsets of {app}"
-        " are no longer valid",
-        code="TOPIC_REPLACED",
-        hint="keep the app's tables and read the topic from the start; or recompute them: flowlog"
-        f" app reset {app}{option}",
-        try_command=f"flowlog groups reset {app} -t {topic} --to start --force --execute",
-    )

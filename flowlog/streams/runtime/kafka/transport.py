@@ -17,13 +17,13 @@ from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
 from flowlog.streams.runtime.ports import TopicPart, Work
 from flowlog.streams.runtime.threads import WorkThread
-from flowlog.streams.runtime.versions.log import VersionLog
 from flowlog.streams.topology.topology import Topology
 
 from .cluster_view import KafkaView
 from .group_protocol import prepare_group
 from .group_reader import GroupReader
 from .sender import KafkaSender, TransactionalSender
+from .version_log import VersionLog
 
 
 class KafkaTransport:

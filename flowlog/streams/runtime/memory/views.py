@@ -9,9 +9,9 @@ from typing import Any
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import TopicIdentity
 from flowlog.streams.runtime.admin.start_checks import check_partition_counts
-from flowlog.streams.runtime.admin.topics import replaced
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.ports import CommitRefusedError, Committed, TopicPart
+from flowlog.streams.runtime.refusals import replaced
 from flowlog.streams.runtime.versions.log import Versions
 from flowlog.streams.topology.patterns import pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import Matches, Topology

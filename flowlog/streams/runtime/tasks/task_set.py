@@ -16,45 +16,28 @@ from typing import Any, Final
 
 from msgspec import structs
 
-from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin.lost_offsets import offsets_moved
-from flowlog.streams.runtime.admin.topics import replaced
-from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
+from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.ports import Committed, TopicPart
-from flowlog.streams.runtime.queries.query import keys_of
-from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
-from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
 from flowlog.streams.state.budget import StateMemory
-from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.rocks import RocksStore
-from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import (
-    FoldNode,
-    StatefulNode,
     StoreNode,
-    TableSourceNode,
-    UserStateNode,
 )
-from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .async_steps import AsyncRunner
-from .building import columns_not_in, stored_state_serde
 from .copartitioning import PlacementCheck
 from .pulse import Pulse
 from .start_position import start_position
+from .state_check import Start, StateCheck
 from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
-
-_COMMITS_LOST: Final = (
-    "table %s, partition %d: the local state has commits that the cluster has lost, or that an"
-    " earlier version made from other inputs; restoring it from scratch"
-)
 
 OpenStore = Callable[[str, int], Store]
 TakeCopy = Callable[[StoreNode, int], Store | None]
@@ -69,30 +52,6 @@ class DamagedStoreError(StateError):
             f"store {store.path} is damaged ({store.damage}); restoring it from its changelog",
             code="STATE_DAMAGED",
         )
-
-
-@dataclass(frozen=True, slots=True)
-class Start:
-    """What a task starts from.
-
-    position: None where the last commit is not by this app.
-    moved: topics whose offsets the app did not commit itself, or that have none.
-    tables: by topic, those that the app had when it last committed its offset.
-    """
-
-    stores: dict[str, Store]
-    topics: tuple[str, ...]
-    offsets: dict[str, int]
-    position: TaskPosition | None
-    moved: frozenset[str]
-    tables: Mapping[str, Collection[str]]
-
-    def has_skipped(self, table: str, read: Collection[str]) -> bool:
-        """Whether a version without this table has run since it read these topics."""
-        has_table = {topic: table in tables for topic, tables in self.tables.items()}
-        if not read or not has_table:
-            return False
-        return not any(has_table.values()) or not all(has_table.get(topic, True) for topic in read)
 
 
 @dataclass(slots=True)
@@ -127,7 +86,7 @@ class TaskSet:
             cluster_option: for the commands that a person may try; see `ClientSettings.option`.
         """
         self._wall_clock = wall_clock
-        self._cluster_option = cluster_option
+        self._check = StateCheck(topology, topic_ids, wall_clock, cluster_option)
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
@@ -319,18 +278,14 @@ class TaskSet:
                 return None
             suspended.close()
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]
-        positions = self._positions(parts)
+        positions = self._check.positions(parts)
         position = start_position(sub_topology, positions)
         stores = {
             node.name: self.take_copy(node, task_id.partition)
             or self.open_store(node, task_id.partition)
             for node in sub_topology.stores
         }
-        for name, store in stores.items():
-            number = store.position().commit_number
-            if positions and all(one.lacks(number) for one in positions.values()):
-                log.error(_COMMITS_LOST, name, task_id.partition)
-                start_over(store, self._wall_clock())
+        self._check.clear_if_ahead(stores, positions, task_id.partition)
         topics = tuple(part.topic for part in parts)
         start = Start(
             stores,
@@ -356,159 +311,20 @@ class TaskSet:
         self._restoring[task_id] = _Restoring(job, start)
         return job
 
-    def _positions(self, parts: Sequence[Committed]) -> dict[str, TaskPosition]:
-        """The committed positions, by topic.
-
-        Raises:
-            StateError: TOPIC_REPLACED, the offset is one of an older topic of that name.
-            ClientError: retriable; the worker has to start again, and convert the state.
-        """
-        positions = {}
-        for part in parts:
-            position = decode_position(part.metadata, part.offset)
-            if position is not None:
-                if position.format == 1:
-                    raise ClientError(
-                        f"a worker of an earlier release has committed {part.topic}",
-                        code="OLD_WORKERS_RUN",
-                        retriable=True,
-                    )
-                if position.topic_id not in ("", self._topic_ids.get(part.topic, "")):
-                    raise replaced(self._topology.app, part.topic, self._cluster_option)
-                positions[part.topic] = position
-        return positions
-
     def open_store(self, node: StoreNode, partition: int) -> Store:
-        """Open a store; clear it if its state came from a different changelog topic."""
+        """Open a store; see `StateCheck.claim`."""
         store = self._open_store(node.name, partition)
-        changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
-        adopt_first_store(node, store, changelog_id, self._wall_clock())
-        position = store.position()
-        if position.changelog_id != changelog_id:
-            if position != StorePosition():
-                log.warning(
-                    "table %s, partition %d: the local state belongs to another cluster, a deleted"
-                    " changelog or an earlier release; restoring it from scratch",
-                    node.name,
-                    partition,
-                )
-                store.clear()
-            store.write((), structs.replace(store.position(), changelog_id=changelog_id))
+        self._check.claim(node, store, partition)
         return store
 
     def _run(self, task_id: TaskId, start: Start) -> Task:
         """Check that offsets and state belong together, and run the task."""
-        for node in self._topology.sub_topologies[task_id.sub_topology].stores:
-            store = start.stores[node.name]
-            read = store.position().inputs
-            moved = {topic: read[topic] for topic in start.moved if topic in read}
-            self._check_offsets(node.name, moved, start.offsets)
-            if isinstance(node, TableSourceNode) and node.name in moved:
-                self._check_same_topic(node.name, moved[node.name])
-            if start.has_skipped(node.name, read):
-                log.warning(
-                    "table %s, partition %d: records consumed by a version of the app without"
-                    " this table are missing from it. To recompute all tables: flowlog app reset"
-                    " %s%s",
-                    node.name,
-                    task_id.partition,
-                    self._topology.app,
-                    self._cluster_option,
-                )
-            if isinstance(node, UserStateNode):
-                self._check_type(node, store)
-            if isinstance(node, FoldNode | StatefulNode):
-                self._check_keys(node, store, start.position)
+        self._check.check(task_id, start)
         if self._reads_from_start:  # so that a first commit can publish the task's owner
             for topic in start.topics:
                 start.offsets.setdefault(topic, 0)
         task = self.running[task_id] = self._make(task_id, start)
         return task
-
-    def _check_type(self, node: UserStateNode, store: Store) -> None:
-        """Decode one state, to detect a type change before there is work to lose.
-
-        Raises:
-            StateError: STATE_TYPE_CHANGED.
-        """
-        for _, stored in store.scan(b"", None):
-            state = unpack_value(stored)[1]
-            stored_state_serde(self._topology.app, node).decode(state)
-            new = columns_not_in(node, state)
-            if new:
-                log.warning(
-                    "table %s: the new columns %s do not include earlier records; to compute them"
-                    " from the start: flowlog app reset %s%s",
-                    node.name,
-                    ", ".join(new),
-                    self._topology.app,
-                    self._cluster_option,
-                )
-            return
-
-    def _check_keys(
-        self, node: FoldNode | StatefulNode, store: Store, position: TaskPosition | None
-    ) -> None:
-        """After a key type change from text to numbers, check that every key round-trips.
-
-        Raises:
-            StateError: STATE_TYPE_CHANGED.
-        """
-        forms = {} if position is None else dict(zip(position.stores, position.forms, strict=False))
-        if not has_narrower_keys(forms.get(node.name, ""), state_form(node)):
-            return
-        serde = node.state_key_serde
-        for key in keys_of(store, node):
-            try:
-                is_same = serde.encode(serde.decode(key)) == key
-            except ValueError:
-                is_same = False
-            if not is_same:
-                raise StateError(
-                    f"table {node.name} has the key {key.decode(errors='replace')!r}, and its keys are"
-                    f" {serde.name} now",
-                    code="STATE_TYPE_CHANGED",
-                    hint="change the keys back to their earlier type, or recompute the tables",
-                    try_command=f"flowlog app reset {self._topology.app}",
-                )
-
-    def _check_offsets(
-        self, table: str, read: Mapping[str, tuple[str, int]], offsets: Mapping[str, int]
-    ) -> None:
-        """Check that missing or externally set offsets would not count records twice.
-
-        Raises:
-            StateError: the offsets lie before what the state holds.
-        """
-        app = self._topology.app
-        for topic, (topic_id, read_to) in read.items():
-            if not read_to or topic_id != self._topic_ids.get(topic, ""):
-                continue  # a recreated topic is read from its start
-            offset = offsets.get(topic)
-            if offset is not None and offset >= read_to:
-                continue
-            reason = (
-                "the group has no offsets: they expired, or were deleted or overwritten"
-                if offset is None
-                else f"the group was set back to offset {offset} of {topic}"
-            )
-            raise offsets_moved(
-                app,
-                f"table {table} includes the records of {topic} up to offset {read_to}, but"
-                f" {reason}",
-                topic,
-            )
-
-    def _check_same_topic(self, topic: str, read: tuple[str, int]) -> None:
-        """Raises StateError if a topic's table has the rows of an earlier topic of that name."""
-        topic_id, read_to = read
-        if read_to and topic_id != self._topic_ids.get(topic, ""):
-            raise StateError(
-                f"topic {topic} was deleted and recreated, but its table still has the old rows",
-                code="TOPIC_REPLACED",
-                hint="recompute the app's tables",
-                try_command=f"flowlog app reset {self._topology.app}{self._cluster_option}",
-            )
 
     def _make(self, task_id: TaskId, start: Start) -> Task:
         position = start.position

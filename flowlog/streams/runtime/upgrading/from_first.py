@@ -31,6 +31,7 @@ from flowlog.streams.runtime.kafka.first_format import (
 )
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.kafka.ranges import read_ranges
+from flowlog.streams.runtime.kafka.upgrade_transaction import INTERRUPTED, Transaction, transaction
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.nodes import FoldNode, TableKeyNode, TableSourceNode
@@ -38,7 +39,6 @@ from flowlog.streams.topology.table_rows import change_serde
 from flowlog.streams.topology.topology import Topology
 
 from .key_spelling import keep_first_spelling
-from .transaction import INTERRUPTED, Transaction, transaction
 
 log: Final = logging.getLogger("flowlog.streams.upgrade")
 

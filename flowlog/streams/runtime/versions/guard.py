@@ -16,7 +16,6 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.admin.start_checks import unfinished_reset
 from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.runtime.ports import (
     ClusterView,
@@ -25,6 +24,7 @@ from flowlog.streams.runtime.ports import (
     TopicPart,
     Transport,
 )
+from flowlog.streams.runtime.refusals import unfinished_reset
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sender
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow

@@ -26,6 +26,7 @@ from flowlog.streams.runtime.kafka.positions import (
     committed_positions,
     decode_position,
 )
+from flowlog.streams.runtime.kafka.version_log import VersionLog
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.topology.names import (
     application_id,
@@ -38,7 +39,7 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.wiring import CLOSES_AFTER, HOLDS_FOR
 
 from .guard import reads_what_it_writes, wall_clock_steps
-from .log import Step, VersionLog, Versions, role_of
+from .log import Step, Versions, role_of
 
 POLL_INTERVAL_S: Final = 0.3
 GIVE_UP_S: Final = 20.0

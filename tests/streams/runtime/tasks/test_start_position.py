@@ -12,7 +12,7 @@ from flowlog.streams.runtime.admin.inventory import Inventory
 from flowlog.streams.runtime.admin.start_checks import doubts
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.tasks.start_position import start_position
-from flowlog.streams.runtime.tasks.task_set import Start
+from flowlog.streams.runtime.tasks.state_check import Start
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 KEYED = "app-keyed-repartition"

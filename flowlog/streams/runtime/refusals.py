@@ -1,0 +1,46 @@
+"""Errors that a worker's start, its tasks and the `flowlog app` commands have in common."""
+
+from __future__ import annotations
+
+from flowlog.streams.errors import StateError
+from flowlog.streams.topology.names import reset_topic
+
+
+def unfinished_reset(app: str) -> StateError:
+    """The error for a worker that finds the reset topic."""
+    return StateError(
+        f"a reset of {app} is running or was interrupted: the topic {reset_topic(app)} exists",
+        code="RESET_UNFINISHED",
+        hint="wait for it to finish, or run flowlog app reset again with the same options",
+    )
+
+
+def move_command(app: str, topic: str, position: str = "@TIME") -> str:
+    """The command that sets an app's offsets, and keeps its tables."""
+    return f"flowlog groups reset {app} -t {topic} --to {position} --force --execute"
+
+
+def offsets_moved(app: str, message: str, topic: str) -> StateError:
+    """The error for offsets that would replay records a table has already counted."""
+    return StateError(
+        message,
+        code="OFFSETS_MOVED",
+        hint="to keep the tables, go on from the TIME at which the app stopped, or from the end;"
+        f" to recompute them from the input that is left: flowlog app reset {app}",
+        try_command=move_command(app, topic),
+    )
+
+
+def replaced(app: str, topic: str, option: str) -> StateError:
+    """The error for a recreated topic: the app's offsets refer to the old topic, or to both.
+
+    `option`: see `ClientSettings`.
+    """
+    return StateError(
+        f"topic {topic} was deleted and recreated while {app} was reading it: the offsets of {app}"
+        " are no longer valid",
+        code="TOPIC_REPLACED",
+        hint="keep the app's tables and read the topic from the start; or recompute them: flowlog"
+        f" app reset {app}{option}",
+        try_command=f"flowlog groups reset {app} -t {topic} --to start --force --execute",
+    )

@@ -1,0 +1,244 @@
+"""Checks that a task's stores, its last commit and the app's code belong together.
+
+These checks need the stored rows or the task's own commit. `admin.start_checks` has those that a worker
+runs before it joins its group.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec import structs
+
+from flowlog.client.errors import ClientError
+from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
+from flowlog.streams.runtime.ports import Committed
+from flowlog.streams.runtime.queries.query import keys_of
+from flowlog.streams.runtime.refusals import offsets_moved, replaced
+from flowlog.streams.runtime.restoring.changelog import start_over
+from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
+from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    StatefulNode,
+    StoreNode,
+    TableSourceNode,
+    UserStateNode,
+)
+from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
+from flowlog.streams.topology.topology import TaskId, Topology
+
+from .building import columns_not_in, stored_state_serde
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_COMMITS_LOST: Final = (
+    "table %s, partition %d: the local state has commits that the cluster has lost, or that an"
+    " earlier version made from other inputs; restoring it from scratch"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """What a task starts from.
+
+    position: None where the last commit is not by this app.
+    moved: topics whose offsets the app did not commit itself, or that have none.
+    tables: by topic, those that the app had when it last committed its offset.
+    """
+
+    stores: dict[str, Store]
+    topics: tuple[str, ...]
+    offsets: dict[str, int]
+    position: TaskPosition | None
+    moved: frozenset[str]
+    tables: Mapping[str, Collection[str]]
+
+    def has_skipped(self, table: str, read: Collection[str]) -> bool:
+        """Whether a version without this table has run since it read these topics."""
+        has_table = {topic: table in tables for topic, tables in self.tables.items()}
+        if not read or not has_table:
+            return False
+        return not any(has_table.values()) or not all(has_table.get(topic, True) for topic in read)
+
+
+class StateCheck:
+    """Used by the task thread; `claim` also by the standbys."""
+
+    def __init__(
+        self,
+        topology: Topology,
+        topic_ids: Mapping[str, str],
+        wall_clock: Callable[[], int],
+        cluster_option: str,
+    ) -> None:
+        self._topology = topology
+        self._topic_ids = topic_ids
+        self._wall_clock = wall_clock
+        self._cluster_option = cluster_option
+
+    def positions(self, parts: Sequence[Committed]) -> dict[str, TaskPosition]:
+        """The committed positions, by topic.
+
+        Raises:
+            StateError: TOPIC_REPLACED, the offset is one of an older topic of that name.
+            ClientError: retriable; the worker has to start again, and convert the state.
+        """
+        positions = {}
+        for part in parts:
+            position = decode_position(part.metadata, part.offset)
+            if position is not None:
+                if position.format == 1:
+                    raise ClientError(
+                        f"a worker of an earlier release has committed {part.topic}",
+                        code="OLD_WORKERS_RUN",
+                        retriable=True,
+                    )
+                if position.topic_id not in ("", self._topic_ids.get(part.topic, "")):
+                    raise replaced(self._topology.app, part.topic, self._cluster_option)
+                positions[part.topic] = position
+        return positions
+
+    def claim(self, node: StoreNode, store: Store, partition: int) -> None:
+        """Tie a store to its changelog; clear it if its state came from another one."""
+        changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
+        adopt_first_store(node, store, changelog_id, self._wall_clock())
+        position = store.position()
+        if position.changelog_id != changelog_id:
+            if position != StorePosition():
+                log.warning(
+                    "table %s, partition %d: the local state belongs to another cluster, a deleted"
+                    " changelog or an earlier release; restoring it from scratch",
+                    node.name,
+                    partition,
+                )
+                store.clear()
+            store.write((), structs.replace(store.position(), changelog_id=changelog_id))
+
+    def clear_if_ahead(
+        self, stores: Mapping[str, Store], positions: Mapping[str, TaskPosition], partition: int
+    ) -> None:
+        """Clear the stores that have commits from which these positions do not follow."""
+        for name, store in stores.items():
+            number = store.position().commit_number
+            if positions and all(one.lacks(number) for one in positions.values()):
+                log.error(_COMMITS_LOST, name, partition)
+                start_over(store, self._wall_clock())
+
+    def check(self, task_id: TaskId, start: Start) -> None:
+        """Call it when the stores are restored.
+
+        Raises:
+            StateError: OFFSETS_MOVED, TOPIC_REPLACED, STATE_TYPE_CHANGED.
+        """
+        for node in self._topology.sub_topologies[task_id.sub_topology].stores:
+            store = start.stores[node.name]
+            read = store.position().inputs
+            moved = {topic: read[topic] for topic in start.moved if topic in read}
+            self._check_offsets(node.name, moved, start.offsets)
+            if isinstance(node, TableSourceNode) and node.name in moved:
+                self._check_same_topic(node.name, moved[node.name])
+            if start.has_skipped(node.name, read):
+                log.warning(
+                    "table %s, partition %d: records consumed by a version of the app without"
+                    " this table are missing from it. To recompute all tables: flowlog app reset"
+                    " %s%s",
+                    node.name,
+                    task_id.partition,
+                    self._topology.app,
+                    self._cluster_option,
+                )
+            if isinstance(node, UserStateNode):
+                self._check_type(node, store)
+            if isinstance(node, FoldNode | StatefulNode):
+                self._check_keys(node, store, start.position)
+
+    def _check_type(self, node: UserStateNode, store: Store) -> None:
+        """Decode one state, to detect a type change before there is work to lose.
+
+        Raises:
+            StateError: STATE_TYPE_CHANGED.
+        """
+        for _, stored in store.scan(b"", None):
+            state = unpack_value(stored)[1]
+            stored_state_serde(self._topology.app, node).decode(state)
+            new = columns_not_in(node, state)
+            if new:
+                log.warning(
+                    "table %s: the new columns %s do not include earlier records; to compute them"
+                    " from the start: flowlog app reset %s%s",
+                    node.name,
+                    ", ".join(new),
+                    self._topology.app,
+                    self._cluster_option,
+                )
+            return
+
+    def _check_keys(
+        self, node: FoldNode | StatefulNode, store: Store, position: TaskPosition | None
+    ) -> None:
+        """After a key type change from text to numbers, check that every key round-trips.
+
+        Raises:
+            StateError: STATE_TYPE_CHANGED.
+        """
+        forms = {} if position is None else dict(zip(position.stores, position.forms, strict=False))
+        if not has_narrower_keys(forms.get(node.name, ""), state_form(node)):
+            return
+        serde = node.state_key_serde
+        for key in keys_of(store, node):
+            try:
+                is_same = serde.encode(serde.decode(key)) == key
+            except ValueError:
+                is_same = False
+            if not is_same:
+                raise StateError(
+                    f"table {node.name} has the key {key.decode(errors='replace')!r}, and its keys are"
+                    f" {serde.name} now",
+                    code="STATE_TYPE_CHANGED",
+                    hint="change the keys back to their earlier type, or recompute the tables",
+                    try_command=f"flowlog app reset {self._topology.app}",
+                )
+
+    def _check_offsets(
+        self, table: str, read: Mapping[str, tuple[str, int]], offsets: Mapping[str, int]
+    ) -> None:
+        """Check that missing or externally set offsets would not count records twice.
+
+        Raises:
+            StateError: the offsets lie before what the state holds.
+        """
+        app = self._topology.app
+        for topic, (topic_id, read_to) in read.items():
+            if not read_to or topic_id != self._topic_ids.get(topic, ""):
+                continue  # a recreated topic is read from its start
+            offset = offsets.get(topic)
+            if offset is not None and offset >= read_to:
+                continue
+            reason = (
+                "the group has no offsets: they expired, or were deleted or overwritten"
+                if offset is None
+                else f"the group was set back to offset {offset} of {topic}"
+            )
+            raise offsets_moved(
+                app,
+                f"table {table} includes the records of {topic} up to offset {read_to}, but"
+                f" {reason}",
+                topic,
+            )
+
+    def _check_same_topic(self, topic: str, read: tuple[str, int]) -> None:
+        """Raises StateError if a topic's table has the rows of an earlier topic of that name."""
+        topic_id, read_to = read
+        if read_to and topic_id != self._topic_ids.get(topic, ""):
+            raise StateError(
+                f"topic {topic} was deleted and recreated, but its table still has the old rows",
+                code="TOPIC_REPLACED",
+                hint="recompute the app's tables",
+                try_command=f"flowlog app reset {self._topology.app}{self._cluster_option}",
+            )
