@@ -326,8 +326,9 @@ class App:
             to: a topic for the results, or its name.
             name: the step's name; defaults to the function's.
             on_error: this step's error policy; defaults to the app's.
-            concurrency: how many calls of an `async def` run at a time; 16 unless given.
-            ordered: "key" (default): its calls for one key run one after the other.
+            concurrency: how many calls of an `async def` run at a time in one worker; 16 unless given.
+            ordered: which of its calls run one after the other: those of one "key" (the default),
+                those of one "partition", or "none". Results keep the order of their records.
         """
         if on_error is not None:
             policies.checked(on_error)

@@ -83,10 +83,11 @@ def test_async_functions_keep_the_order_of_their_input(ordered: Any) -> None:
             for n in range(8)
         ]
         task.add("numbers", batch)
+        task.calls.look_ahead(task.inputs)
         task.process()
         t.commit()
         assert values(t.read(out)) == [0, 10, 20, 30, 50, 60, 70]
-    assert most == (2 if ordered == "key" else 3), "bounded, and one at a time per key"
+    assert most == {"key": 2, "partition": 1, "none": 3}[ordered]
 
 
 def test_an_async_function_that_never_waits_needs_no_loop() -> None:
@@ -492,17 +493,20 @@ def test_a_task_that_outlives_its_failed_step_cannot_send() -> None:
     assert "after its step has ended" in str(shipping[0].exception())
 
 
-@pytest.mark.parametrize(("key_count", "most_rows"), [(40, 16), (1, 2)])
+@pytest.mark.parametrize(("key_count", "most_rows"), [(40, 16), (1, 1)])
 def test_an_async_join_gathers_calls_although_its_inputs_alternate(
     key_count: int, most_rows: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     app = fl.App("shop")
     orders, prices = app.topic("orders", value=int), app.table("prices", value=int)
     seen: list[tuple[int, int]] = []
+    started, running_counts = [], []
 
     @app.join(orders, prices)
     async def charge(order: int, price: int) -> int:
+        started.append(order)
         await asyncio.sleep(0)
+        running_counts.append(len(started) - len(seen))
         seen.append((order, price))
         return price
 
@@ -516,8 +520,8 @@ def test_an_async_join_gathers_calls_although_its_inputs_alternate(
             sandbox.write("orders", (key, value, 10 * number + 1, None, None))
         [task] = sandbox.running().values()
         sandbox._give_messages(task)
-        task.process(1, fills_steps=True)
-        assert len(seen) == most_rows
+        task.process(32)
+        assert max(running_counts) == most_rows
         sandbox.run()
     assert sorted(seen) == [(number, number) for number in range(40)]
     assert "late" not in caplog.text
