@@ -123,7 +123,8 @@ class Committer:
             return False
         for task in tasks:
             task.written()
-            task.start_marks()
+            if task.id not in released:
+                task.start_marks()
         self.last_commit_s = links.clock.monotonic_s()
         if offsets:
             self.on_commit(started_s)

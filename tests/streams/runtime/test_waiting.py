@@ -1,5 +1,6 @@
 """What a task waits for, when it counts as idle, and what its marks say meanwhile."""
 
+import asyncio
 from math import inf
 from unittest.mock import ANY, Mock, call
 
@@ -374,13 +375,15 @@ def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start, monkeyp
     monkeypatch.setattr(step_runner, "EARLY_ROWS", 1)
     app = fl.App("app")
     app.table("other", value=int).to("copy")
-    app.topic("in", value=int).to("out")
+
+    @app.stream(app.topic("in", value=int), to="out")
+    async def may_query(value: int) -> int:
+        return await asyncio.sleep(0, value)
+
     run = start(app)
     run.write(OTHER)
     run.write(FIRST)
     run.assign(FIRST, OTHER)
-    [stream] = run.tasks.values()
-    stream.queries_tables = True
     run.step(after_s=1)
     run.step(after_s=1) if not run.sent else None
     assert run.sent == [("copy", b"1")]
@@ -388,7 +391,7 @@ def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start, monkeyp
     run.session.loop.step()  # without the restorer
     assert len(run.sent) == 1
     run.revoke(("other", 1))
-    run.step()
+    run.step(after_s=1)
     assert run.sent[1:] == [("out", b"1")]
 
 

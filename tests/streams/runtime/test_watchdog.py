@@ -18,10 +18,9 @@ from flowlog.streams.runtime.threads import WorkThread
 from flowlog.streams.runtime.watchdog import CallTooLongError
 
 
-@pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("is_stopping", "said"), [(False, "timeout?"), (True, "worker stops")])
 def test_the_log_names_the_function_that_the_worker_waits_for(
-    start, monkeypatch: pytest.MonkeyPatch, is_async: bool, is_stopping: bool, said: str
+    start, monkeypatch: pytest.MonkeyPatch, is_stopping: bool, said: str
 ) -> None:
     app, logged, lines = fl.App("app"), threading.Event(), list[str]()
 
@@ -33,14 +32,11 @@ def test_the_log_names_the_function_that_the_worker_waits_for(
             monkeypatch.setattr(watchdog, "PATIENCE_S", 0.0)
         assert logged.wait(30)
 
-    async def look_up_later(number: int) -> None:
-        await asyncio.to_thread(look_up, number)
-
     def warning(text: str, *values: Any, **_: Any) -> None:
         lines.append(text % values)
         logged.set()
 
-    app.stream(app.topic("in", value=int))(look_up_later if is_async else look_up)
+    app.stream(app.topic("in", value=int))(look_up)
     monkeypatch.setattr(watchdog, "CHECK_S", 0.01)
     monkeypatch.setattr(watchdog.log, "warning", warning)
     run = start(app, ("in", 0))
@@ -50,9 +46,23 @@ def test_the_log_names_the_function_that_the_worker_waits_for(
     finally:
         run.session.watchdog.close()
         watching.join()
-    assert f"has been in {'look_up_later' if is_async else f'look_up ({__file__}:'}" in lines[0]
+    assert f"has been in look_up ({__file__}:" in lines[0]
     assert said in lines[0]
     assert run.session.watchdog._batch is None
+
+
+def test_the_log_names_an_async_call_that_takes_long(start, caplog) -> None:
+    app = fl.App("app")
+
+    @app.stream(app.topic("in", value=int))
+    async def look_up(_: int) -> None:
+        await asyncio.sleep(0)  # In memory, `start` waits here for the call.
+        run.now_s += 31
+        run.worker.machine.run_background()
+
+    run = start(app, ("in", 0))
+    run.step({("in", 0): 1})
+    assert "a call of look-up has been running for 31 s, and task 0_0 commits" in caplog.text
 
 
 class Burst:

@@ -108,7 +108,8 @@ class TaskCalls:
     def cancel(self) -> None:
         """Cancel all calls. A task that was waiting cannot go on afterwards."""
         self.stop_looking_ahead()
-        self._pool.cancel([call for stage in self.stages for call in stage.calls])
+        for stage in self.stages:
+            self._pool.cancel(stage.calls)
 
 
 def may_query(sub_topology: SubTopology) -> bool:

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 import pytest
-from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -209,7 +208,6 @@ def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
             6 - last_ms,
         )
         assert (topic.next_offset, topic.pack_done(), topic.is_at_end) == (last_ms + 1, "", False)
-    assert [topic.widen(2, Concurrency(4, by_key)) for by_key in (True, False)] == [2, 4]
     assert topic.take(9)[-1].key() is None, "a mark follows the records of its writer"
 
 

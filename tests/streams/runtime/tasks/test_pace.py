@@ -27,15 +27,18 @@ def test_after_a_slow_batch_the_next_may_be_slow_too() -> None:
     assert not pace.is_slow(TASK)
 
 
-def test_async_steps_are_filled_until_that_takes_too_long() -> None:
+def test_a_batch_waits_for_async_calls_about_four_times_as_long_as_its_slowest() -> None:
     pace = Pace()
-    pace.note(TASK, FIRST, 1_000.0)
-    assert pace.limit(TASK) == 1
-    assert pace.may_fill_steps(TASK), "these were not more than the limit"
-    pace.note(TASK, 16, 30.0)
-    assert pace.may_fill_steps(TASK)
-    pace.note(TASK, 16, 16 * 30.0)
-    assert not pace.may_fill_steps(TASK)
+    for _ in range(9):
+        pace.note(TASK, pace.limit(TASK), 0.0)
+    pace.note_wait(TASK, 1, 10.0, call_s=10.0)
+    assert pace.limit(TASK) == 4
+    pace.note_wait(TASK, 4, 10.0, call_s=10.0)
+    assert pace.limit(TASK) == 16, "they ran at the same time"
+    pace.note_wait(TASK, 1, 10.0, call_s=10.0)
+    assert pace.limit(TASK) == 16, "there was no more input"
+    pace.note_wait(TASK, 16, 160.0, call_s=10.0)
+    assert pace.limit(TASK) == 4, "they ran one after the other"
 
 
 def test_a_full_batch_grows_if_the_larger_one_would_still_be_quick() -> None:
