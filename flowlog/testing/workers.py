@@ -34,7 +34,10 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 WORKERS_MAX: Final = 3
-STEP_S: Final = 0.002
+STEPS_S: Final = (0.002, 0.002, 0.03, 0.12)
+"""How long the steps of a worker take. On a slow one, commits and faults fall into a backlog."""
+CALLS_S: Final = (0.0, 0.02, 0.4)
+"""The longest that a worker's async calls take."""
 QUIET_S: Final = 1.5
 """An app that has written nothing for this long is done: its tasks are idle, and time has settled."""
 SETTLE_MAX_S: Final = 300.0
@@ -55,12 +58,12 @@ class Faults:
 
     ends_workers: they stop.
     loses_work: they die with work or freeze until the group drops them, and commits are refused.
-    splits_fetches: records that were committed together may arrive apart.
+    slows_workers: their steps and async calls take time, and they fetch few records at once.
     """
 
     ends_workers: bool = True
     loses_work: bool = True
-    splits_fetches: bool = True
+    slows_workers: bool = True
 
 
 @dataclass(slots=True, eq=False)
@@ -72,6 +75,7 @@ class _Slot:
     disk: Disk = field(default_factory=Disk)
     worker: MemoryWorker | None = None
     due_s: float = -inf
+    step_s: float = STEPS_S[0]
     is_in_step: bool = False
 
 
@@ -213,7 +217,7 @@ class WorkerSimulation:
         assert worker is not None
         self._thaw(worker)
         self._within(slot, worker.step)
-        wait_s = max(worker.machine.poll_wait_s, STEP_S)
+        wait_s = max(worker.machine.poll_wait_s, slot.step_s)
         slot.due_s = self._clock.now_s + wait_s * self.random.uniform(1, 1.2)
 
     def _thaw(self, worker: MemoryWorker) -> None:
@@ -235,7 +239,7 @@ class WorkerSimulation:
             self._slots.remove(slot)
         finally:
             self._current, slot.is_in_step = before, False
-            self.on_switch(before and before.worker)
+            self.on_switch(before.worker if before else None)
         if slot.worker is not None and slot.worker.machine.is_dead:
             slot.worker = None
 
@@ -316,7 +320,9 @@ class WorkerSimulation:
         self._note(slot, "starts")
         worker = MemoryWorker(slot.app, self.cluster, slot.disk, standbys=self._keeps_standbys)
         worker.machine.at = lambda point: self._at(slot, worker, point)
-        if self._faults.splits_fetches:
+        if self._faults.slows_workers:
+            slot.step_s, call_s = self.random.choice(STEPS_S), self.random.choice(CALLS_S)
+            worker.machine.call_s = lambda: call_s * self.random.random() ** 2
             worker.machine.fetch_limit = lambda most: min(
                 most, self.random.randint(1, self._fetch_limit)
             )

@@ -314,6 +314,7 @@ class RandomApp:
         partitions = self.random.choice((None, None, 1, 3))
         name = self.name("repartition", source, partitions)
         handle = source.handle.repartition(name=name, partitions=partitions)
+        self.deletes[name] = self.deletes.get(source.name, [])
         return self.after_by(replace(source, name=name, handle=handle))
 
     # Steps with fl.State
@@ -593,7 +594,7 @@ class RandomApp:
         source, table = self.stream(new=0.2), self.table()
         # Otherwise the guide does not say which row a record meets, only that it comes once.
         exact = source.prompt and table.prompt and not source.topics & table.topics - BY
-        has_by = BY <= source.topics | table.topics
+        has_by = BY & (source.topics | table.topics)
         exact = exact and (self.promises.rows_after_by if has_by else self.promises.rows)
 
         def meet(value: int, row: int | None) -> int:

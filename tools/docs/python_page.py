@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import flowlog
+from flowlog import testing
 
 from . import docstrings
 from .markdown import code, fenced, link, table
@@ -32,7 +33,7 @@ SECTIONS: Final = {
     "Queries": ("reading",),
     "Binary numbers": ("serde",),
     "A broker in your process": ("embedded",),
-    "Testing": ("testing", "broker_process", "cluster_process"),
+    "Testing": ("testing", "check", "inputs", "broker_process", "cluster_process"),
     "Exceptions": ("errors",),
     "Other": (),
 }
@@ -69,6 +70,7 @@ CONSTANTS: Final = {
 
 def blocks() -> Iterator[str]:
     objects = {f"fl.{name}": getattr(flowlog, name) for name in flowlog._HOMES}
+    objects |= {f"fl.testing.{name}": getattr(testing, name) for name in testing._HOMES}
     for module, names in REACHED.items():
         objects |= {name: getattr(import_module(f"flowlog.{module}"), name) for name in names}
     sections: dict[str, list[str]] = {title: [] for title in SECTIONS}

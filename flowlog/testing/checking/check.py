@@ -130,7 +130,9 @@ _UNREPEATABLE: Final = (
     "\nNeither run had a fault. Does a step read the clock or random numbers, or keep state in an"
     " object of its own?"
 )
-_LOST: Final = "Does a step keep something that is not stored, or change a value that it only reads?"
+_LOST: Final = (
+    "Does a step keep something that is not stored, or change a value that it only reads?"
+)
 
 
 def _describe(difference: Difference, first: str, second: str) -> str:

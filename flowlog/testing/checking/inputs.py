@@ -130,7 +130,7 @@ def _send_all(inputs: Inputs, topic: Any, values: Iterable[Any]) -> None:
             f"the records for {topic!r} are not a list",
             hint="give a list of values, or of fl.rec(value, key=...)",
         )
-    no_key = rec(None).key
+    no_key: object = rec(None).key
     for value in values:
         one = value if isinstance(value, Rec) else rec(value)
         key = None if one.key is no_key else one.key

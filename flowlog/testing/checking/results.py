@@ -13,7 +13,14 @@ from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.queries.query import Query
 from flowlog.streams.runtime.tasks.failures import PREFIX
 from flowlog.streams.serdes.serde import STR, Serde
-from flowlog.streams.topology.nodes import FoldNode, Node, SinkNode, StatefulNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.nodes import (
+    FoldNode,
+    Node,
+    SinkNode,
+    StatefulNode,
+    StoreNode,
+    TableSourceNode,
+)
 from flowlog.streams.topology.topology import Topology
 from flowlog.testing.workers import WorkerSimulation
 
@@ -100,7 +107,9 @@ class Difference:
         texts = [value.text(in_full=in_full) for value in values[:SHOWN_RECORDS]]
         shown = ", ".join(texts + ["..."] * (len(values) > SHOWN_RECORDS))
         if self.place.kind != "records":
-            return shown + " (the last record)" * (self.place.kind == "latest") if shown else "nothing"
+            return (
+                shown + " (the last record)" * (self.place.kind == "latest") if shown else "nothing"
+            )
         count = self.shared_count + len(values)
         total = f"{count} record{'s' * (count != 1)}"
         return f"{total}, and only this run has {shown}" if shown else total

@@ -74,7 +74,7 @@ class Runs:
         faults = Faults(
             ends_workers=has_faults,
             loses_work=has_faults and self._app.processing != "at_least_once",
-            splits_fetches=False,
+            slows_workers=False,
         )
         clock = _StillClock()
         simulation = WorkerSimulation(self._app, seed, clock=clock, faults=faults)

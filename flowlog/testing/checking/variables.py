@@ -91,7 +91,9 @@ def _variables_in(thing: object, seen: set[int]) -> Iterator[_Variable]:
         if id(thing) in seen:
             continue
         seen.add(id(thing))
-        if isinstance(thing, FunctionType) and _is_users(thing.__globals__, thing.__code__.co_filename):
+        if isinstance(thing, FunctionType) and _is_users(
+            thing.__globals__, thing.__code__.co_filename
+        ):
             for variable in _named_by(thing):
                 with suppress(KeyError, ValueError):  # It is a built-in name, or has no value yet.
                     if isinstance(value := variable.get(), FunctionType | partial | MethodType):

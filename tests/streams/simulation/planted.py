@@ -41,7 +41,7 @@ class Bug:
 BUGS = {
     # The order of a commit
     "stores are written before the commit": Bug(
-        "runtime.committer:Committer._flush",
+        "runtime.committer:Committer._commit",
         "self._steps.send(task)",
         "self._steps.send(task); task.pipeline.written(task._inputs_read(), task._stamp.number)",
     ),

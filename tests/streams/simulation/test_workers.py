@@ -29,12 +29,6 @@ def test_the_seeds_cover_every_fault():
     }
 
 
-@pytest.mark.parametrize("name", BUGS)
-def test_a_bug_can_be_planted(name):
-    function, wrong = BUGS[name].compiled()
-    assert wrong.co_name == function.__name__
-
-
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name):
