@@ -149,3 +149,35 @@ def test_a_single_call_that_outlasts_the_poll_interval_is_redone_with_more_time(
             producer.produce(name, "1")
         running.wait_until(lambda: len(read_committed(bootstrap, f"{name}-out")) == 1, "done")
     assert len(calls) == 2
+
+
+@pytest.mark.thorough
+def test_a_call_that_hangs_holds_up_neither_other_partitions_nor_the_shutdown(
+    flowlog_broker: Any, tmp_path: Path
+) -> None:
+    name, bootstrap = f"app-{uuid4().hex[:8]}", flowlog_broker.bootstrap
+    app, hanging, cancelled = fl.App(name, partitions=2), threading.Event(), threading.Event()
+
+    @app.stream(app.topic(name, value=int), to=f"{name}-out")
+    async def call(number: int) -> int:
+        if number == 0 and not hanging.is_set():
+            hanging.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                cancelled.set()
+        return number
+
+    def results() -> list[bytes]:
+        return sorted(one.value() for one in read_committed(bootstrap, f"{name}-out"))
+
+    config = {"max.poll.interval.ms": "3000"}  # It waits a third of that for the call.
+    with RunningWorker(app, bootstrap, tmp_path, **config) as running:
+        with producing(bootstrap) as producer:
+            for number, partition in (0, 0), (1, 0), (2, 1):
+                producer.produce(name, str(number), str(number), partition)
+        running.wait_until(lambda: hanging.is_set() and results() == [b"2"], "the other partition")
+    assert (cancelled.is_set(), running.error, results()) == (True, None, [b"2"])
+    with RunningWorker(app, bootstrap, tmp_path) as running:
+        running.wait_until(lambda: len(results()) >= 3, "the calls are made again")
+    assert results() == [b"0", b"1", b"2"]
