@@ -27,7 +27,9 @@ from flowlog.streams.topology.functions import Form, Function, caller_locals, re
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
     CONCURRENCY,
+    ExpiringFoldNode,
     FoldNode,
+    KeyedFoldNode,
     MapNode,
     Node,
     ScheduleNode,
@@ -35,7 +37,8 @@ from flowlog.streams.topology.nodes import (
     StateMapNode,
     StoreNode,
     TableKeyNode,
-    window_of_rows,
+    WindowedFoldNode,
+    WindowRowsNode,
 )
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
@@ -323,7 +326,7 @@ def add_fold(
 def _is_regrouped_table(node: Node) -> TypeGuard[TableKeyNode]:
     """Whether it is a `by` that nothing follows yet, on a table whose rows are not windows."""
     is_unused = isinstance(node, TableKeyNode) and not node.children
-    return is_unused and window_of_rows(node.parents[0]) is None
+    return is_unused and node.parents[0].window_of_rows is None
 
 
 def add_latest(app: App, source: StreamLike[Any, Any], name: str) -> FoldNode:
@@ -345,10 +348,9 @@ def add_window_rows(
 ) -> FoldNode:
     """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
     serde = windows.result_serde if row is None else _row_serde(windows, row)
-    node = _fold_node(app, windows, checked_name(name, "table"), TableOptions())
+    node = _fold_node(app, windows, checked_name(name, "table"), TableOptions(), WindowRowsNode)
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True
-    node.row_window = windows.window
     if row is not None:
 
         def latest(state: Any, value: Any, context: Ctx) -> Any:
@@ -415,7 +417,9 @@ def _keyed(source: StreamLike[Any, Any], name: str, options: TableOptions) -> No
     return node
 
 
-def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> FoldNode:
+def _fold_node(
+    app: App, parent: Node, name: str, options: TableOptions, kind: type[FoldNode] = KeyedFoldNode
+) -> FoldNode:
     """Add a counting table, which the caller may turn into another kind of fold."""
     folds_rows = isinstance(parent, TableKeyNode)
     if folds_rows and options.window is not None:
@@ -426,7 +430,11 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
             f"{name}: the keys of {parent.name} include their windows, so none would be combined",
             hint='give those emit="close", and rekey them in a step with fl.rec(value, key=ctx.key.key)',
         )
-    node = FoldNode(
+    if options.window is not None:
+        kind = WindowedFoldNode
+    elif options.ttl is not None:
+        kind = ExpiringFoldNode
+    node = kind(
         name=name,
         key_serde=_window_key_serde(key_serde, options.window),
         value_serde=INT,
@@ -435,8 +443,6 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
         state_key_serde=key_serde,
         state_serde=INT,
         input_value_serde=parent.value_serde,
-        function=None,
-        init=int,
         window=options.window,
         emit=options.emit,
         late_topic=late_topic(app, parent, options.late),
@@ -452,7 +458,7 @@ def _fold_node(app: App, parent: Node, name: str, options: TableOptions) -> Fold
 
 def _check_window_over_rows(name: str, table: Node, window: WindowKind, late: object) -> None:
     """A row must be subtracted from the window that it was added to, so it must be that window."""
-    own = window_of_rows(table)
+    own = table.window_of_rows
     if own is None:
         raise ConfigError(
             f"{name}: table rows can be updated or deleted, and a window cannot undo that",

@@ -37,7 +37,6 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     TableSourceNode,
     connect_join,
-    window_of_rows,
 )
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
@@ -167,7 +166,7 @@ def _check_windows(left: Node, right: Node, within: Within | None) -> None:
 
 def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
     """Rows that are windows expire without a delete, so their partners must expire with them."""
-    one, other = window_of_rows(left), window_of_rows(right)
+    one, other = left.window_of_rows, right.window_of_rows
     is_by_key = options.within is None and options.foreign_key is None
     if (one or other) and not (one == other and is_by_key):
         raise ConfigError(

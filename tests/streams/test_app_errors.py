@@ -47,7 +47,7 @@ def test_skip_goes_on_without_the_record_and_counts() -> None:
             t.send(numbers, number)
         assert [record.value for record in t.read(out)] == [1, 2, 3, 4]
         [task] = t._sandbox.running().values()
-        assert task.pipeline.failures.skipped_count == 2
+        assert task.pipeline.counts.total("skipped") == 2
 
 
 def test_dead_letters_say_what_where_and_why() -> None:

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.testing import TopologyTestDriver
-from flowlog.streams.topology.wiring import derived_from
 from flowlog.streams.windows.kinds import WindowKind
 
 Request = tuple[str, bool]
@@ -219,7 +218,7 @@ def test_a_row_function_gets_the_key_and_may_leave_the_row_out() -> None:
 
 def test_rows_that_are_added_to_a_running_app_would_lack_its_windows() -> None:
     counts = fl.App("app").topic("lines", value=str).count(name="counts", window=fl.tumbling(10))
-    assert list(derived_from(counts.to_table(name="rows")._as_node())) == [counts._as_node()]
+    assert counts.to_table(name="rows")._as_node().derived_from == [counts._as_node()]
 
 
 def test_what_would_be_wrong_once_rows_expire_is_refused() -> None:

@@ -73,7 +73,7 @@ class Plant:
 
 
 def set_aside_count(t: Any) -> int:
-    return sum(task.times.set_aside_count for task in t._sandbox.running().values())
+    return sum(task.pipeline.counts.total("set_aside") for task in t._sandbox.running().values())
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -208,7 +208,7 @@ def test_the_default_bound_is_a_day_outside_of_tests() -> None:
         sandbox.write("readings", (b"k", b'{"device":"k","at":0}', at, None, None))
     sandbox.run()
     [task] = sandbox.running().values()
-    assert (task.times.set_aside_count, task.stream_time_ms) == (1, NOW + DAY)
+    assert (task.pipeline.counts.total("set_aside"), task.stream_time_ms) == (1, NOW + DAY)
     sandbox.close()
 
 

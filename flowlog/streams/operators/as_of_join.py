@@ -29,6 +29,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.store import Store, prefix_end
 
+from .operator import Operator
 from .rows import LEFT, Joined, OnFailure, Row
 
 _RECORD: Final = struct.Struct(">cqQ")
@@ -44,7 +45,7 @@ Waiting = tuple[int, int, bytes, bytes, Any]
 """Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
 
 
-class AsOfJoin:
+class AsOfJoin(Operator):
     """One partition of an as-of join. The values of right rows are bytes; None deletes."""
 
     def __init__(
@@ -61,9 +62,7 @@ class AsOfJoin:
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
         assert grace_ms <= history_ms, "a waiting record would lose its version"
-        self.dropped_count = 0
-        self.late: list[Row] = []
-        self.cache_entries = cache_entries
+        super().__init__(cache_entries)
         self._store = store
         self._left, self._right = left, right
         self._join = join
@@ -81,7 +80,7 @@ class AsOfJoin:
             self._waiting.append((timestamp_ms, sequence, key, encoded, None))
         self._sequence = max((waiting[1] for waiting in self._waiting), default=0)
 
-    def process(self, side: int, rows: Iterable[Row]) -> list[Joined]:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Joined]:
         """Take records (left) or versions (right); late records are added to `late`."""
         results: list[Joined] = []
         for row in rows:
@@ -122,19 +121,18 @@ class AsOfJoin:
             self._drop_versions(key, before_ms=min(timestamp_ms, stream_time_ms - self._history_ms))
         return results
 
-    def idle_stream_time_ms(self) -> int | None:
+    def held_until_ms(self) -> int | None:
         """The stream time at which no record waits any more; None if none does."""
         return max(map(_time_of, self._waiting)) + self._grace_ms if self._waiting else None
 
     def dirty_count(self) -> int:
-        """How many rows the next commit writes."""
         return len(self._writes)
 
     def flush(self) -> Flushed:
         """What changed since the last flush; results were emitted before."""
         return self._writes.flush()
 
-    def written(self) -> None:
+    def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: empty the cache if it is too large."""
         if self._cached_count > self.cache_entries and not self._writes:
             self._versions.clear()

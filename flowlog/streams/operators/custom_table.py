@@ -27,7 +27,7 @@ from flowlog.streams.windows.keys import (
 from flowlog.streams.windows.kinds import CustomWindow, TumblingWindow
 
 from .fold import Fold
-from .rows import Row
+from .rows import LEFT, Row
 from .window_table import WindowTable
 
 
@@ -52,7 +52,7 @@ class CustomTable(WindowTable):
         longest = TumblingWindow(window.size_ms, window.grace_ms, window.retention_ms)
         super().__init__(store, serde, fold, longest, **options)
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         for row in rows:
             key, _, timestamp_ms, _, stream_time_ms = row

@@ -17,7 +17,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry, Flushed, unpack_value
 
 from .keyed_table import KeyedTable
-from .rows import Row
+from .rows import LEFT, Row
 
 SWEEPS_PER_TTL: Final = 10
 LATE_SHARE: Final = 0.01
@@ -52,7 +52,7 @@ class ExpiringTable(KeyedTable):
         self.on_late: Callable[[Sequence[Row]], None] = lambda rows: None
         """Gets rows that find no state, and are so far behind that it may have expired too early."""
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         for row in rows:
             if row[0] is None:
                 self.dropped_count += 1
@@ -81,6 +81,10 @@ class ExpiringTable(KeyedTable):
         if value is not None and timestamp_ms + self._ttl_ms < stream_time_ms:
             return None, timestamp_ms + self._ttl_ms
         return value, timestamp_ms
+
+    def lookup_at(self, key: bytes | None, stream_time_ms: int) -> Any:
+        """Like `lookup`, as of a stream time."""
+        return None if key is None else self.value_at(key, stream_time_ms)[0]
 
     def flush(self) -> Flushed:
         for entry in self._dirty:

@@ -34,7 +34,8 @@ from flowlog.streams.state.entry import (
 )
 from flowlog.streams.state.store import Store, prefix_end
 
-from .rows import Lookup, OnFailure, Row
+from .operator import Operator, Table
+from .rows import LEFT, Lookup, OnFailure, Row
 
 Version = tuple[int, int]
 """Stream time in ms, then commit number: the greater is the newer."""
@@ -45,6 +46,9 @@ another foreign key: it is then forgotten here, and only the new one answers."""
 
 Answer = tuple[bytes | None, Version]
 """The encoded result (None: there is none) and the version of the left row it is for."""
+
+NO_FOREIGN_KEY: Final = b"\x00flowlog.none\x00"
+"""A row without a foreign key is sent under this prefix plus its own key."""
 
 _VERSION: Final = struct.Struct(">qq")
 _SUBSCRIPTION: Final = struct.Struct(">qq??I")
@@ -126,7 +130,7 @@ def subscribe(
         yield new, (key, encoded, version, False), timestamp_ms
 
 
-class Subscriptions:
+class Subscriptions(Operator):
     """One partition of the right side: which left rows refer to which foreign key.
 
     In the store, and the same in the changelog:
@@ -146,7 +150,7 @@ class Subscriptions:
         on_failure: OnFailure,
     ) -> None:
         """`join` gives the result; None or `Tombstone`: there is none."""
-        self.dropped_count = 0
+        super().__init__()
         self._store = store
         self._decode = left.decode
         self._encode = result.encode
@@ -157,15 +161,15 @@ class Subscriptions:
         self._rows: dict[bytes | None, dict[bytes, Row]] = {}
         self._changed: dict[bytes, None] = {}
 
-    def process(self, rows: Iterable[Row]) -> None:
-        """Take subscriptions: rows by foreign key whose values are `Subscription`s."""
+    def process(self, rows: Iterable[Any], side: int = LEFT) -> None:
+        """Take `Subscription`s by foreign key (left), or the keys whose rows changed (right)."""
+        if side != LEFT:
+            self._changed.update(dict.fromkeys(row[0] for row in rows))
+            return
         for row in rows:
+            if row[0] and row[0].startswith(NO_FOREIGN_KEY):
+                row = (None, *row[1:])
             self._rows.setdefault(row[0], {})[row[1][0]] = row
-
-    def process_updates(self, updates: Iterable[tuple[Any, ...]]) -> None:
-        """Note which keys of the right table changed: the first field of each update."""
-        for update in updates:
-            self._changed[update[0]] = None
 
     def dirty_count(self) -> int:
         """How many changes the next commit answers, each to one or more left rows."""
@@ -198,9 +202,6 @@ class Subscriptions:
         self._changed.clear()
         return flushed
 
-    def written(self) -> None:
-        """Called once the flushed changes are stored. Nothing is cached: each flush reads the store."""
-
     def _answer(self, flushed: Flushed, row: Row) -> None:
         foreign_key, (left_key, encoded, version, _), left_ms, _, _ = row
         # Looked up for each left row: `join` may change what it is given.
@@ -217,7 +218,7 @@ class Subscriptions:
         flushed.updates.append((left_key, (result, version), max(left_ms, right_ms), None, None))
 
 
-class ForeignKeyResults:
+class ForeignKeyResults(Table):
     """One partition of the joined table: the newest answer about each left row.
 
     In the store, and the same in the changelog:
@@ -230,8 +231,6 @@ class ForeignKeyResults:
     timestamp, by `keep_ms`.
     """
 
-    dropped_count = 0  # rows of tables have keys
-
     def __init__(
         self,
         store: Store,
@@ -240,8 +239,8 @@ class ForeignKeyResults:
         keep_ms: int = 600_000,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
+        super().__init__(cache_entries)
         self.outdated_count = 0
-        self.cache_entries = cache_entries
         self._stored = StoreCache(store)
         self._decode = result.decode
         self._keep_ms = keep_ms
@@ -252,7 +251,7 @@ class ForeignKeyResults:
             for stored_key, stored in store.scan(_NO_RESULT, _RESULT)
         }
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Take answers: rows by left key whose values are `Answer`s."""
         latest = self._latest
         for key, (encoded, version), timestamp_ms, _, _ in rows:
@@ -279,7 +278,6 @@ class ForeignKeyResults:
         return None if encoded is None else self._decode(encoded), timestamp_ms
 
     def dirty_count(self) -> int:
-        """How many keys the next commit writes, at most."""
         return len(self._latest)
 
     def flush(self) -> Flushed:
@@ -307,8 +305,7 @@ class ForeignKeyResults:
         self._forget_versions(flushed)
         return flushed
 
-    def written(self) -> None:
-        """Called once the flushed changes are stored."""
+    def written(self, stream_time_ms: int) -> None:
         self._stored.written(self.cache_entries)
 
     def _version_of(self, key: bytes) -> Version | None:

@@ -14,7 +14,7 @@ from typing import Any
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry, Flushed, Update
 
-from .rows import Row
+from .rows import LEFT, Row
 from .window_table import WindowTable
 
 
@@ -28,7 +28,7 @@ class HoppingTable(WindowTable):
         self._part_ms = gcd(self._window.size_ms, self._window.every_ms)
         self._parts: dict[int, dict[bytes, Entry]] = {}
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         fold, init, bind = self._fold.function, self._fold.init, self._fold.bind
         part_ms = self._part_ms
@@ -101,7 +101,7 @@ class HoppingTable(WindowTable):
 class HoppingRowsTable(WindowTable):
     """Groups rows that are hopping windows: each goes only to the window that starts at its time."""
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         for row in rows:
             key, _, start_ms, _, stream_time_ms = row

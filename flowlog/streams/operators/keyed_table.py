@@ -7,21 +7,20 @@ commit. After a commit everything is clean, and only then are the least recently
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Entry, Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 
 from .fold import Fold
-from .rows import OnFailure, Row
+from .operator import Table
+from .rows import LEFT, OnFailure, Row
 
-CACHE_ENTRIES: Final = 200_000
 
-
-class KeyedTable:
-    """One partition of a table without windows."""
+class KeyedStates(Table):
+    """One partition of a state per key; subclasses change the states."""
 
     def __init__(
         self,
@@ -34,20 +33,87 @@ class KeyedTable:
         keeps_old: bool = False,
     ) -> None:
         """`keeps_old`: updates carry the value that was emitted before."""
-        self.dropped_count = 0
+        super().__init__(cache_entries)
         self._keeps_old = keeps_old
         self._store = store
         self._serde = serde
         self._fold = fold
         self._on_failure = on_failure
-        self.cache_entries = cache_entries
         self._young: dict[bytes, Entry] = {}
         self._old: dict[bytes, Entry] = {}
         self._dirty: list[Entry] = []
         # If true, the cache holds every key, so a miss needs no store lookup.
         self._is_complete = next(iter(store.scan(b"", None)), None) is None
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def value_of(self, key: bytes) -> tuple[Any, int]:
+        """The latest state and its timestamp, committed or not; see `Lookup`.
+
+        The reader gets a copy if it could change the state.
+        """
+        entry = self._young.get(key) or self._load(key)
+        value = entry.value
+        if value is UNSET:
+            value = None
+        elif not self._serde.is_immutable:
+            value = self._serde.decode(self._serde.encode(value))
+            if self._fold.result is not None:
+                value = self._fold.result.of(value)
+        return value, entry.timestamp_ms
+
+    def dirty_count(self) -> int:
+        return len(self._dirty)
+
+    def flush(self) -> Flushed:
+        """Encode what changed since the last flush."""
+        flushed = Flushed()
+        changes, changelog, updates = flushed.changes, flushed.changelog, flushed.updates
+        encode, result = self._serde.encode, self._fold.result
+        for entry in self._dirty:
+            entry.is_dirty = False
+            key, value, timestamp_ms = entry.key, entry.value, entry.timestamp_ms
+            if value is UNSET:
+                changes.append((key, None))
+                changelog.append((key, None, timestamp_ms))
+                updates.append((key, Tombstone, timestamp_ms, None, entry.last_sent))
+                entry.last_sent = None
+                continue
+            encoded = encode(value)
+            changes.append((key, pack_value(timestamp_ms, encoded)))
+            changelog.append((key, encoded, timestamp_ms))
+            if result is not None:
+                value = result.of(value)
+                encoded = result.encode(value)
+            updates.append((key, value, timestamp_ms, encoded, entry.last_sent))
+            if self._keeps_old:
+                entry.last_sent = encoded
+        self._dirty.clear()
+        return flushed
+
+    def written(self, stream_time_ms: int) -> None:
+        """Called once the flushed changes are stored: evict the least recently used."""
+        if len(self._young) > self.cache_entries // 2:
+            self._is_complete = self._is_complete and not self._old
+            self._old, self._young = self._young, {}
+
+    def _load(self, key: bytes) -> Entry:
+        entry = self._old.pop(key, None)
+        if entry is None:
+            stored = None if self._is_complete else self._store.get(key)
+            entry = Entry(key)
+            if stored is not None:
+                entry.timestamp_ms, encoded = unpack_value(stored)
+                entry.value = self._serde.decode(encoded)
+                if self._keeps_old:
+                    result = self._fold.result
+                    entry.last_sent = result.encode(result.of(entry.value)) if result else encoded
+        self._young[key] = entry
+        return entry
+
+
+class KeyedTable(KeyedStates):
+    """A table without windows."""
+
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
         entries, dirty, fold, init = self._young, self._dirty, self._fold.function, self._fold.init
         guard, bind = self._fold.needs_guard, self._fold.bind
@@ -79,76 +145,11 @@ class KeyedTable:
                 entry.is_dirty = True
                 dirty.append(entry)
 
-    def value_of(self, key: bytes) -> tuple[Any, int]:
-        """The latest state and its timestamp, committed or not; see `Lookup`.
 
-        The reader gets a copy if it could change the state.
-        """
-        entry = self._young.get(key) or self._load(key)
-        value = entry.value
-        if value is UNSET:
-            value = None
-        elif not self._serde.is_immutable:
-            value = self._serde.decode(self._serde.encode(value))
-            if self._fold.result is not None:
-                value = self._fold.result.of(value)
-        return value, entry.timestamp_ms
-
-    def dirty_count(self) -> int:
-        """How many keys the next commit writes."""
-        return len(self._dirty)
-
-    def flush(self) -> Flushed:
-        """Encode what changed since the last flush."""
-        flushed = Flushed()
-        changes, changelog, updates = flushed.changes, flushed.changelog, flushed.updates
-        encode, result = self._serde.encode, self._fold.result
-        for entry in self._dirty:
-            entry.is_dirty = False
-            key, value, timestamp_ms = entry.key, entry.value, entry.timestamp_ms
-            if value is UNSET:
-                changes.append((key, None))
-                changelog.append((key, None, timestamp_ms))
-                updates.append((key, Tombstone, timestamp_ms, None, entry.last_sent))
-                entry.last_sent = None
-                continue
-            encoded = encode(value)
-            changes.append((key, pack_value(timestamp_ms, encoded)))
-            changelog.append((key, encoded, timestamp_ms))
-            if result is not None:
-                value = result.of(value)
-                encoded = result.encode(value)
-            updates.append((key, value, timestamp_ms, encoded, entry.last_sent))
-            if self._keeps_old:
-                entry.last_sent = encoded
-        self._dirty.clear()
-        return flushed
-
-    def written(self) -> None:
-        """Called once the flushed changes are stored: evict the least recently used."""
-        if len(self._young) > self.cache_entries // 2:
-            self._is_complete = self._is_complete and not self._old
-            self._old, self._young = self._young, {}
-
-    def _load(self, key: bytes) -> Entry:
-        entry = self._old.pop(key, None)
-        if entry is None:
-            stored = None if self._is_complete else self._store.get(key)
-            entry = Entry(key)
-            if stored is not None:
-                entry.timestamp_ms, encoded = unpack_value(stored)
-                entry.value = self._serde.decode(encoded)
-                if self._keeps_old:
-                    result = self._fold.result
-                    entry.last_sent = result.encode(result.of(entry.value)) if result else encoded
-        self._young[key] = entry
-        return entry
-
-
-class CountTable(KeyedTable):
+class CountTable(KeyedStates):
     """A `KeyedTable` specialized for counting, without a function call per record."""
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         entries, dirty = self._young, self._dirty
         for key, _, timestamp_ms, _, _ in rows:
             if key is None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
 
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Update
+from flowlog.streams.state.entry import Flushed
 
 from .schedule import Schedule
 
@@ -29,9 +28,9 @@ class RateLimit:
         self._every_ms = every_ms
         self._committed_ms = stream_time_ms
 
-    def exchange(self, updates: Iterable[Update], stream_time_ms: int) -> list[Update]:
-        """Buffer the updates of a commit, and return those that are due."""
-        for key, _, timestamp_ms, encoded, old in updates:
+    def exchange(self, flushed: Flushed, stream_time_ms: int) -> None:
+        """The table's `after_flush`: buffer the updates, and emit those that are due instead."""
+        for key, _, timestamp_ms, encoded, old in flushed.updates:
             # On a backlog one commit covers hours: the update's time says when in it the key changed.
             due_ms = min(max(timestamp_ms, self._committed_ms), stream_time_ms) + self._every_ms
             held = self._schedule.get(key)
@@ -39,10 +38,9 @@ class RateLimit:
                 due_ms, old = held[0], _decode(held[1])[2]
             self._schedule.put(key, due_ms, _encode((timestamp_ms, encoded, old)))
         self._committed_ms = stream_time_ms
-        due: list[Update] = []
+        flushed.updates = []
         while found := self._schedule.pop_due(stream_time_ms):
             key, _, note = found
             timestamp_ms, encoded, old = _decode(note)
             value = Tombstone if encoded is None else self._serde.decode(encoded)
-            due.append((key, value, timestamp_ms, encoded, old))
-        return due
+            flushed.updates.append((key, value, timestamp_ms, encoded, old))

@@ -12,8 +12,11 @@ task's stream time in ms including this record."""
 OnFailure = Callable[[Exception, Row], None]
 """Called with a row whose function raised; returns to skip the row, or raises to stop."""
 
+Record = tuple[bytes | None, Any, int, Any, int, Any]
+"""A `Row` plus headers."""
+
 Joined = tuple[bytes | None, Any, int, Any, int, None]
-"""A row that a join emits: a `Row` plus headers, which are always None."""
+"""A `Record` that a join emits: it has no headers."""
 
 Lookup = Callable[[bytes], tuple[Any, int]]
 """A table's `value_of`: from key bytes to the value (None: there is none) and its timestamp in ms

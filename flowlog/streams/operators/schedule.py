@@ -14,13 +14,16 @@ from typing import Final
 from flowlog.streams.state.entry import Flushed, PendingWrites, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 
+from .operator import Operator
+
 _STALE_ENTRIES: Final = 1_000
 
 
-class Schedule:
+class Schedule(Operator):
     """One partition of a schedule, with its own store."""
 
     def __init__(self, store: Store) -> None:
+        super().__init__()
         self._store = store
         self._writes = PendingWrites()
         self._unwritten: dict[bytes, bytes] = {}
@@ -28,10 +31,8 @@ class Schedule:
         self._heap: list[tuple[int, bytes]] = []  # with stale entries of notes that were moved
         self._rebuild_heap()
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether there is no note."""
-        return not self._due_ms
+    def is_holding(self) -> bool:
+        return bool(self._due_ms)
 
     def get(self, key: bytes) -> tuple[int, bytes] | None:
         """When a key's note is due, in ms, and the note; None if it has none."""
@@ -72,15 +73,12 @@ class Schedule:
         return key, due_ms, note
 
     def dirty_count(self) -> int:
-        """How many keys the next commit writes."""
         return len(self._writes)
 
     def flush(self) -> Flushed:
-        """What changed since the last flush."""
         return self._writes.flush()
 
-    def written(self) -> None:
-        """Called once the flushed changes are stored."""
+    def written(self, stream_time_ms: int) -> None:
         if not self._writes:
             self._unwritten.clear()
         if len(self._heap) > 2 * len(self._due_ms) + _STALE_ENTRIES:

@@ -18,7 +18,7 @@ from flowlog.streams.windows.keys import pack_span
 from flowlog.streams.windows.kinds import SessionWindow
 
 from .fold import Fold
-from .rows import Row
+from .rows import LEFT, Row
 from .span_table import IN_STORE, Span, SpanTable
 
 
@@ -41,7 +41,7 @@ class SessionTable(SpanTable):
         self._merge = fold.merge
         self._gap_ms = window.gap_ms
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         gap_ms, wait_ms = self._gap_ms, self._wait_ms
         is_plain = not (self._fold.needs_guard or self._fold.bind or self._notes_changes)

@@ -24,7 +24,7 @@ from flowlog.streams.windows.keys import pack_start
 from flowlog.streams.windows.kinds import SlidingWindow
 
 from .fold import Fold
-from .rows import Row
+from .rows import LEFT, Row
 from .span_table import Span, SpanTable
 
 _START: Final = attrgetter("start_ms")
@@ -39,7 +39,7 @@ class SlidingTable(SpanTable):
         super().__init__(store, serde, fold, window, needed_ms=window.size_ms + 1, **options)
         self._size_ms = window.size_ms
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         for row in rows:
             key, _, timestamp_ms, _, stream_time_ms = row

@@ -10,10 +10,11 @@ from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, Update, pack_value, unpack_value
 from flowlog.streams.state.store import Store
 
-from .rows import Row
+from .operator import Table
+from .rows import LEFT, Row
 
 
-class SourceTable:
+class SourceTable(Table):
     """One partition of a source table.
 
     It has a changelog like any other table. Its topic cannot serve as one: compaction removes a row
@@ -32,8 +33,8 @@ class SourceTable:
 
         `keeps_old`: updates carry the value that was emitted before.
         """
+        super().__init__(cache_entries)
         self._keeps_old = keeps_old
-        self.dropped_count = 0
         self._store = store
         self._serde = serde
         self._latest: dict[bytes, tuple[bytes | None, int]] = {}
@@ -43,9 +44,8 @@ class SourceTable:
         self._looked_up: dict[bytes, tuple[bytes | None, int]] = {}
         # Decoded lookups, cached only for immutable values.
         self._decoded: dict[bytes, tuple[Any, int]] = {}
-        self.cache_entries = cache_entries
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update] | None:
         """Remember the last value of each key; a null value deletes."""
         latest, decoded = self._latest, self._decoded
         for key, value, timestamp_ms, _, _ in rows:
@@ -54,6 +54,7 @@ class SourceTable:
             else:
                 latest[key] = (value, timestamp_ms)
                 decoded.pop(key, None)
+        return None
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The latest value and its timestamp, committed or not; see `Lookup`.
@@ -73,12 +74,10 @@ class SourceTable:
         return found
 
     def dirty_count(self) -> int:
-        """How many keys the next commit writes."""
         return len(self._latest)
 
     def flush(self) -> Flushed:
-        """What changed since the last flush."""
-        flushed = Flushed(updates=self.take_updates())
+        flushed = Flushed(updates=self._updates())
         for key, (value, timestamp_ms) in self._latest.items():
             stored = None if value is None else pack_value(timestamp_ms, value)
             flushed.changes.append((key, stored))
@@ -89,12 +88,11 @@ class SourceTable:
         self._flushed, self._latest = self._latest, {}
         return flushed
 
-    def take_updates(self) -> list[Update]:
-        """The updates to emit now: one for each changed key."""
+    def _updates(self) -> list[Update]:
+        """The updates to emit at a commit: one for each changed key."""
         return [self._update(key, *row) for key, row in self._latest.items()]
 
-    def written(self) -> None:
-        """Called once the flushed changes are stored."""
+    def written(self, stream_time_ms: int) -> None:
         self._flushed = {}
 
     def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:
@@ -122,21 +120,16 @@ class SourceTable:
 class EachRowTable(SourceTable):
     """A source table that has an update for each row, not one for each key and commit."""
 
-    def __init__(
-        self, store: Store, serde: Serde[Any], *, cache_entries: int, keeps_old: bool
-    ) -> None:
-        super().__init__(store, serde, cache_entries=cache_entries, keeps_old=keeps_old)
-        self._updates: list[Update] = []
-
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update]:
+        updates = []
         for row in rows:
             if row[0] is not None:
-                self._updates.append(self._update(row[0], row[1], row[2]))
+                updates.append(self._update(row[0], row[1], row[2]))
             super().process((row,))
-
-    def take_updates(self) -> list[Update]:
-        updates, self._updates = self._updates, []
         return updates
+
+    def _updates(self) -> list[Update]:
+        return []
 
     def _emitted(self, key: bytes) -> bytes | None:
         return self._latest[key][0] if key in self._latest else super()._emitted(key)

@@ -15,7 +15,14 @@ from typing import Any, Final
 
 from flowlog.streams.records import UNSET, Tombstone, Unset
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Entry, Flushed, Update, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Entry,
+    Flushed,
+    Update,
+    pack_value,
+    unpack_value,
+)
 from flowlog.streams.state.store import Store
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.keys import (
@@ -34,7 +41,7 @@ from flowlog.streams.windows.kinds import SpanWindow
 
 from .fold import Fold
 from .rows import OnFailure
-from .windowed import CACHE_ENTRIES, Waiting, WindowedFold
+from .windowed import Waiting, WindowedFold
 
 IN_STORE: Final = Unset()
 """The state of a window that is not in the cache."""
@@ -91,6 +98,7 @@ class SpanTable(WindowedFold):
             emit,
             on_failure=on_failure,
             changelog_key_of=span_changelog_key_of_store,
+            cache_entries=cache_entries,
         )
         self._wait_ms = window.wait_ms
         self._needed_ms = needed_ms
@@ -98,7 +106,6 @@ class SpanTable(WindowedFold):
         self._retention_ms = max(
             window.retention_ms, window.wait_ms + max(emit.every_ms, needed_ms)
         )
-        self.cache_entries = cache_entries
         self._cached_count = 0
         self._spans: dict[bytes, list[Span]] = {}
         self._number = count()
@@ -164,7 +171,7 @@ class SpanTable(WindowedFold):
             ]
         return self._take_changes()
 
-    def idle_stream_time_ms(self) -> int | None:
+    def held_until_ms(self) -> int | None:
         """The stream time at which all open windows are closed; None if there are none."""
         ends = [span.end_ms for _, _, span in self._open if not span.is_gone]
         return max(ends) + self._wait_ms + 1 if ends else None

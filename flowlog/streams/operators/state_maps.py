@@ -20,6 +20,8 @@ from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.store import Store, prefix_end
 
+from .operator import Operator
+
 _SIGN: Final = 2**63
 _FIRST_PAGE: Final = 4
 
@@ -38,7 +40,7 @@ Changes = list[tuple[bytes, bytes | None, bool]]
 """For each changed entry: its key, its new value (None: deleted), and whether it is new."""
 
 
-class StateMaps:
+class StateMaps(Operator):
     """One partition of one `fl.StateMap`. Reads and writes go to the map of the current record's key.
 
     During a call, values are live objects that the function may change. They are encoded when it
@@ -46,6 +48,7 @@ class StateMaps:
     """
 
     def __init__(self, store: Store, serde: Serde[Any]) -> None:
+        super().__init__()
         self._store = store
         self._serde = serde
         self._writes = PendingWrites()
@@ -112,15 +115,12 @@ class StateMaps:
     # Commits
 
     def dirty_count(self) -> int:
-        """How many rows the next commit writes."""
         return len(self._writes)
 
     def flush(self) -> Flushed:
-        """What changed since the last flush."""
         return self._writes.flush()
 
-    def written(self) -> None:
-        """Called once the flushed changes are stored."""
+    def written(self, stream_time_ms: int) -> None:
         if not self._writes:
             self._unwritten.clear()
 

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from flowlog.streams.context import State
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Entry, Flushed
+from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed
 from flowlog.streams.state.store import Store
 
 from .fold import Bind, Fold
-from .keyed_table import CACHE_ENTRIES, KeyedTable
-from .rows import OnFailure
-
-Record = tuple[bytes | None, Any, int, Any, int, Any]
-"""Key bytes, value, timestamp in ms, message, the task's stream time in ms, and headers."""
+from .keyed_table import KeyedStates
+from .rows import LEFT, OnFailure, Record
+from .timers import StreamTimers, WallClockTimers
 
 
-class StatefulStep(KeyedTable):
+class StatefulStep(KeyedStates):
     """One partition of a stateful step; its states are stored like a table's."""
 
     def __init__(
@@ -33,6 +31,8 @@ class StatefulStep(KeyedTable):
         bind: Bind | None,
         needs_guard: bool,
         on_failure: OnFailure,
+        timers: StreamTimers | None = None,
+        wall_timers: WallClockTimers | None = None,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
         """`call` returns the results for a value; the function that it wraps uses `state`."""
@@ -40,8 +40,29 @@ class StatefulStep(KeyedTable):
         super().__init__(store, serde, fold, on_failure=on_failure, cache_entries=cache_entries)
         self._call = call
         self._state = state
+        self._timers = timers
+        self._wall_timers = wall_timers
+        self._waiting: list[Record] = []
 
-    def process_records(self, records: Iterable[Record]) -> list[Record]:
+    def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record] | None:
+        """With timers, records wait for `advance`: its time says which timers fire among them."""
+        if self._timers is None:
+            return self._run(rows)
+        self._waiting += rows
+        return None
+
+    def advance(self, stream_time_ms: int) -> list[Record] | None:
+        if self._timers is None:
+            return None
+        records, self._waiting = self._waiting, []
+        return self._run(self._timers.among(records, stream_time_ms))
+
+    def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[list[Record]]:
+        if self._wall_timers is not None:
+            for record in self._wall_timers.until(until_ms, stream_time_ms):
+                yield self._run((record,))
+
+    def _run(self, records: Iterable[Record]) -> list[Record]:
         """The results; a record whose function raises gives none and changes no state."""
         results: list[Record] = []
         entries, state, call = self._young, self._state, self._call

@@ -26,13 +26,13 @@ from typing import Any, Final
 
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, pack_value, unpack_value
 from flowlog.streams.state.store import Store, prefix_end
 from flowlog.streams.windows.open_windows import OpenWindows
 
+from .operator import Operator
 from .rows import LEFT, RIGHT, How, Joined, OnFailure, Row
 
-CACHE_ROWS: Final = 200_000
 _SLICES: Final = 16
 """In how many steps the rows of a buffer expire."""
 
@@ -46,7 +46,7 @@ Buffer = tuple[list[Buffered], list[Buffered]]
 """The rows of one key: left and right, each sorted."""
 
 
-class StreamJoin:
+class StreamJoin(Operator):
     """One partition of a stream-stream join.
 
     Buffered values are kept as bytes and decoded for each call of `join`, which may therefore
@@ -66,17 +66,15 @@ class StreamJoin:
         grace_ms: int = 0,
         stream_time_ms: int,
         on_failure: OnFailure,
-        cache_rows: int = CACHE_ROWS,
+        cache_entries: int = CACHE_ENTRIES,
     ) -> None:
         """`stream_time_ms` is the task's, as of the last commit; -1 before any record."""
         assert before_ms + after_ms >= 0, f"nothing lies in [t - {before_ms}, t + {after_ms}]"
-        self.dropped_count = 0
-        self.late: list[Row] = []
+        super().__init__(cache_entries)
         self._store = store
         self._serdes = left, right
         self._join = join
         self._on_failure = on_failure
-        self.cache_entries = cache_rows
         # By side: the join range before and after a row; whether an unmatched row is emitted, and
         # how long it waits for a match; how long a row is buffered.
         self._reach = (before_ms, after_ms), (after_ms, before_ms)
@@ -105,7 +103,7 @@ class StreamJoin:
         self._flushed_sequence = self._sequence
         self._advanced_ms = self._seen_ms = stream_time_ms
 
-    def process(self, side: int, rows: Iterable[Row]) -> list[Joined]:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Joined]:
         """Join the rows of one side with the other side's buffered rows, and buffer them.
 
         Late rows are added to `late`: take them before the other side's come. A row for which
@@ -215,7 +213,7 @@ class StreamJoin:
                 self._expire(side, self._slices[side].pop(begin_ms), begin_ms + self._slice_ms)
         return results
 
-    def idle_stream_time_ms(self) -> int | None:
+    def held_until_ms(self) -> int | None:
         """The stream time at which no row waits for a partner any more; None if none does."""
         return max(
             (
@@ -254,7 +252,7 @@ class StreamJoin:
         self._flushed_sequence = self._sequence
         return flushed
 
-    def written(self) -> None:
+    def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: evict rows if there are too many."""
         if self._row_count <= self.cache_entries:
             return

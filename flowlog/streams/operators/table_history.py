@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import heapq
 import logging
+import sys
 from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
-    CACHE_ENTRIES,
     Flushed,
     PendingWrites,
     pack_value,
@@ -23,7 +24,8 @@ from flowlog.streams.state.entry import (
 )
 from flowlog.streams.state.store import Store
 
-from .rows import Lookup
+from .operator import Operator
+from .rows import Lookup, Row
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -32,12 +34,22 @@ _ROW: Final = b"\1"
 _replaced_ms = itemgetter(0)
 
 
-class TableHistory:
+class TableHistory(Operator):
     """One partition of a table's history."""
 
-    def __init__(self, name: str, store: Store, serde: Serde[Any], current: Lookup) -> None:
-        self.dropped_count = 0
-        self.cache_entries = CACHE_ENTRIES
+    def __init__(
+        self,
+        name: str,
+        store: Store,
+        serde: Serde[Any],
+        current: Lookup,
+        is_needed: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """`is_needed`: whether records for the table may still be in flight."""
+        super().__init__()
+        self.lost_count = 0
+        """The rows that it had no room for."""
+        self._is_needed = is_needed
         self._name = name
         self._serde = serde
         self._current = current
@@ -48,6 +60,16 @@ class TableHistory:
         self._writes = PendingWrites()
         for stored_key, stored in store.scan(b"", None):
             self._add(*unpack_value(stored_key), unpack_value(stored)[1])
+
+    def watch(self, rows: Sequence[Row]) -> Iterable[Row]:
+        """The table's `before_process`."""
+        return self._keeping(rows) if self._is_needed() else rows
+
+    def _keeping(self, rows: Sequence[Row]) -> Iterator[Row]:
+        for row in rows:
+            if row[0] is not None:
+                self.keep(row[0], row[2])
+            yield row
 
     def keep(self, key: bytes, timestamp_ms: int) -> None:
         """Save the key's row before a record with this timestamp changes it."""
@@ -72,6 +94,9 @@ class TableHistory:
         _, row = rows[bisect_right(rows, timestamp_ms, key=_replaced_ms)]
         return None if row == _NO_ROW else self._serde.decode(row[1:])
 
+    def advance(self, stream_time_ms: int) -> None:
+        self.forget(stream_time_ms if self._is_needed() else sys.maxsize)
+
     def forget(self, until_ms: int) -> None:
         """Drop rows replaced by `until_ms`: no earlier record is still in flight."""
         oldest = self._oldest
@@ -82,22 +107,17 @@ class TableHistory:
                 del self._rows[key]
             self._writes.delete(pack_value(replaced_ms, key), replaced_ms)
             if replaced_ms > until_ms:
-                if not self.dropped_count:
+                if not self.lost_count:
                     log.warning(
                         "%s is full: joins may find newer rows. Raise --state-memory", self._name
                     )
-                self.dropped_count += 1
+                self.lost_count += 1
 
     def dirty_count(self) -> int:
-        """How many rows the next commit writes."""
         return len(self._writes)
 
     def flush(self) -> Flushed:
-        """What changed since the last flush."""
         return self._writes.flush()
-
-    def written(self) -> None:
-        """Called once the flushed changes are stored."""
 
     def _add(self, replaced_ms: int, key: bytes, row: bytes) -> None:
         self._rows.setdefault(key, []).append((replaced_ms, row))

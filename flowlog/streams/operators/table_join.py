@@ -17,17 +17,16 @@ from flowlog.streams.state.entry import (
 )
 from flowlog.streams.state.store import Store
 
-from .rows import How, Lookup, OnFailure
+from .operator import Table
+from .rows import LEFT, How, Lookup, OnFailure
 
 
-class TableJoin:
+class TableJoin(Table):
     """One partition of a table-table join.
 
     Results are computed once per commit and changed key, from both tables as they are then. One
     that is the same as before, byte for byte, is not emitted again.
     """
-
-    dropped_count = 0  # rows of tables have keys
 
     def __init__(
         self,
@@ -42,7 +41,7 @@ class TableJoin:
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
         """`join` gives the result; None or `Tombstone`: there is none."""
-        self.cache_entries = cache_entries
+        super().__init__(cache_entries)
         self._results = StoreCache(store)
         self._serde = serde
         self._join = join
@@ -53,11 +52,11 @@ class TableJoin:
         self._on_failure = on_failure
         self._changed: dict[bytes, None] = {}
 
-    def process(self, updates: Iterable[tuple[Any, ...]]) -> None:
-        """Note which keys changed, in either table: the first field of each update."""
+    def process(self, rows: Iterable[tuple[Any, ...]], side: int = LEFT) -> None:
+        """Note which keys changed, in either table: the first field of each row."""
         changed = self._changed
-        for update in updates:
-            changed[update[0]] = None
+        for row in rows:
+            changed[row[0]] = None
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The result for a key as both tables are now, and its timestamp; see `Lookup`."""
@@ -72,7 +71,6 @@ class TableJoin:
         return None if result is Tombstone else result, timestamp_ms
 
     def dirty_count(self) -> int:
-        """How many keys the next commit writes, at most."""
         return len(self._changed)
 
     def flush(self) -> Flushed:
@@ -101,6 +99,5 @@ class TableJoin:
         self._changed.clear()
         return flushed
 
-    def written(self) -> None:
-        """Called once the flushed changes are stored."""
+    def written(self, stream_time_ms: int) -> None:
         self._results.written(self.cache_entries)

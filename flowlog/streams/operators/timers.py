@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from .rows import Row
+from .rows import Record, Row
 from .schedule import Schedule
-from .stateful_step import Record
 
 FIRED_KEYS_MAX: Final = 10_000
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from flowlog.streams.serdes.windowed import START, START_BYTES
+from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.windows.kinds import SessionWindow, SlidingWindow, WindowKind
 
@@ -25,6 +26,7 @@ class ExpiredRows:
         self._store = store
         self._sweep_every_ms = window.retention_ms // SWEEPS_PER_RETENTION
         self._next_sweep_ms = 0
+        self._committed_ms = -1
         self._kept_ms = window.retention_ms + delay_ms
         self._time_at = -START_BYTES
         if isinstance(window, SlidingWindow):  # Its retention counts from its end.
@@ -33,8 +35,15 @@ class ExpiredRows:
             self._kept_ms += window.gap_ms
             self._time_at = -2 * START_BYTES
 
-    def find(self, stream_time_ms: int) -> list[bytes]:
-        """The keys to forget, if it is time for a sweep; the store must be up to date."""
+    def delete(self, flushed: Flushed, stream_time_ms: int) -> None:
+        """The table's `after_flush`. Rows may stay in its cache: nothing asks for them again."""
+        for key in self._find(self._committed_ms):
+            flushed.changes.append((key, None))
+            flushed.changelog.append((key, None, stream_time_ms))
+        self._committed_ms = stream_time_ms
+
+    def _find(self, stream_time_ms: int) -> list[bytes]:
+        """The keys to forget, if it is time for a sweep."""
         if stream_time_ms < self._next_sweep_ms:
             return []
         self._next_sweep_ms = stream_time_ms + self._sweep_every_ms + 1

@@ -12,7 +12,14 @@ from typing import Any
 
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.state.entry import Entry, Flushed, Update, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Entry,
+    Flushed,
+    Update,
+    pack_value,
+    unpack_value,
+)
 from flowlog.streams.state.store import Store
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.keys import (
@@ -31,8 +38,8 @@ from flowlog.streams.windows.open_windows import OpenWindows
 from flowlog.streams.windows.stored import stored_starts
 
 from .fold import Fold
-from .rows import OnFailure, Row
-from .windowed import CACHE_ENTRIES, Waiting, WindowedFold
+from .rows import LEFT, OnFailure, Row
+from .windowed import Waiting, WindowedFold
 
 
 class WindowTable(WindowedFold):
@@ -58,9 +65,9 @@ class WindowTable(WindowedFold):
             emit,
             on_failure=on_failure,
             changelog_key_of=changelog_key_of_store,
+            cache_entries=cache_entries,
         )
         self._window = window
-        self.cache_entries = cache_entries
         self._windows: dict[int, dict[bytes, Entry]] = {}
         self._stored_starts = set(stored_starts(store))
         # Windows of which every key is in the cache: others are not looked for in the store.
@@ -75,7 +82,7 @@ class WindowTable(WindowedFold):
         for noted_key, (since_ms, _) in self._noted.items():
             self._waiting.note(unflagged(noted_key), since_ms)
 
-    def process(self, rows: Iterable[Row]) -> None:
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         is_hopping = self._window.every_ms < self._window.size_ms
         if self._notes_changes or (is_hopping and self._fold.needs_guard):
@@ -264,7 +271,7 @@ class WindowTable(WindowedFold):
         entry = self._windows.get(start_ms, {}).get(key) or self._read(key, start_ms)
         return self._update(key + pack_start(start_ms), entry)
 
-    def idle_stream_time_ms(self) -> int | None:
+    def held_until_ms(self) -> int | None:
         """The stream time at which all open windows are closed; None if there are none."""
         start_ms = self._open.last_start_ms()
         return None if start_ms is None else self._close_ms(start_ms)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import count
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -15,17 +15,12 @@ from flowlog.streams.windows.emit import Emit, When
 from flowlog.streams.windows.keys import HIDDEN_END
 
 from .fold import Fold
+from .operator import Operator
 from .rows import OnFailure, Row
 
-CACHE_ENTRIES: Final = 200_000
 
-
-class WindowedFold:
-    """The base of `WindowTable` (a fixed grid of windows) and `SpanTable` (made by the records).
-
-    `late` gathers the rows that no open window took, until the caller clears it. `partly_late`
-    gathers those that missed only some of their windows.
-    """
+class WindowedFold(Operator):
+    """The base of `WindowTable` (a fixed grid of windows) and `SpanTable` (made by the records)."""
 
     def __init__(
         self,
@@ -36,10 +31,9 @@ class WindowedFold:
         *,
         on_failure: OnFailure,
         changelog_key_of: Callable[[bytes], bytes],
+        cache_entries: int,
     ) -> None:
-        self.dropped_count = 0
-        self.late: list[Row] = []
-        self.partly_late: list[Row] = []
+        super().__init__(cache_entries)
         self._store = store
         self._serde = serde
         self._fold = fold
@@ -54,7 +48,6 @@ class WindowedFold:
         }
 
     def dirty_count(self) -> int:
-        """How many windows the next commit writes."""
         return len(self._dirty)
 
     # Folding

@@ -8,25 +8,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import is_dataclass
 from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import Dlq, OnError
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
-from flowlog.streams.windows.kinds import SessionWindow
 
 from .delays import (
     check_idle_close,
-    depends_on_time,
-    gathers,
     holders,
     input_delay_ms,
     is_awaited,
-    needs_order,
     output_delay_ms,
-    waits_for_time,
 )
 from .fuse import Fuser
 from .horizon import TimeRules
@@ -35,8 +29,6 @@ from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, dlq_topic, repartition_topic
 from .nodes import (
     FilterNode,
-    FoldNode,
-    FunctionNode,
     GlobalTableNode,
     HistoryNode,
     JoinInputNode,
@@ -44,18 +36,16 @@ from .nodes import (
     MapNode,
     MergeNode,
     Node,
+    OperatorNode,
     SinkNode,
     SourceNode,
     StoreNode,
-    StreamJoinNode,
     TableKeyNode,
     TableSourceNode,
-    UserStateNode,
     source_topics,
-    tables_read,
 )
 from .patterns import check_patterns
-from .rekeying import changes_key, find_repartitions, grace_behind_ms, leads_to_state
+from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
 from .topics import Topic, TopicPattern
 from .topology import (
     DELETES_KEPT_MS,
@@ -100,9 +90,8 @@ def compile_topology(
     """
     nodes = in_order(roots)
     _check_names(list(_with_side_stores(nodes)))
-    _check_rows(nodes)
-    _check_merges(nodes)
-    _check_state_fields(list(_with_side_stores(nodes)))
+    for node in _with_side_stores(nodes):
+        node.check()
     _check_own_topics(nodes)
     update_joined_tables_at_once(nodes)
     policies = [on_error, *(node.on_error for node in nodes)]
@@ -190,7 +179,7 @@ def _note_readers(roots: Iterable[Node], readers: dict[Node, list[Node]]) -> Non
         if node not in seen:
             seen.add(node)
             left += node.children
-            for table in tables_read(node):
+            for table in node.tables_read:
                 readers.setdefault(table, []).append(node)
 
 
@@ -211,58 +200,6 @@ def _check_names(nodes: Sequence[Node]) -> None:
             )
 
 
-def _check_rows(nodes: Sequence[Node]) -> None:
-    """Check that every step after a grouped table can subtract a row."""
-    for node in nodes:
-        if not isinstance(node, TableKeyNode):
-            continue
-        for child in node.children:
-            if not isinstance(child, FoldNode):
-                raise TopologyError(
-                    f"{node.name} groups the rows of a table: {child.name} cannot follow it",
-                    hint="count them or fold them with @app.table; for a stream of changes,"
-                    " begin with @app.stream(table)",
-                )
-            if child.function is not None and child.undo is None:
-                raise TopologyError(
-                    f"{child.name} folds the rows of a table, which may be updated or deleted",
-                    code="UNDO_MISSING",
-                    hint=f"define how to retract a row: @{child.name.replace('-', '_')}.undo over"
-                    " a function of state and row",
-                )
-
-
-def _check_merges(nodes: Sequence[Node]) -> None:
-    for node in nodes:
-        if (
-            isinstance(node, FoldNode)
-            and isinstance(node.window, SessionWindow)
-            and node.function is not None
-            and node.merge is None
-        ):
-            name = node.name.replace("-", "_")
-            raise TopologyError(
-                f"{node.name} has no function to merge two sessions",
-                code="MERGE_MISSING",
-                hint=f"@{name}.merge on a function of the earlier and the later state",
-            )
-
-
-def _check_state_fields(nodes: Sequence[Node]) -> None:
-    """Check for a forgotten annotation: a dataclass then has an attribute that is never stored."""
-    for node in nodes:
-        if isinstance(node, UserStateNode) and is_dataclass(node.state_serde.type):
-            annotated = node.state_serde.type.__dataclass_fields__
-            for name, value in vars(node.state_serde.type).items():
-                is_data = isinstance(value, int | float | str | list | dict | set | None)
-                if is_data and name[0].islower() and name not in annotated:
-                    raise TopologyError(
-                        f"{name} in the state of {node.name} has no annotation, so it is not stored",
-                        code="TYPE_UNKNOWN",
-                        hint=f"annotate it, as in {name}: int = 0; a constant with ClassVar",
-                    )
-
-
 def _check_own_topics(nodes: Sequence[Node]) -> None:
     """Check that no step orders a topic that the app writes against another topic by time.
 
@@ -278,7 +215,7 @@ def _check_own_topics(nodes: Sequence[Node]) -> None:
                 hint=f"read the step {writers[topic].name} instead of the topic; for a table, fold"
                 " that step with @app.table, or keep the value in an fl.State",
             )
-    for node in filter(needs_order, nodes):
+    for node in (one for one in nodes if one.needs_order):
         topics = set(source_topics(node))
         for topic in sorted(topics & writers.keys()):
             sinks = [one for one in nodes if isinstance(one, SinkNode) and one.topic.name == topic]
@@ -314,17 +251,17 @@ def _check_partitioners(
 
 def _mixes_partitions(node: Node) -> bool:
     """Whether several tasks may emit the same key at this step."""
-    if changes_key(node) or isinstance(node, StoreNode) or tables_read(node):
-        return changes_key(node)
+    if node.changes_key or isinstance(node, StoreNode) or node.tables_read:
+        return node.changes_key
     return len(node.parents) > 1 or any(map(_mixes_partitions, node.parents))
 
 
 def _combining_steps(nodes: Sequence[Node]) -> Iterator[tuple[Node, set[str]]]:
     """The steps that order several input topics by time, with those topics."""
     for node in nodes:
-        tables = tables_read(node) if isinstance(node, MapNode) else ()
+        tables = node.tables_read if isinstance(node, MapNode) else ()
         topics = {name for one in (node, *tables) for name in source_topics(one)}
-        if len(topics) > 1 and (tables or depends_on_time(node)):
+        if len(topics) > 1 and (tables or node.depends_on_time):
             yield node, topics
 
 
@@ -373,7 +310,7 @@ def _connected(roots: Sequence[Root], repartitions: Repartitions) -> list[list[R
     for root in roots:
         nodes = list(_reachable(root, repartitions))
         stores: set[Node] = {node for node in nodes if isinstance(node, StoreNode)}
-        stores |= {table for node in nodes for table in tables_read(node)}
+        stores |= {table for node in nodes for table in node.tables_read}
         own: tuple[list[Root], set[Node]] = ([root], stores)
         separated = []
         for part in parts:
@@ -398,9 +335,7 @@ def _sub_topology(
     found = {root: list(_reachable(root, repartitions)) for root in roots}
     nodes = sorted({n for some in found.values() for n in some if n in position}, key=position.get)  # type: ignore[arg-type]
     nodes += dict.fromkeys(n.history for n in nodes if isinstance(n, MapNode) and n.history)
-    looked_up = {
-        table for node in nodes if isinstance(node, MapNode) for table in tables_read(node)
-    }
+    looked_up = {table for node in nodes if isinstance(node, MapNode) for table in node.tables_read}
     moves_time = {
         root: _moves_time(readers.get(root, root) if isinstance(root, SourceNode) else root, nodes)
         for root in roots
@@ -426,7 +361,7 @@ def _sub_topology(
         stages=tuple(
             _stage(node, repartitions, has_marks=has_marks)
             for node in _with_side_stores(nodes)
-            if gathers(node)
+            if node.buffers
         ),
         writes=tuple(_written(node, repartitions) for node in repartitions if node in nodes),
         pattern=roots[0].topic if isinstance(roots[0].topic, TopicPattern) else None,
@@ -437,8 +372,7 @@ def _with_side_stores(nodes: Iterable[Node]) -> Iterator[Node]:
     """The steps, each followed by its other stores."""
     for node in nodes:
         yield node
-        if isinstance(node, StoreNode):
-            yield from node.side_stores
+        yield from node.side_stores
 
 
 def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
@@ -451,7 +385,7 @@ def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
 
 def _warn_of_borrowed_time(nodes: Sequence[Node]) -> None:
     for node in nodes:
-        if waits_for_time(node) and not _has_stream(node):
+        if node.waits_for_time and not _has_stream(node):
             log.warning(
                 "%s gets only the changes of a table, but a stream that meets the table moves its time:"
                 ' it stands still while that stream is quiet. Put .repartition(name="...") before it',
@@ -467,21 +401,21 @@ def _has_stream(node: Node) -> bool:
 def _joins_own_table(nodes: Sequence[Node]) -> bool:
     """Whether records are joined with a table that they have changed themselves just before."""
     return any(
-        table in nodes for node in nodes if isinstance(node, MapNode) for table in tables_read(node)
+        table in nodes for node in nodes if isinstance(node, MapNode) for table in node.tables_read
     )
 
 
 def _stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
+    assert isinstance(node, OperatorNode | MapNode), node
     fuser = Fuser(node.name, repartitions, has_marks=has_marks)
     segment = None
     if node.children:
-        if isinstance(node, FunctionNode):
-            segment = fuser.fuse_results(node)
-        elif isinstance(node, StoreNode):
+        if isinstance(node, OperatorNode) and not node.emits_results:
             segment = fuser.fuse_updates(node)
-    assert isinstance(node, StoreNode | MapNode), node
+        else:
+            segment = fuser.fuse_results(node)
     return Stage(
-        node, segment, input_delay_ms(node, repartitions) if depends_on_time(node) else None
+        node, segment, input_delay_ms(node, repartitions) if node.depends_on_time else None
     )
 
 
@@ -547,7 +481,7 @@ def _external(
     for node in nodes:
         if isinstance(node, SourceNode | TableSourceNode | SinkNode | GlobalTableNode):
             used.append(node.topic)
-        if isinstance(node, FoldNode | StreamJoinNode) and node.late_topic is not None:
+        if node.late_topic is not None:
             used.append(node.late_topic)
     for topic in (*used, *declared):
         if topic.name not in seen and not isinstance(topic, TopicPattern):

@@ -9,26 +9,14 @@ from flowlog.streams.windows.kinds import WindowKind
 
 from .names import repartition_topic
 from .nodes import (
-    FilterNode,
     FoldNode,
-    ForeignKeyJoinNode,
     JoinInputNode,
-    KeyNode,
-    MapNode,
-    MergeNode,
     Node,
     SinkNode,
-    StatefulNode,
     StoreNode,
-    StreamJoinNode,
-    SubscribeNode,
-    SubscriptionsNode,
-    TableJoinNode,
-    TableKeyNode,
     TableSourceNode,
-    tables_read,
 )
-from .rekeying import changes_key, leads_to_state
+from .rekeying import leads_to_state
 from .segment import Segment
 
 if TYPE_CHECKING:
@@ -100,7 +88,7 @@ def _collect(
     step = _step(node, parent)
     steps.append(step)
     repartition = repartition_topic(app, node.name)
-    is_cut = changes_key(node) and repartition in sinks
+    is_cut = node.changes_key and repartition in sinks
     if is_cut:
         step["writes"].append(repartition)
     for child in node.children:
@@ -111,46 +99,11 @@ def _collect(
 def _step(node: Node, parent: str) -> dict[str, Any]:
     return {
         "name": node.name,
-        "kind": _kind(node),
-        "inputs": [parent, *(table.name for table in tables_read(node) if table.name != parent)],
+        "kind": node.kind,
+        "inputs": [parent, *(table.name for table in node.tables_read if table.name != parent)],
         "writes": [],
         "store": node.name if isinstance(node, StoreNode) else None,
     }
-
-
-def _kind(node: Node) -> str:
-    match node:
-        case MapNode() if node.table is not None:
-            return "join"
-        case MapNode():
-            return {"plain": "map", "generator": "flat-map", "async": "async map"}[
-                node.function.form.value
-            ]
-        case StatefulNode():
-            return "map with state"
-        case KeyNode() if node.key_of is None:
-            return "repartition"
-        case KeyNode() | TableKeyNode():
-            return "group by"
-        case FoldNode() if node.function is None:
-            return "count"
-        case FoldNode() if node.aggregation is not None:
-            return "aggregate"
-        case FoldNode():
-            return "fold"
-        case TableSourceNode():
-            return "table"
-        case FilterNode():
-            return "filter"
-        case MergeNode():
-            return "merge"
-        case SubscribeNode():
-            return "subscribe"
-        case TableJoinNode() if len(node.parents) == 1:
-            return "table"
-        case StreamJoinNode() | TableJoinNode() | SubscriptionsNode() | ForeignKeyJoinNode():
-            return "join"
-    raise AssertionError(f"{node} is not a step")
 
 
 def _written(sub_topology: SubTopology) -> list[str]:
@@ -166,7 +119,7 @@ def _written(sub_topology: SubTopology) -> list[str]:
 
 
 def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> dict[str, Any]:
-    window = node.window if isinstance(node, FoldNode) else None
+    window = node.window
     return {
         "name": node.name,
         "kind": "window" if window is not None else "key-value",

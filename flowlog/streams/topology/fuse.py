@@ -36,26 +36,19 @@ from .functions import Form
 from .nodes import (
     AsOfJoinNode,
     FilterNode,
-    FoldNode,
-    ForeignKeyJoinNode,
-    FunctionNode,
     JoinInputNode,
     KeyNode,
     MapNode,
     MergeNode,
     Node,
+    OperatorNode,
     SinkNode,
     SourceNode,
-    StatefulNode,
-    StoreNode,
-    StreamJoinNode,
     SubscribeNode,
-    SubscriptionsNode,
     TableKeyNode,
     TableSourceNode,
-    expiring_tables,
 )
-from .rekeying import changes_key, grace_behind_ms, leads_to_state
+from .rekeying import grace_behind_ms, leads_to_state
 from .segment import Gate, Segment
 from .stream_time import with_time
 from .table_rows import regrouper, subscriber
@@ -175,13 +168,9 @@ class Fuser(CodeWriter):
         self._end_of_run()
         return self._finish()
 
-    def fuse_updates(self, table: StoreNode) -> Segment:
+    def fuse_updates(self, table: OperatorNode) -> Segment:
         """`run(updates, stream_time)` over what a table emits."""
         self._step, self._fail, self._has_rows = table, _FAIL_WITH_ROW, True
-        may_delete = not (
-            isinstance(table, SubscriptionsNode)
-            or (isinstance(table, FoldNode) and table.emits_on_close)
-        )
         self._open("def run(updates, stream_time):")
         self._line("message = None")
         self._line("headers = None")
@@ -190,15 +179,15 @@ class Fuser(CodeWriter):
         is_source = isinstance(table, TableSourceNode)
         cursor = Cursor(
             None if is_source else "value",
-            "raw" if may_delete else None,
+            "raw" if table.emits_deletes else None,
             table.value_serde,
             "key",
             table.key_serde,
             "time",
             "headers",
             "message",
-            may_delete=may_delete,
-            is_shared=isinstance(table, FoldNode),
+            may_delete=table.emits_deletes,
+            is_shared=table.reuses_results,
         )
         later = table.children
         if is_source and self._reads_value(table, table.value_serde):
@@ -217,7 +206,7 @@ class Fuser(CodeWriter):
         self._end_of_run()
         return self._finish()
 
-    def fuse_results(self, node: FunctionNode) -> Segment:
+    def fuse_results(self, node: Node) -> Segment:
         """`run(rows, stream_time)` over the results of a step that gathers."""
         self._step, self._fail = node, _FAIL_WITH_ROW
         self._late_at = "late_at"
@@ -225,7 +214,7 @@ class Fuser(CodeWriter):
         self._open("def run(rows, stream_time):")
         self._loop("for key, value, time, message, late_at, headers in rows:")
         self._open("try:")
-        key_serde = node.input_key_serde if isinstance(node, MapNode) else node.state_key_serde
+        key_serde = node.given_key_serde
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
         self._after_function(node, cursor)
         self._end_of_record(self._fail)
@@ -258,8 +247,6 @@ class Fuser(CodeWriter):
             case SinkNode():
                 self._step = _answers_for(child)
                 self._sink(child.topic, cursor)
-            case FoldNode() | SubscriptionsNode() | ForeignKeyJoinNode():
-                self._fold(child, cursor)
             case KeyNode():
                 self._rekey(child, cursor)
             case TableKeyNode():
@@ -268,8 +255,6 @@ class Fuser(CodeWriter):
                 self._subscribe(child, cursor)
             case MapNode():
                 self._map(child, cursor)
-            case StatefulNode():
-                self._stateful(child, cursor)
             case FilterNode():
                 self._filter(child, cursor)
             case MergeNode():
@@ -278,6 +263,10 @@ class Fuser(CodeWriter):
                 self._join_input(child, cursor)
             case AsOfJoinNode():
                 self._line("pass")  # see `_versions`
+            case OperatorNode() if child.emits_results:
+                self._records_for(child, cursor)
+            case OperatorNode():
+                self._rows_for(child, cursor)
             case _:
                 raise AssertionError(f"{child} is not a step after another")
         self._step = before
@@ -331,7 +320,7 @@ class Fuser(CodeWriter):
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
             if node.history is not None:
                 key += f", {cursor.time}"
-            elif expiring_tables(table):
+            elif node.table is not None and node.table.expiring_tables:
                 key += f", max({cursor.time}, {self._late_at})"
             self._line(f"{other} = {self._lookup_in(table)}({key})")
             if node.is_inner:
@@ -366,13 +355,13 @@ class Fuser(CodeWriter):
                 self._line(f"{result} = {function}({arguments})")
             self._after_function(node, replace(cursor, value=result))
 
-    def _stateful(self, node: StatefulNode, cursor: Cursor) -> None:
+    def _records_for(self, node: OperatorNode, cursor: Cursor) -> None:
         outside = self._indent
         cursor = self._argument(node, cursor)
         self._gather_for_results(node, str(cursor.value), cursor)
         self._indent = outside
 
-    def _gather_for_results(self, node: MapNode | StatefulNode, value: str, cursor: Cursor) -> None:
+    def _gather_for_results(self, node: Node, value: str, cursor: Cursor) -> None:
         """A row for a step whose results keep the record's time and headers."""
         self._unless_ahead(cursor, [node])
         append = self._stage(node)
@@ -381,11 +370,11 @@ class Fuser(CodeWriter):
             f" {self._late_at}, {cursor.headers}))"
         )
 
-    def _after_function(self, node: FunctionNode, cursor: Cursor) -> None:
+    def _after_function(self, node: Node, cursor: Cursor) -> None:
         """Emit what a function returned: a value, `fl.rec`, a tombstone, or None for nothing."""
         depth = self._indent
         cursor = replace(cursor, raw=None, serde=node.value_serde, may_delete=True)
-        if node.function.form is Form.GENERATOR:  # It may yield one object, or a part, again.
+        if node.reuses_results:
             cursor = replace(cursor, is_shared=True)
         if node.children:
             self._open(f"if {cursor.value} is not None:")
@@ -393,7 +382,7 @@ class Fuser(CodeWriter):
         self._children(node, cursor)
         self._indent = depth
 
-    def _unpack_rec(self, node: FunctionNode, cursor: Cursor) -> Cursor:
+    def _unpack_rec(self, node: Node, cursor: Cursor) -> Cursor:
         key, time, headers = (self._name_for(part) for part in ("key", "time", "headers"))
         value = cursor.value
         self._open(f"if type({value}) is Rec:")
@@ -416,7 +405,7 @@ class Fuser(CodeWriter):
         self._close()
         self._open("else:")
         self._line(f"{key}, {time}, {headers} = {cursor.key}, {cursor.time}, {cursor.headers}")
-        if changes_key(node) and sends_deletes(node):
+        if node.changes_key and sends_deletes(node):
             warn = partial(log.warning, _DELETES_OLD_KEY, node.name, extra=RARELY)
             self._line(f"if {value} is Tombstone: {self._constant('warn', warn)}()")
         if result.is_ahead != cursor.is_ahead:
@@ -424,8 +413,8 @@ class Fuser(CodeWriter):
         self._close()
         return result
 
-    def _rec_key_encoder(self, node: FunctionNode) -> Any:
-        if node.function.key_type is not UNSET:
+    def _rec_key_encoder(self, node: Node) -> Any:
+        if node.changes_key:
             return _known(node.key_serde, node).encode
         name = node.name
 
@@ -496,14 +485,13 @@ class Fuser(CodeWriter):
         self._children(node, cursor)
         self._indent = outside
 
-    def _fold(self, node: StoreNode, cursor: Cursor) -> None:
+    def _rows_for(self, node: OperatorNode, cursor: Cursor) -> None:
         outside = self._indent
         value = "None"
         # A count takes the value of a late record from its message, if that still has it.
-        is_count = isinstance(node, FoldNode) and node.is_count
-        if isinstance(node, FoldNode) and node.function is not None:
+        if node.changes_values:
             value = str(self._argument(node, cursor).value)
-        elif cursor.may_delete or cursor.raw is None or not is_count:
+        elif cursor.may_delete or cursor.raw is None or node.reads_values:
             value = str(self._value_only(cursor).value)
             if not _only_counts(node):
                 self._buffered.add(value)
@@ -518,7 +506,7 @@ class Fuser(CodeWriter):
         outside = self._indent
         [join] = node.children
         value = "None"
-        if isinstance(join, StreamJoinNode):
+        if node.reads_values:
             cursor = self._own_value(cursor)
             value = str(cursor.value)
         self._unless_ahead(cursor, [node])
@@ -600,18 +588,12 @@ class Fuser(CodeWriter):
             match child:
                 case SinkNode():
                     reads = child.topic.value_serde != serde
-                case FoldNode():
-                    reads = not child.is_count
                 case MergeNode():
                     reads = self._reads_value(child, serde)
                 case KeyNode():
                     reads = child.key_of is not None or self._reads_value(child, serde)
-                case JoinInputNode():
-                    reads = isinstance(child.children[0], StreamJoinNode)
-                case TableKeyNode() | SubscribeNode() | AsOfJoinNode():
-                    reads = False
                 case _:
-                    reads = True
+                    reads = child.reads_values and not child.keeps_versions
             if reads:
                 return True
         return False
@@ -694,7 +676,7 @@ class Fuser(CodeWriter):
             return cursor
         return replace(cursor, is_ahead=self._move(clock, cursor, None, condition))
 
-    def _check_rec_time(self, node: FunctionNode, before: Cursor, cursor: Cursor) -> Cursor:
+    def _check_rec_time(self, node: Node, before: Cursor, cursor: Cursor) -> Cursor:
         """Check a time that a function has set."""
         is_ahead, check = self._name_for("is_ahead"), self._ahead_check(node.name)
         self._line(f"{is_ahead} = {before.is_ahead or False}")
@@ -743,22 +725,17 @@ def _answers_for(sink: SinkNode) -> Node:
 
 
 def _is_grouped_by_hops(node: TableKeyNode) -> bool:
-    return any(
-        isinstance(child, FoldNode) and isinstance(child.window, HoppingWindow)
-        for child in node.children
-    )
+    return any(isinstance(child.window, HoppingWindow) for child in node.children)
 
 
 def _follows_rows(node: Node) -> bool:
     """Whether the step keeps something in line with a table's rows, and decodes them itself."""
-    if isinstance(node, JoinInputNode):
-        return not isinstance(node.children[0], StreamJoinNode)
-    return isinstance(node, TableKeyNode | SubscribeNode)
+    return node.carries_rows or (isinstance(node, JoinInputNode) and not node.reads_values)
 
 
 def _only_counts(node: Node) -> bool:
     """Whether a step never looks at values, not even to write late records."""
-    return isinstance(node, FoldNode) and node.is_count and node.late_topic is None
+    return node.buffers and not node.reads_values and node.late_topic is None
 
 
 def _known(serde: Serde[Any] | None, node: Node) -> Serde[Any]:

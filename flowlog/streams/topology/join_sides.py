@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .nodes import MapNode, Node, StreamJoinNode, SubscriptionsNode, TableJoinNode
-from .rekeying import changes_key
+from .nodes import Node
 from .topology import Source, SubTopology
 
 
@@ -18,24 +17,16 @@ def join_sides(sub_topology: SubTopology) -> Iterator[tuple[Node, list[Source], 
         if not source.topic.key_serde_or_text.name.startswith("windowed:")
     ]
     for join in dict.fromkeys(node for _, nodes in reached for node in nodes):
-        if (table := _right_side(join)) is not None:
+        if (table := join.right_side) is not None:
             right = [source for source, nodes in reached if table in nodes]
             left = [source for source, nodes in reached if join in nodes and table not in nodes]
             if left and right:
                 yield join, left, right
 
 
-def _right_side(node: Node) -> Node | None:
-    if isinstance(node, MapNode | SubscriptionsNode):
-        return node.table
-    if isinstance(node, TableJoinNode):
-        return node.tables[1]
-    return node.parents[1] if isinstance(node, StreamJoinNode) else None
-
-
 def _with_same_keys(node: Node) -> Iterator[Node]:
     """The step, and those that get records with the keys that it gets."""
     yield node
-    if not changes_key(node):
+    if not node.changes_key:
         for child in node.children:
             yield from _with_same_keys(child)

@@ -15,7 +15,6 @@ from typing import Final
 
 from flowlog.streams.errors import TopologyError
 
-from .delays import measures_gaps, needs_order, waits_for_time
 from .nodes import (
     AsOfJoinNode,
     FoldNode,
@@ -23,7 +22,6 @@ from .nodes import (
     Node,
     StreamJoinNode,
     TableSourceNode,
-    tables_read,
 )
 from .topology import Repartition, SubTopology, Topology
 
@@ -93,8 +91,8 @@ def check_loops(topology: Topology) -> None:
             if not inputs_behind(topology, sub_topology, written):
                 continue
             own = [n for n in (written.node, *_before(written.node)) if n in sub_topology.stores]
-            first = next(filter(waits_for_time, own), None)
-            second = next(filter(waits_for_time, _after(written.node)), None)
+            first = next((one for one in own if one.waits_for_time), None)
+            second = next((one for one in _after(written.node) if one.waits_for_time), None)
             if first is not None and second is not None:
                 raise TopologyError(
                     f"{first.name} and {second.name} would wait for each other's time: a topic"
@@ -109,16 +107,16 @@ def _check_order(topology: Topology, written: Repartition) -> None:
     after, name = _after(written.node), written.node.name
     if written.delay_ms is not None or not topology.is_in_loop(written.topic.name):
         return
-    if not (steps := list(filter(needs_order, after))):
+    if not (steps := [one for one in after if one.needs_order]):
         return
-    if not any(tables_read(node) or isinstance(node, StreamJoinNode) for node in after):
+    if not any(node.tables_read or isinstance(node, StreamJoinNode) for node in after):
         raise TopologyError(
             f"{steps[0].name} needs its records in order, but a stream is merged with its own records"
             f" under the new key of {name}",
             code="ORDER_IN_LOOP",
             hint='put .repartition(name="...") on the branch that keeps its key, before the merge',
         )
-    if step := next(filter(measures_gaps, steps), None):
+    if step := next((one for one in steps if one.measures_gaps), None):
         raise TopologyError(
             f"{step.name} needs its records in order for its timers or ttl, but a topic or table is"
             f" joined both before and after the new key of {name}",
@@ -136,7 +134,7 @@ def warn_of_order(step: Node, reason: str) -> None:
 
 
 def _delays(node: Node) -> bool:
-    return node.grace_ms > 0 if isinstance(node, AsOfJoinNode) else waits_for_time(node)
+    return node.grace_ms > 0 if isinstance(node, AsOfJoinNode) else node.waits_for_time
 
 
 def _before(node: Node) -> list[Node]:

@@ -19,7 +19,7 @@ from typing import Any
 from flowlog.streams.errors import TopologyError
 
 from .names import RESET_SUFFIX, name_and_version
-from .nodes import FoldNode, Node, SinkNode, SourceNode, StreamJoinNode
+from .nodes import Node, SinkNode, SourceNode
 from .rekeying import leads_to_state
 from .topics import Topic, TopicPattern
 from .topology import Match, Matches, SubTopology, Topology
@@ -37,8 +37,7 @@ def check_patterns(
         TopologyError: NOT_COPARTITIONED, PATTERN_OVERLAPS.
     """
     written = {*dead_letters, *(node.topic.name for node in nodes if isinstance(node, SinkNode))}
-    late = (node.late_topic for node in nodes if isinstance(node, FoldNode | StreamJoinNode))
-    written |= {topic.name for topic in late if topic is not None}
+    written |= {node.late_topic.name for node in nodes if node.late_topic is not None}
     for node in nodes:
         if not isinstance(node, SourceNode) or not isinstance(node.topic, TopicPattern):
             continue

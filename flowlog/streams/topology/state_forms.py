@@ -8,7 +8,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.windows.kinds import window_text
 
-from .nodes import FoldNode, StatefulNode, StoreNode, UserStateNode
+from .nodes import StoreNode, UserStateNode
 
 _PARTS: Final = ("keys", "values", "windows")
 _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
@@ -20,14 +20,12 @@ _KINDS: Final = frozenset(
 
 def state_form(node: StoreNode) -> str:
     """The key, value and window types and the fields of a stored state; "" for other nodes."""
-    if not isinstance(node, UserStateNode) or (
-        isinstance(node, StatefulNode) and not node.is_table
-    ):
+    if not isinstance(node, UserStateNode) or not node.has_state_type:
         return ""
     value = _kind(node.state_serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
-    window = window_text(node.window if isinstance(node, FoldNode) else None)
+    window = window_text(node.window)
     fields = (
         ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
     )

@@ -16,7 +16,12 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.foreign_key_join import Subscription, Version, subscribe
+from flowlog.streams.operators.foreign_key_join import (
+    NO_FOREIGN_KEY,
+    Subscription,
+    Version,
+    subscribe,
+)
 from flowlog.streams.serdes.serde import Serde
 
 if TYPE_CHECKING:
@@ -99,10 +104,6 @@ def regrouper(node: TableKeyNode) -> Callable[[Any, Any], Iterable[tuple[bytes, 
             yield new, (before if old == new else None, now)
 
     return regroup
-
-
-NO_FOREIGN_KEY: Final = b"\x00flowlog.none\x00"
-"""A row without a foreign key is sent under this prefix plus its own key."""
 
 
 def subscriber(

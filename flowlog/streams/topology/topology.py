@@ -10,10 +10,18 @@ from typing import Any, Final
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 
-from .delays import needs_order, reaches
+from .delays import reaches
 from .horizon import TimeRules
 from .names import changelog_topic
-from .nodes import GlobalTableNode, MapNode, Node, SourceNode, StoreNode, TableSourceNode
+from .nodes import (
+    GlobalTableNode,
+    MapNode,
+    Node,
+    OperatorNode,
+    SourceNode,
+    StoreNode,
+    TableSourceNode,
+)
 from .segment import Segment
 from .topics import Topic, TopicPattern
 
@@ -60,7 +68,7 @@ class Stage:
         the same task held them back; None where no such step is before it, or time does not count.
     """
 
-    node: StoreNode | MapNode
+    node: OperatorNode | MapNode
     segment: Segment | None
     delay_ms: int | None = None
 
@@ -349,7 +357,7 @@ class Topology:
         if self.is_in_loop(repartition_topic):
             return False
         reader = self.sub_topology_of(repartition_topic)
-        return any(map(needs_order, reader.stores)) or any(
+        return any(stage.node.needs_order for stage in reader.stages) or any(
             w.delay_ms is None and self.needs_order(w.topic.name) for w in reader.writes
         )
 

@@ -11,7 +11,7 @@ from flowlog.streams.state.store import Store, StorePosition
 def commit(operator: Any, store: Store) -> Flushed:
     flushed: Flushed = operator.flush()
     store.write(flushed.changes, StorePosition())
-    operator.written()
+    operator.written(0)
     assert operator.dirty_count() == 0
     return flushed
 

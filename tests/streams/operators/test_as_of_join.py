@@ -24,7 +24,7 @@ def join_on(store: Any, **options: Any) -> AsOfJoin:
 def give(
     join: AsOfJoin, side: int, value: Any, at_ms: int, now_ms: int = 0, key: bytes | None = b"k"
 ) -> list[Any]:
-    return [row[1] for row in join.process(side, [(key, value, at_ms, None, now_ms)])]
+    return [row[1] for row in join.process([(key, value, at_ms, None, now_ms)], side)]
 
 
 @pytest.mark.parametrize("cache_entries", [0, 99])
@@ -34,7 +34,7 @@ def test_a_record_gets_the_version_of_its_time(is_inner: bool, cache_entries: in
     join = join_on(store, is_inner=is_inner, cache_entries=cache_entries)
     for at_ms, value in (4, b"9"), (-1, b"1"), (2, None), (4, b"4"), (5, b"5"):
         give(join, RIGHT, value, at_ms)
-        join.written()  # Unflushed versions must stay cached.
+        join.written(0)  # Unflushed versions must stay cached.
         assert len(commit(join, store).changes) == 1
     for at_ms, right in enumerate([1, 1, None, None, 4, 5]):
         assert give(join, LEFT, 7, at_ms) == ([] if is_inner and not right else [(7, right)])
@@ -49,11 +49,11 @@ def test_records_wait_for_the_grace_in_order_across_restarts() -> None:
         join = join_on(store, grace_ms=3)
         assert give(join, LEFT, value, at_ms, 6) == []
         commit(join, store)
-    assert join.idle_stream_time_ms() == 8
+    assert join.held_until_ms() == 8
     assert give(join, RIGHT, b"1", 5, 7) == [(6, None)]
     assert join.advance(8) == [(b"k", (n, 1), 5, None, 8, None) for n in (9, 8, 7)]
     commit(join, store)
-    assert (join.idle_stream_time_ms(), size(store)) == (None, 1)
+    assert (join.held_until_ms(), size(store)) == (None, 1)
 
 
 @pytest.mark.parametrize(("side", "value"), [(LEFT, 7), (RIGHT, b"3")])

@@ -20,7 +20,7 @@ from flowlog.streams.operators.foreign_key_join import (
     result_of,
     subscribe,
 )
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import RIGHT, Row
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.entry import Flushed
@@ -73,7 +73,7 @@ class Partition:
             self.make()
         flushed = self._flush(count)
         self.store.write(flushed.changes, StorePosition())
-        self.subscriptions.written()
+        self.subscriptions.written(0)
         self.outbox += [(update[0], ANSWER.encode(update[1])) for update in flushed.updates]
         self.outbox += [one for one in self.inbox[:count] if isinstance(one, int)]
         del self.inbox[:count]
@@ -87,7 +87,7 @@ class Partition:
                 for key, data, time_ms in rows
             ]
         )
-        self.subscriptions.process_updates([(key,) for key in self.changed])
+        self.subscriptions.process([(key,) for key in self.changed], RIGHT)
         return self.subscriptions.flush()
 
 
@@ -162,7 +162,7 @@ class World:
         seen = {key: self.results.value_of(key)[0] for key, *_ in rows if key is not None}
         flushed = self.results.flush()
         self.store.write(flushed.changes, StorePosition())
-        self.results.written()
+        self.results.written(0)
         for key, value, _, encoded, _ in flushed.updates:
             self.updates.append((key, value))
             if value is Tombstone:
@@ -355,7 +355,7 @@ def test_a_left_row_whose_join_raises_keeps_its_result_and_its_subscription(is_f
     store.write(flushed.changes, StorePosition())
     for value, count in (("0", 0), ("5", 1)):
         right[b"a"] = (value, 2)
-        subscriptions.process_updates([(b"a", value, 2, None)])
+        subscriptions.process([(b"a", value, 2, None)], RIGHT)
         assert len(subscriptions.flush().updates) == count
     assert len(failed) == (2 if is_first else 1)
 

@@ -31,7 +31,7 @@ def commit(table: KeyedTable, store: MemoryStore) -> Flushed:
     flushed = table.flush()
     assert len(flushed.changes) <= dirty_count
     store.write(flushed.changes, StorePosition())
-    table.written()
+    table.written(0)
     return flushed
 
 

@@ -11,6 +11,7 @@ from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.memory import MemoryStore
 from tests.streams.operators.commits import commit, size
 
@@ -42,7 +43,7 @@ def test_entries_fall_due_by_time_and_then_by_key(monkeypatch: pytest.MonkeyPatc
                 assert size(store) == len(model)
                 assert len(schedule._heap) + len(schedule._unwritten) <= 2 * len(model)
                 schedule = Schedule(store) if action == "restart" else schedule
-        assert (schedule.get(key), schedule.is_empty) == (model.get(key), not model)
+        assert (schedule.get(key), schedule.is_holding()) == (model.get(key), bool(model))
 
 
 @pytest.mark.parametrize(("timestamp_ms", "due_ms"), [(1, 110), (15, 115), (99, 120)])
@@ -50,7 +51,13 @@ def test_a_held_update_is_due_an_interval_after_the_first_change(
     timestamp_ms: int, due_ms: int
 ) -> None:
     limit = RateLimit(Schedule(MemoryStore()), serde_for(int), 100, 0)
-    limit.exchange([], 10)
-    assert limit.exchange([(b"k", 2, timestamp_ms, b"2", b"1")], 20) == []
-    assert limit.exchange([(b"k", Tombstone, 50, None, b"2")], due_ms - 1) == []
-    assert limit.exchange([], due_ms) == [(b"k", Tombstone, 50, None, b"1")]
+
+    def exchange(updates, now_ms):
+        flushed = Flushed(updates=updates)
+        limit.exchange(flushed, now_ms)
+        return flushed.updates
+
+    exchange([], 10)
+    assert exchange([(b"k", 2, timestamp_ms, b"2", b"1")], 20) == []
+    assert exchange([(b"k", Tombstone, 50, None, b"2")], due_ms - 1) == []
+    assert exchange([], due_ms) == [(b"k", Tombstone, 50, None, b"1")]

@@ -36,7 +36,7 @@ def test_lookups_and_updates_follow_the_latest_rows(value_type: Any, cache_entri
         assert flushed.updates == [(key, value or Tombstone, now, value, old)]
         check_lookup()
         store.write(flushed.changes, StorePosition())
-        table.written()
+        table.written(0)
         check_lookup()
 
 

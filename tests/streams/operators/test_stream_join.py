@@ -69,7 +69,7 @@ def commit(join: StreamJoin, store: MemoryStore) -> int:
 def write(store: MemoryStore, changes: list[Change], join: StreamJoin) -> None:
     store.write(changes, StorePosition())
     changes.clear()
-    join.written()
+    join.written(0)
 
 
 # --- What Kafka Streams' own tests say
@@ -77,28 +77,28 @@ def write(store: MemoryStore, changes: list[Change], join: StreamJoin) -> None:
 
 def test_both_bounds_are_inclusive_and_the_later_time_is_the_results() -> None:
     join = make(MemoryStore(), Bounds(before_ms=100, after_ms=100))
-    assert join.process(RIGHT, [row(f"{k}", f"B{k}", 1000 + k) for k in range(4)]) == []
-    results = join.process(LEFT, [row(f"{k}", f"b{k}", 1100) for k in range(4)])
+    assert join.process([row(f"{k}", f"B{k}", 1000 + k) for k in range(4)], RIGHT) == []
+    results = join.process([row(f"{k}", f"b{k}", 1100) for k in range(4)], LEFT)
     assert short(results) == [(f"b{k}+B{k}", 1100) for k in range(4)]
-    results = join.process(LEFT, [row(f"{k}", f"c{k}", 1101) for k in range(4)])
+    results = join.process([row(f"{k}", f"c{k}", 1101) for k in range(4)], LEFT)
     assert short(results) == [(f"c{k}+B{k}", 1101) for k in range(1, 4)]
 
 
 def test_a_left_row_is_alone_once_its_bounds_and_grace_have_passed() -> None:
     join = make(MemoryStore(), Bounds("left", grace_ms=5))
-    assert join.process(LEFT, [row("k", "a", 0), row("k", "b", 3)]) == []
-    join.process(RIGHT, [row("k", "x", 13), row("other", "never alone", 13)])
-    assert join.idle_stream_time_ms() == 16
+    assert join.process([row("k", "a", 0), row("k", "b", 3)], LEFT) == []
+    join.process([row("k", "x", 13), row("other", "never alone", 13)], RIGHT)
+    assert join.held_until_ms() == 16
     assert join.advance(15) == []
     assert short(join.advance(16)) == [("a+None", 0)]
     assert join.advance(1000) == []
-    assert join.idle_stream_time_ms() is None
+    assert join.held_until_ms() is None
 
 
 def test_an_outer_join_hands_on_rows_of_both_sides_in_order_of_time() -> None:
     join = make(MemoryStore(), Bounds("outer"))
-    join.process(LEFT, [row("a", "l3", 3), row("b", "l1", 1, 3)])
-    join.process(RIGHT, [row("c", "r2", 2, 3), row("d", "r0", 0, 3)])
+    join.process([row("a", "l3", 3), row("b", "l1", 1, 3)], LEFT)
+    join.process([row("c", "r2", 2, 3), row("d", "r0", 0, 3)], RIGHT)
     assert short(join.advance(50)) == [
         ("None+r0", 0),
         ("l1+None", 1),
@@ -114,8 +114,8 @@ def test_a_row_without_a_key_is_alone_at_once_and_without_a_value_dropped(
     how: How, alone: list[str]
 ) -> None:
     join = make(MemoryStore(), Bounds(how))
-    results = join.process(LEFT, [row(None, "l", 5), row("k", None, 5)])
-    results += join.process(RIGHT, [row(None, "r", 5), row("k", None, 5)])
+    results = join.process([row(None, "l", 5), row("k", None, 5)], LEFT)
+    results += join.process([row(None, "r", 5), row("k", None, 5)], RIGHT)
     assert short(results) == [(value, 5) for value in alone]
     assert join.dropped_count == 4 - len(alone)
 
@@ -137,11 +137,11 @@ def test_a_row_whose_function_raises_gives_nothing_and_leaves_its_partners_alone
         join=function,
         on_failure=lambda _, row: failed.append(row),
     )
-    assert join.process(LEFT, [row("k", 6, 1), row("k", 8, 2)]) == []
-    assert join.process(RIGHT, [row("k", 0, 3)]) == []
+    assert join.process([row("k", 6, 1), row("k", 8, 2)], LEFT) == []
+    assert join.process([row("k", 0, 3)], RIGHT) == []
     assert [bad[1] for bad in failed] == [0]
     assert short(join.advance(12)) == [(6.0, 1)]
-    assert short(join.process(RIGHT, [row("k", 2, 12)])) == [(4.0, 12)]
+    assert short(join.process([row("k", 2, 12)], RIGHT)) == [(4.0, 12)]
 
 
 def test_a_function_may_change_what_it_is_given() -> None:
@@ -151,9 +151,9 @@ def test_a_function_may_change_what_it_is_given() -> None:
 
     numbers = serde_for(list[int])
     join = make(MemoryStore(), Bounds(), left=numbers, right=numbers, join=function)
-    join.process(RIGHT, [row("k", [1], 0), row("k", [2], 0)])
-    assert short(join.process(LEFT, [row("k", [0], 0)])) == [([0, 1], 0), ([0, 2], 0)]
-    assert short(join.process(RIGHT, [row("k", [3], 0)])) == [([0, 3], 0)]
+    join.process([row("k", [1], 0), row("k", [2], 0)], RIGHT)
+    assert short(join.process([row("k", [0], 0)], LEFT)) == [([0, 1], 0), ([0, 2], 0)]
+    assert short(join.process([row("k", [3], 0)], RIGHT)) == [([0, 3], 0)]
 
 
 # --- The store
@@ -162,8 +162,8 @@ def test_a_function_may_change_what_it_is_given() -> None:
 def test_the_store_is_empty_again_once_all_rows_have_expired() -> None:
     store = MemoryStore()
     join = make(store, Bounds("left"))
-    join.process(LEFT, [row("k", "a", 1), row("j", "b", 2)])
-    join.process(RIGHT, [row("k", "c", 3)])
+    join.process([row("k", "a", 1), row("j", "b", 2)], LEFT)
+    join.process([row("k", "c", 3)], RIGHT)
     join.advance(3)
     assert commit(join, store) == 3
     join.advance(100)
@@ -173,8 +173,8 @@ def test_the_store_is_empty_again_once_all_rows_have_expired() -> None:
 
 def test_an_expired_row_is_deleted_once_even_if_its_key_was_evicted() -> None:
     store = MemoryStore()
-    join = make(store, Bounds(), cache_rows=0)
-    join.process(LEFT, [row("k", "a", 0), row("k", "b", 5)])
+    join = make(store, Bounds(), cache_entries=0)
+    join.process([row("k", "a", 0), row("k", "b", 5)], LEFT)
     join.advance(5)
     assert commit(join, store) == 2
     for stream_time_ms in (22, 100):
@@ -184,8 +184,8 @@ def test_an_expired_row_is_deleted_once_even_if_its_key_was_evicted() -> None:
 
 def test_rows_that_come_and_go_between_commits_are_never_written() -> None:
     join = make(MemoryStore(), Bounds("outer"))
-    join.process(LEFT, [row("k", "a", 1), row("j", "b", 2)])
-    join.process(RIGHT, [row("k", "c", 3)])
+    join.process([row("k", "a", 1), row("j", "b", 2)], LEFT)
+    join.process([row("k", "c", 3)], RIGHT)
     join.advance(100)
     assert join.flush().changes == []
 
@@ -199,22 +199,22 @@ def test_a_new_key_is_not_looked_for_in_the_store() -> None:
             return super().scan(begin, end)
 
     store = Counting()
-    join = make(store, Bounds("left"), cache_rows=2)
-    join.process(LEFT, [row(f"k{n}", "a", 1) for n in range(8)])
+    join = make(store, Bounds("left"), cache_entries=2)
+    join.process([row(f"k{n}", "a", 1) for n in range(8)], LEFT)
     join.advance(1)
     commit(join, store)
     before = store.scans
-    join.process(RIGHT, [row("new", "b", 1)])
+    join.process([row("new", "b", 1)], RIGHT)
     assert store.scans == before
-    assert len(join.process(RIGHT, [row(f"k{n}", "b", 1) for n in range(8)])) == 8
+    assert len(join.process([row(f"k{n}", "b", 1) for n in range(8)], RIGHT)) == 8
     assert store.scans > before
 
 
 def test_after_a_restart_only_rows_without_a_partner_are_handed_on_alone() -> None:
     store = MemoryStore()
     join = make(store, Bounds("outer"))
-    join.process(LEFT, [row("k", "a", 1), row("k", "b", 11)])
-    join.process(RIGHT, [row("k", "x", 2, 11), row("j", "y", 11)])
+    join.process([row("k", "a", 1), row("k", "b", 11)], LEFT)
+    join.process([row("k", "x", 2, 11), row("j", "y", 11)], RIGHT)
     assert join.advance(11) == []
     commit(join, store)
     join = make(store, Bounds("outer"), 11)
@@ -223,13 +223,13 @@ def test_after_a_restart_only_rows_without_a_partner_are_handed_on_alone() -> No
 
 def test_a_row_that_was_handed_on_alone_does_not_come_back_from_the_store() -> None:
     store = MemoryStore()
-    join = make(store, Bounds("left"), cache_rows=0)
-    join.process(LEFT, [row("k", "a", 0), row("k", "b", 9)])
+    join = make(store, Bounds("left"), cache_entries=0)
+    join.process([row("k", "a", 0), row("k", "b", 9)], LEFT)
     join.advance(9)
     changes = join.flush().changes
     assert short(join.advance(11)) == [("a+None", 0)]
     write(store, changes, join)
-    assert short(join.process(RIGHT, [row("k", "x", 5, 11)])) == [("b+x", 9)]
+    assert short(join.process([row("k", "x", 5, 11)], RIGHT)) == [("b+x", 9)]
 
 
 # --- The model
@@ -308,10 +308,10 @@ runs = st.lists(
 
 @given(all_bounds, runs, st.sampled_from([0, 3, 1000]))
 def test_results_are_the_models_through_any_crashes(
-    bounds: Bounds, runs: list[tuple[list[Event], str]], cache_rows: int
+    bounds: Bounds, runs: list[tuple[list[Event], str]], cache_entries: int
 ) -> None:
     model, store = Model(bounds), MemoryStore()
-    join = make(store, bounds, cache_rows=cache_rows)
+    join = make(store, bounds, cache_entries=cache_entries)
     outputs: list[Any] = []
     committed = 0
     committed_ms = now_ms = 30
@@ -320,7 +320,7 @@ def test_results_are_the_models_through_any_crashes(
 
     def run(rows: list[tuple[int, Row]], end_ms: int) -> None:
         for side in (LEFT, RIGHT):
-            outputs.extend(sorted(short(join.process(side, [r for s, r in rows if s == side]))))
+            outputs.extend(sorted(short(join.process([r for s, r in rows if s == side], side))))
         outputs.extend(short(join.advance(end_ms)))
 
     expected: list[Any] = []
@@ -346,7 +346,7 @@ def test_results_are_the_models_through_any_crashes(
         expected += model.advance(now_ms)
         if then == "crash":
             del outputs[committed:]
-            join = make(store, bounds, committed_ms, cache_rows=cache_rows)
+            join = make(store, bounds, committed_ms, cache_entries=cache_entries)
             for again in since_commit:
                 run(*again)
         elif then != "go on":
@@ -372,7 +372,7 @@ def test_in_whatever_order_rows_come_within_grace_the_result_is_the_same(
     rows = [(n % 2, row("k", f"{n}", times[n], max(times))) for n in order]
     bounds = Bounds(bounds.how, bounds.before_ms, bounds.after_ms, grace_ms=30)
     join = make(MemoryStore(), bounds)
-    results = [result for side, one in rows for result in short(join.process(side, [one]))]
+    results = [result for side, one in rows for result in short(join.process([one], side))]
     results += short(join.advance(1000))
     pairs = {
         (left, right)
@@ -394,7 +394,7 @@ def test_in_whatever_order_rows_come_within_grace_the_result_is_the_same(
 def test_a_stream_joined_with_itself_gives_each_pair_of_rows_once(times: list[int]) -> None:
     join = make(MemoryStore(), Bounds(before_ms=5, after_ms=5, grace_ms=20))
     rows = [row("k", f"{n}", time, 20) for n, time in enumerate(times)]
-    results = [*join.process(LEFT, rows), *join.process(RIGHT, rows)]
+    results = [*join.process(rows, LEFT), *join.process(rows, RIGHT)]
     assert sorted(value for value, _ in short(results)) == sorted(
         f"{a}+{b}" for a, s in enumerate(times) for b, t in enumerate(times) if abs(s - t) <= 5
     )

@@ -38,6 +38,6 @@ def test_a_row_is_kept_until_it_is_not_needed_or_there_is_no_room(
     history.forget(until_ms)
     commit(history, store)
     assert [history.value_at(b"k", at_ms) for at_ms in range(5)] == values
-    assert (history.dropped_count, len(caplog.records)) == (dropped, bool(dropped))
+    assert (history.lost_count, len(caplog.records)) == (dropped, bool(dropped))
     assert size(store) == len(set(values)) - 1
     assert history.value_at(None, 0) is None

@@ -65,7 +65,7 @@ class Tables:
         for store, one in zip(self.stores, flushed, strict=True):
             store.write(one.changes, StorePosition())
         for table in (*self.sides, self.join):
-            table.written()
+            table.written(0)
         return flushed[2]
 
 
@@ -167,7 +167,7 @@ def test_who_looks_a_value_up_cannot_change_it(is_committed: bool) -> None:
     table.process([(b"k", b"[1]", 4, None, 4)])
     if is_committed:
         store.write(table.flush().changes, StorePosition())
-        table.written()
+        table.written(0)
     value, timestamp_ms = table.value_of(b"k")
     value.append(2)
     assert timestamp_ms == 4

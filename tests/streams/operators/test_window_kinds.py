@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.window_choice import make_window_table
 from flowlog.streams.records import Tombstone
-from flowlog.streams.runtime.tasks.building import make_window_table
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.entry import Update, pack_value
 from flowlog.streams.state.memory import MemoryStore
@@ -446,9 +446,9 @@ def test_a_session_that_is_deleted_and_begins_anew_at_once_is_kept() -> None:
 @pytest.mark.parametrize("kind", [SessionWindow(5, 3), SlidingWindow(5, 3)], ids=str)
 def test_idleness_is_answered_with_the_time_that_closes_everything(kind: SpanWindow) -> None:
     table = Driven(kind, ON_CLOSE, gather(), cache_entries=10).table
-    assert table.idle_stream_time_ms() is None
+    assert table.held_until_ms() is None
     table.process([(b"k", 1, 20, None, 20)])
-    closes_ms = table.idle_stream_time_ms()
+    closes_ms = table.held_until_ms()
     assert closes_ms is not None
     assert list(table.advance(closes_ms - 1)) == []
     assert len(list(table.advance(closes_ms))) == 1

@@ -151,9 +151,9 @@ def test_a_window_that_closed_before_a_restart_stays_closed() -> None:
 
 def test_idleness_is_answered_with_the_time_that_closes_everything() -> None:
     counting = Counting(10, 5)
-    assert counting.table.idle_stream_time_ms() is None
+    assert counting.table.held_until_ms() is None
     counting.send(("k", 1), ("k", 11))
-    assert counting.table.idle_stream_time_ms() == 25
+    assert counting.table.held_until_ms() == 25
 
 
 @pytest.mark.parametrize("cache_entries", [0, 3, 1000])

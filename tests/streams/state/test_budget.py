@@ -17,9 +17,8 @@ import sys
 from pathlib import Path
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.keyed_table import KeyedTable
-from flowlog.streams.runtime.tasks.stages import TableStage
 from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.state.budget import StateMemory
+from flowlog.streams.state.budget import StateMemory, row_bytes
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import StorePosition
 
@@ -32,21 +31,18 @@ memory = StateMemory(sys.argv[2])
 memory.store_count = STORES
 stores = [RocksStore(Path(sys.argv[1]) / str(n), memory) for n in range(STORES)]
 fold = Fold("last", lambda state, value: value, dict)
-tables = [
-    TableStage(KeyedTable(store, serde_for(dict), fold, on_failure=None), lambda rows: None)
-    for store in stores
-]
+tables = [KeyedTable(store, serde_for(dict), fold, on_failure=None) for store in stores]
 before_mb = resident_mb()
 most_mb = 0
 for begin in range(0, KEYS, 1000):
-    for store, stage in zip(stores, tables):
+    for store, table in zip(stores, tables):
         for number in range(begin, begin + 1000):
             value = {"name": "n" * 60, "number": number, "tags": ["a" * 20, "b" * 20]}
-            stage.inputs[0].append((b"key-%d" % number, value, 1, None, 1))
-        stage.process(1)
-        store.write(stage.flush().changes, StorePosition(begin))
-        stage.fit_into(memory)
-        stage.written(1)
+            table.process([(b"key-%d" % number, value, 1, None, 1)])
+        changes = table.flush().changes
+        store.write(changes, StorePosition(begin))
+        table.cache_entries = memory.rows(row_bytes(changes))
+        table.written(1)
     most_mb = max(most_mb, resident_mb())
 files = len(list(Path("/proc/self/fd").iterdir()))
 print(most_mb - before_mb, files)

@@ -22,13 +22,13 @@ import msgspec
 
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
-from flowlog.streams.operators.rows import Row
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, SourceNode
 
+from .counters import Tally
 from .outputs import Outputs, OutRow
 
 log: Final = logging.getLogger(__name__)
@@ -40,9 +40,8 @@ OWN_CODE: Final = str(Path(__file__).parents[2])
 class Failures:
     """Applies each step's error policy and counts the failures."""
 
-    def __init__(self, app: str, default: OnError, outputs: Outputs) -> None:
-        self.skipped_count = 0
-        self.dead_letter_count = 0
+    def __init__(self, app: str, default: OnError, outputs: Outputs, tally: Tally) -> None:
+        self._tally = tally
         self._app = app
         self.default = default
         self._outputs = outputs
@@ -70,11 +69,12 @@ class Failures:
             raise error
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
+        counts = self._tally.steps["?" if step is None else step.name]
         if policy == SKIP or (message is None and row is None and isinstance(policy, Dlq)):
-            self.skipped_count += 1
+            counts["skipped"] += 1
             log.warning("skipped: %s", text)
         elif isinstance(policy, Dlq):
-            self.dead_letter_count += 1
+            counts["dead_letters"] += 1
             log.warning("dead letter: %s", text)
             letter = _dead_letter(error, step, message, row or (), serde)
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
@@ -163,42 +163,6 @@ def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
         return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
     except (TypeError, ValueError, OverflowError, RecursionError):
         return ascii(value).encode()
-
-
-_LATE: Final = (
-    "%s, partition %d: late records dropped so far: %d, the last one %.1f s behind stream time;"
-    " allow more time (grace=), or keep them in a topic (late=)"
-)
-AFTER_TIMER: Final = (
-    "%s, partition %d: records that came after a later timer of their key had fired: %d, the last"
-    " one %.1f s before that timer; the step's input is out of order or behind its task's time"
-)
-AFTER_EXPIRY: Final = (
-    "%s, partition %d: records far behind stream time that found no state: %d, the last one %.1f s"
-    " behind; the ttl counts in stream time, so their keys may have expired that much too early"
-)
-PARTLY_LATE: Final = (
-    "%s, partition %d: late records missing from some of their windows so far: %d, the last one"
-    " %.1f s behind stream time; allow more time (grace=)"
-)
-
-
-class LateWarning:
-    """Counts a step's late records; warns of the first, and each time they double."""
-
-    def __init__(self, step: str, partition: int, message: str = _LATE) -> None:
-        self._message = message
-        self._step = step
-        self._partition = partition
-        self._count = self._warned_count = 0
-
-    def __call__(self, rows: Sequence[Row]) -> None:
-        self._count += len(rows)
-        if self._count >= 2 * self._warned_count:
-            self._warned_count = self._count
-            _, _, timestamp_ms, _, stream_time_ms = rows[-1]
-            behind_s = (stream_time_ms - timestamp_ms) / 1000
-            log.warning(self._message, self._step, self._partition, self._count, behind_s)
 
 
 def _line_of_user(error: Exception) -> str:

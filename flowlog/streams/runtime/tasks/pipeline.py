@@ -11,8 +11,7 @@ from msgspec import structs
 
 from flowlog.streams.context import Ctx
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.operators.expiring_table import read_at
-from flowlog.streams.operators.rows import Lookup
+from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -20,34 +19,25 @@ from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import (
-    FoldNode,
     GlobalTableNode,
+    MapNode,
     Node,
-    SideStoreNode,
     SinkNode,
     StoreNode,
-    expiring_tables,
 )
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topics import Topic
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .async_stage import AsyncStage, find_gathering_step, may_query, shared_concurrency
 from .async_steps import AsyncRunner
-from .building import build_side_store, build_stage
+from .building import OperatorStages
+from .counters import Counters, Tally, TaskCounts
+from .drops import Drops
 from .failures import Failures
 from .outputs import Outputs, OutRow, Refused, SentBy
 from .pulse import Pulse
-from .stages import (
-    DelayedStage,
-    ExpiringStage,
-    HistoryStage,
-    StatefulStage,
-    StoreStage,
-    TableStage,
-    TaskStage,
-    TimedStage,
-)
+from .stages import OperatorStage, TaskStage
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -79,48 +69,48 @@ class Pipeline:
         memory: StateMemory,
         pulse: Pulse,
         expects_records: Callable[[], bool],
+        counters: Counters,
     ) -> None:
         """`expects_records`: whether records in flight may still need a table's current rows."""
-        self.app = topology.app
         self.sub_topology = sub_topology
         self.partition = partition
         self.stores = stores
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
-        self.wall_clock = wall_clock
-        self.pulse = pulse
-        self.expects_records = expects_records
+        self.tally = Tally()
+        """What it has counted since the last commit."""
         self.outputs = Outputs(self._on_refused)
-        self.failures = Failures(topology.app, topology.on_error, self.outputs)
-        self.dropped_count = 0
+        self.failures = Failures(topology.app, topology.on_error, self.outputs, self.tally)
+        self._counters = counters
+        self._drops = Drops(self.tally)
         self._memory = memory
-        self.cache_entries = memory.rows(USUAL_ROW_BYTES)
+        self._pulse = pulse
+        self._wall_clock = wall_clock
         self._topology = topology
         self._declared_topics = {topic.name: topic for topic in topology.external_topics}
         self._partition_counts = partition_counts
         self._global_rows = global_rows
         self._written_changelogs: set[str] = set()
-        self._keyless_topics: set[str] = set()
-        self._tombstone_topics: set[str] = set()
-        self._keyless_steps: set[str] = set()
         self._flushed: dict[str, Flushed] = {}
-        self.side_stores: dict[SideStoreNode, Any] = {
-            node: build_side_store(self, node, stores[node.name])
-            for node in sub_topology.stores
-            if isinstance(node, SideStoreNode)
-        }
-        self._stages: dict[Node, TaskStage] = {}
         self._followers: dict[Node, Callable[[Sequence[Any]], None]] = {}
         """The segment downstream of each stage; bound once all stages exist."""
-        for stage in sub_topology.stages:
-            then = partial(self._follow, stage.node)
-            self._stages[stage.node] = build_stage(self, stage, then, runner)
-        self._in_order = [
-            self._stages[stage.node]
-            if stage.delay_ms is None
-            else DelayedStage(self._stages[stage.node], stage.delay_ms, self.stream_time_ms)
+        self._operators = OperatorStages(
+            self,
+            topology.app,
+            self._follow,
+            drops=self._drops,
+            cache_entries=memory.rows(USUAL_ROW_BYTES),
+            pulse=pulse,
+            wall_clock=wall_clock,
+            expects_records=expects_records,
+        )
+        self._stages: dict[Node, TaskStage] = {
+            stage.node: self._async_stage(stage.node, runner)
+            if isinstance(stage.node, MapNode)
+            else self._operators.of(stage.node)
             for stage in sub_topology.stages
-        ]
+        }
+        self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
         self.queries_tables = may_query(sub_topology)
         self.concurrency = shared_concurrency(sub_topology, async_stages)
@@ -143,6 +133,7 @@ class Pipeline:
     def run(self, topic: str, messages: Sequence[Any]) -> None:
         """Process messages of a topic. A `gathering` step keeps its rows for `process_stages`."""
         run = self._runs[topic]
+        self.tally.topics[topic] += len(messages)
         if topic in self._one_by_one:
             for message in messages:
                 run((message,))
@@ -163,88 +154,67 @@ class Pipeline:
     @property
     def has_wall_timers(self) -> bool:
         """Whether a step can set wall-clock timers."""
-        return bool(self._wall_timer_stages())
+        return any(node.has_wall_timers for node in self._stages)
 
     def fire_wall_timers(self, until_ms: int, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
-        for stage in self._wall_timer_stages():
+        for stage in self._operators:
             if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
                 self.process_stages()
                 return count
         return 0
 
-    def _wall_timer_stages(self) -> list[StatefulStage]:
-        stages = self._stages.values()
-        return [one for one in stages if isinstance(one, StatefulStage) and one.wall_timers]
-
     def held_until_ms(self, node: Node) -> int | None:
         """The step's own time at which its open windows are all closed; None if it has none."""
         stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
-        return stage.table.idle_stream_time_ms() if isinstance(stage, TimedStage) else None
+        return stage.operator.held_until_ms() if isinstance(stage, OperatorStage) else None
 
     def is_holding(self, node: Node) -> bool:
         """Whether a step holds results back until time advances."""
-        if self.held_until_ms(node) is not None:
-            return True
         schedule = node.schedule if isinstance(node, StoreNode) else None
-        return schedule in self.side_stores and not self.side_stores[schedule].is_empty
+        stages = (self._stages.get(one) for one in (node, schedule) if one is not None)
+        return any(isinstance(one, OperatorStage) and one.operator.is_holding() for one in stages)
 
     # Commit
 
+    @property
+    def counts(self) -> TaskCounts:
+        """What the task has committed in this worker."""
+        task = TaskId(self.sub_topology.number, self.partition)
+        return self._counters.snapshot().get(task, TaskCounts())
+
     def dirty_count(self) -> int:
         """How many keys wait for the next commit."""
-        return sum(stage.table.dirty_count() for _, stage in self._store_stages())
+        return sum(stage.operator.dirty_count() for stage in self._operators)
 
     def flush(self, inputs: InputsRead) -> None:
         """Encode what changed: changelog rows and updates go to the outputs."""
-        for (node, stage), timed in zip(self._stages_by_node(), self._in_order, strict=True):
-            timed.process(self.stream_time_ms)
-            if isinstance(timed, DelayedStage):
-                timed.catch_up(self.stream_time_ms)
-            if isinstance(stage, StoreStage):
-                if stage.keyless is not None:
-                    self._warn_of_keyless(node, stage.keyless.topic())
-                    stage.keyless = None
-                flushed = stage.flush(node)
-                self._flushed[node.name] = flushed
-                if flushed.changelog:
-                    self._written_changelogs.add(node.name)
-                    read = (INPUTS_KEY, encode_inputs(inputs), 0)
-                    flushed.changelog.append(read)
-                topic = self.changelog_of(node.name)
-                self.outputs.add_to(topic, self.partition, flushed.changelog)
+        for stage in self._in_order:
+            stage.process(self.stream_time_ms)
+            if isinstance(stage, OperatorStage):
+                self._flush_stage(stage, inputs)
+
+    def _flush_stage(self, stage: OperatorStage, inputs: InputsRead) -> None:
+        name = stage.node.name
+        flushed = self._flushed[name] = stage.flush(self.stream_time_ms)
+        if flushed.changelog:
+            self._written_changelogs.add(name)
+            flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
+            self.outputs.add_to(self.changelog_of(name), self.partition, flushed.changelog)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
-        """The commit is durable: write the stores."""
-        for node, stage in self._stages_by_node():
-            if not isinstance(stage, StoreStage):
-                continue
-            flushed = self._flushed.pop(node.name, Flushed())
-            store = self.stores[node.name]
-            before = store.position()
-            position = structs.replace(
-                before,
-                stream_time_ms=stage.now_ms
-                if isinstance(stage, TimedStage)
-                else self.stream_time_ms,
-                inputs=inputs,
-            )
-            if flushed.changes or position != before:
-                position = structs.replace(position, commit_number=commit_number)
-                store.write(flushed.changes, position)
-            stage.fit_into(self._memory)
-            stage.written(self.stream_time_ms)
-
-    def _warn_of_keyless(self, node: Node, topic: str) -> None:
-        """Warn once per topic that a table drops keyless records."""
-        if topic not in self._keyless_topics:
-            self._keyless_topics.add(topic)
-            log.warning(
-                "%s skips records of %s that have no key: set a key in the producer%s",
-                node.name,
-                topic,
-                ", or fold by something else, with by=" if isinstance(node, FoldNode) else "",
-            )
+        """The commit is durable: write the stores, and publish the counts."""
+        for stage in self._operators:
+            changes = self._flushed.pop(stage.node.name, Flushed()).changes
+            if isinstance(stage.node, StoreNode):
+                store = self.stores[stage.node.name]
+                time_ms = stage.now_ms if stage.node.has_windows else self.stream_time_ms
+                before = store.position()
+                position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
+                if changes or position != before:
+                    store.write(changes, structs.replace(position, commit_number=commit_number))
+            stage.written(self._memory)
+        self._counters.commit(TaskId(self.sub_topology.number, self.partition), self.tally)
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
@@ -254,7 +224,9 @@ class Pipeline:
         """Right after a commit: the store has all of its changelog below this offset."""
         self._written_changelogs.discard(store)
         position = structs.replace(
-            self.stores[store].position(), changelog_offset=end_offset, current_ms=self.wall_clock()
+            self.stores[store].position(),
+            changelog_offset=end_offset,
+            current_ms=self._wall_clock(),
         )
         self.stores[store].write((), position)
 
@@ -310,30 +282,23 @@ class Pipeline:
                 step,
             )
 
-    def lookup_in(self, table: StoreNode) -> Callable[..., Any]:
-        """A function that returns a key's value in one of this task's tables, or None.
+    def on_failure(self, node: Node) -> OnFailure:
+        """The function that applies a step's error policy to a row."""
+        serde = node.parents[0].value_serde if len(node.parents) == 1 else None
+        return lambda error, row: self.failures.handle(error, node, row[3], row, serde)
 
-        If a `ttl` applies, it also takes the stream time; for a history, the record's time.
-        """
-        if isinstance(history := self._stages[table], HistoryStage):
-            value_at: Callable[..., Any] = history.table.value_at
-            return value_at
-        stage = self.table_stage(table)
-        if isinstance(stage, ExpiringStage):
-            return stage.value_at
-        expiring = [self.table_stage(node).table for node in expiring_tables(table)]
-        return partial(read_at, expiring, stage.value_of) if expiring else stage.value_of
+    def _async_stage(self, node: MapNode, runner: AsyncRunner) -> TaskStage:
+        counts, on_failure = self.tally.steps[node.name], self.on_failure(node)
 
-    def reader_of(self, table: StoreNode) -> Lookup:
-        """Like `lookup_in`, but the function also returns the value's timestamp."""
-        value_of: Lookup = self.table_stage(table).table.value_of
-        return value_of
+        def fail(error: Exception, row: Row) -> None:
+            counts["records"] += 1
+            on_failure(error, row)
 
-    def table_stage(self, table: StoreNode) -> TableStage:
-        """The stage of one of its tables."""
-        stage = self._stages[table]
-        assert isinstance(stage, TableStage), table.name
-        return stage
+        def then(results: Sequence[Any]) -> None:
+            counts["records"] += len(results)
+            self._follow(node, results)
+
+        return AsyncStage(node, runner, partial(self.send, node), fail, then)
 
     def _bind(
         self, segment: Segment | None, origin: Node, time_arguments: TimeArguments, topic: str = ""
@@ -346,9 +311,9 @@ class Pipeline:
         arguments["fail"] = lambda error, message, row=None: self.failures.handle(
             error, bound.step_of(error.__traceback__), message, row, origin.value_serde
         )
-        arguments["pulse"] = self.pulse
-        arguments["dropped"] = self._count_dropped
-        arguments["keyless"] = self._count_keyless
+        arguments["pulse"] = self._pulse
+        arguments["dropped"] = self._drops.without_value
+        arguments["keyless"] = self._drops.without_key
         for parameter, written in bound.sinks.items():
             arguments[parameter] = self.append_to(written)
         for parameter, (node, side) in bound.stages.items():
@@ -357,7 +322,7 @@ class Pipeline:
             if isinstance(table, GlobalTableNode):
                 arguments[parameter] = self._global_rows.reader_of(table)
             else:
-                arguments[parameter] = self.lookup_in(table)
+                arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.send, step))
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
@@ -389,31 +354,3 @@ class Pipeline:
                 if any(isinstance(c, SinkNode) and c.topic.name == topic for c in node.children):
                     yield node
                 left += node.children
-
-    def _count_dropped(self, message: Any) -> None:
-        """Count a record without a value, which steps skip."""
-        self.dropped_count += 1
-        if (topic := message.topic()) not in self._tombstone_topics:
-            self._tombstone_topics.add(topic)
-            log.warning(
-                "steps skip the records of %s that have no value; a function gets these deletes"
-                " if its value may be None and it reads the topic directly, without by= or window=",
-                topic,
-            )
-
-    def _count_keyless(self, step: str) -> None:
-        """Count a record that a rekeying step or a join drops because its key is None."""
-        self.dropped_count += 1
-        if step not in self._keyless_steps:
-            self._keyless_steps.add(step)
-            log.warning("%s skips records whose key is None", step)
-
-    def _stages_by_node(self) -> list[tuple[Node, TaskStage]]:
-        return [(stage.node, self._stages[stage.node]) for stage in self.sub_topology.stages]
-
-    def _store_stages(self) -> list[tuple[str, StoreStage]]:
-        return [
-            (node.name, stage)
-            for node, stage in self._stages_by_node()
-            if isinstance(stage, StoreStage)
-        ]

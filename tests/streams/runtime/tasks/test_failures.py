@@ -6,17 +6,21 @@ import pytest
 
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
+from flowlog.streams.runtime.tasks.counters import Tally
 from flowlog.streams.runtime.tasks.failures import Failures
 from flowlog.streams.runtime.tasks.outputs import Outputs
 
 
 @pytest.mark.parametrize("policy", [SKIP, Dlq()])
 def test_a_failure_without_a_record_is_skipped_where_the_app_goes_on(policy: OnError) -> None:
-    failures = Failures("shop", policy, Outputs(lambda *_: None))
+    tally = Tally()
+    failures = Failures("shop", policy, Outputs(lambda *_: None), tally)
     failures.handle(ValueError("bad"), None, None)
-    assert (failures.skipped_count, failures.dead_letter_count) == (1, 0)
+    assert tally.steps == {"?": {"skipped": 1}}
 
 
 def test_a_failure_without_a_record_stops_an_app_that_stops() -> None:
     with pytest.raises(ProcessingError, match="bad"):
-        Failures("shop", STOP, Outputs(lambda *_: None)).handle(ValueError("bad"), None, None)
+        Failures("shop", STOP, Outputs(lambda *_: None), Tally()).handle(
+            ValueError("bad"), None, None
+        )

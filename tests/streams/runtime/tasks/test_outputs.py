@@ -7,6 +7,7 @@ from typing import Any
 
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.tasks.counters import Tally
 from flowlog.streams.runtime.tasks.failures import PREFIX, Failures
 from flowlog.streams.runtime.tasks.outputs import Outputs, OutRow, Refused
 
@@ -44,7 +45,8 @@ def test_rows_are_signed_and_sent_once_before_the_marks() -> None:
 
 def test_a_rejected_row_becomes_a_dead_letter_in_the_same_drain() -> None:
     outputs = Outputs(lambda _, refused: failures.handle(refused[0], None, refused[1][4]))
-    failures, sender = Failures("shop.v2", Dlq(), outputs), Recorder()
+    tally = Tally()
+    failures, sender = Failures("shop.v2", Dlq(), outputs, tally), Recorder()
     source = Message("in", 2, 7, (b"k", b"v", -1, [("trace", b"1")], None))
     outputs.append_to("full")((None, b"result", 5, None, source))
     outputs.drain(sender)
@@ -54,4 +56,4 @@ def test_a_rejected_row_becomes_a_dead_letter_in_the_same_drain() -> None:
     assert headers[0] == ("trace", b"1")
     origin = [dict(headers)[PREFIX + name] for name in ("topic", "partition", "offset", "step")]
     assert origin == [b"in", b"2", b"7", b""]
-    assert (failures.skipped_count, failures.dead_letter_count) == (0, 1)
+    assert tally.steps == {"?": {"dead_letters": 1}}

@@ -178,9 +178,9 @@ def test_an_oversized_result_follows_the_policy_of_the_step_that_made_it() -> No
     sandbox.run()
     [task] = sandbox.running().values()
     assert (
-        task.pipeline.failures.skipped_count,
-        task.pipeline.failures.dead_letter_count,
-        task.pipeline.dropped_count,
+        task.pipeline.counts.total("skipped"),
+        task.pipeline.counts.total("dead_letters"),
+        task.pipeline.counts.total("dropped"),
     ) == (
         1,
         0,

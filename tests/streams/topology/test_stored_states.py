@@ -6,7 +6,6 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.tasks.building import columns_not_in, stored_state_serde
 from flowlog.streams.topology.nodes import FoldNode, StatefulNode
 
 
@@ -22,9 +21,9 @@ def table_of(**columns: Any) -> FoldNode:
 def test_columns_that_are_new_are_told_from_those_that_a_state_has() -> None:
     before = table_of(n=fl.count(), most=fl.max("ms"))
     state = before.state_serde.encode(before.state_serde.type())
-    assert columns_not_in(before, state) == []
-    assert columns_not_in(table_of(n=fl.count()), state) == []
-    assert columns_not_in(table_of(n=fl.count(), total=fl.sum("ms")), state) == ["sum ms"]
+    assert before.columns_not_in(state) == []
+    assert table_of(n=fl.count()).columns_not_in(state) == []
+    assert table_of(n=fl.count(), total=fl.sum("ms")).columns_not_in(state) == ["sum ms"]
 
 
 def test_a_step_with_a_state_of_its_own_has_no_columns() -> None:
@@ -36,7 +35,7 @@ def test_a_step_with_a_state_of_its_own_has_no_columns() -> None:
 
     [(_, node)] = app.topology().stores()
     assert isinstance(node, StatefulNode)
-    assert columns_not_in(node, b"7") == []
+    assert node.columns_not_in(b"7") == []
 
 
 def test_a_state_of_another_type_is_an_error_that_names_table_and_way_out() -> None:
@@ -47,5 +46,5 @@ def test_a_state_of_another_type_is_an_error_that_names_table_and_way_out() -> N
     with pytest.raises(
         StateError, match="table counts holds a state that is not of type int"
     ) as caught:
-        stored_state_serde("shop", node).decode(b'"seven"')
+        node.stored_serde("shop").decode(b'"seven"')
     assert caught.value.try_command == "flowlog app reset shop"

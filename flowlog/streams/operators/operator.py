@@ -1,0 +1,79 @@
+"""The contract between a task and the operators of its steps.
+
+For each batch the task calls `process` for each side that has rows, and then `advance`. For each
+commit it calls `flush`, and `written` once the changes are in the store. After a rollback it builds
+a new operator on the store, so an operator must keep nothing beyond a `flush` that is not stored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
+
+from .rows import LEFT, Row
+
+Results = Sequence[Any]
+"""`Record`s if the step's node `emits_results`, and else `Update`s."""
+
+
+class Operator:
+    """One partition of a step. The defaults are those of a step that keeps and emits nothing."""
+
+    def __init__(self, cache_entries: int = CACHE_ENTRIES) -> None:
+        self.cache_entries = cache_entries
+        """How many rows it may keep in memory. The task changes it between commits."""
+        self.dropped_count = 0
+        """The rows that it has left out, such as those without a key. The task resets it."""
+        self.late: list[Row] = []
+        """Rows that came too late. The task takes them after each `process`."""
+        self.partly_late: list[Row] = []
+        """Like `late`, for rows that missed only some of their windows."""
+        self.before_process: Callable[[Sequence[Row]], Iterable[Row]] | None = None
+        """Passes the rows on, for another step that must see each before this one does."""
+        self.after_flush: Callable[[Flushed, int], None] | None = None
+        """Changes what was flushed, given the step's time in ms."""
+
+    def process(self, rows: Iterable[Any], side: int = LEFT) -> Results | None:
+        """Take the rows of one input; return what to emit at once, if anything."""
+        return None
+
+    def advance(self, stream_time_ms: int) -> Results | None:
+        """Take the step's time; return what that makes due, if anything."""
+        return None
+
+    def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[Results]:
+        """Fire the wall-clock timers that are due, one for each item that is taken."""
+        return iter(())
+
+    def held_until_ms(self) -> int | None:
+        """The time at which all its open windows are closed; None if it has none."""
+        return None
+
+    def is_holding(self) -> bool:
+        """Whether it holds results back until time advances."""
+        return self.held_until_ms() is not None
+
+    def dirty_count(self) -> int:
+        """How many rows the next commit writes, at most."""
+        return 0
+
+    def flush(self) -> Flushed:
+        """Encode what changed since the last flush."""
+        return Flushed()
+
+    def written(self, stream_time_ms: int) -> None:
+        """Called once the flushed changes are stored."""
+
+
+class Table(Operator):
+    """An operator with one value per key, which other steps can look up."""
+
+    def value_of(self, key: bytes) -> tuple[Any, int]:
+        """The latest value and its timestamp, committed or not; see `Lookup`."""
+        raise NotImplementedError
+
+    def lookup(self, key: bytes | None) -> Any:
+        """The latest value of a record's key; None if there is none."""
+        return None if key is None else self.value_of(key)[0]

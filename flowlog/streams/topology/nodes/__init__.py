@@ -1,0 +1,79 @@
+"""The steps of an app as the user wrote them: a graph, before it is cut into tasks."""
+
+from flowlog.streams.operators.rows import How
+
+from .base import (
+    FunctionNode,
+    Node,
+    OperatorNode,
+    ScheduleNode,
+    SideStoreNode,
+    StoreNode,
+    UserStateNode,
+)
+from .folds import (
+    CLOSES_AFTER,
+    ExpiringFoldNode,
+    FoldNode,
+    KeyedFoldNode,
+    TableKeyNode,
+    WindowedFoldNode,
+    WindowRowsNode,
+)
+from .joins import (
+    HOLDS_FOR,
+    AsOfJoinNode,
+    ForeignKeyJoinNode,
+    HistoryNode,
+    JoinInputNode,
+    StreamJoinNode,
+    SubscribeNode,
+    SubscriptionsNode,
+    TableJoinNode,
+    connect_join,
+)
+from .sources import GlobalTableNode, SourceNode, TableSourceNode, source_topics
+from .stateful import StatefulNode, StateMapNode
+from .stateless import CONCURRENCY, FilterNode, KeyNode, MapNode, MergeNode, SinkNode
+from .step_context import StepContext
+
+__all__ = [
+    "CLOSES_AFTER",
+    "CONCURRENCY",
+    "HOLDS_FOR",
+    "AsOfJoinNode",
+    "ExpiringFoldNode",
+    "FilterNode",
+    "FoldNode",
+    "ForeignKeyJoinNode",
+    "FunctionNode",
+    "GlobalTableNode",
+    "HistoryNode",
+    "How",
+    "JoinInputNode",
+    "KeyNode",
+    "KeyedFoldNode",
+    "MapNode",
+    "MergeNode",
+    "Node",
+    "OperatorNode",
+    "ScheduleNode",
+    "SideStoreNode",
+    "SinkNode",
+    "SourceNode",
+    "StateMapNode",
+    "StatefulNode",
+    "StepContext",
+    "StoreNode",
+    "StreamJoinNode",
+    "SubscribeNode",
+    "SubscriptionsNode",
+    "TableJoinNode",
+    "TableKeyNode",
+    "TableSourceNode",
+    "UserStateNode",
+    "WindowRowsNode",
+    "WindowedFoldNode",
+    "connect_join",
+    "source_topics",
+]

@@ -1,0 +1,425 @@
+"""What every kind of step states about itself. The compiler and the runtime ask only these facts.
+
+A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It overrides the facts in
+which it differs, and `build`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, is_dataclass, replace
+from typing import Any
+
+from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.operator import Operator, Results, Table
+from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.serdes.shapes import without_shape
+from flowlog.streams.serdes.typed_json import type_name
+from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.topology.functions import Form, Function
+from flowlog.streams.topology.topics import Topic
+from flowlog.streams.windows.kinds import WindowKind
+
+from .step_context import StepContext
+
+
+@dataclass(eq=False, kw_only=True)
+class Node:
+    """One step; what it emits has keys and values of these serdes (None: not known).
+
+    window: the windows that it folds records into.
+    late_topic: where its late records go; None: they are dropped and counted.
+    idle_close_ms: close all its windows after so long without records; None: never.
+    """
+
+    name: str
+    key_serde: Serde[Any] | None
+    value_serde: Serde[Any] | None
+    parents: list[Node] = field(default_factory=list)
+    children: list[Node] = field(default_factory=list)
+    on_error: OnError | None = None
+    takes_deletes: bool = False
+    """Whether its function is called with None for a record without a value."""
+    window: WindowKind | None = None
+    late_topic: Topic[Any, Any] | None = None
+    idle_close_ms: int | None = None
+
+    def add(self, child: Node) -> None:
+        """Add a downstream step."""
+        self.children.append(child)
+        child.parents.append(self)
+
+    def check(self) -> None:
+        """Raises TopologyError if the step is not complete when the app is compiled."""
+
+    @property
+    def kind(self) -> str:
+        """What `flowlog topology` calls it."""
+        return "step"
+
+    # Records
+
+    @property
+    def buffers(self) -> bool:
+        """Whether it gathers records to process them as a batch."""
+        return False
+
+    @property
+    def reads_values(self) -> bool:
+        """Whether it needs its values decoded."""
+        return True
+
+    @property
+    def keeps_values(self) -> bool:
+        """Whether it emits the values that it gets."""
+        return False
+
+    @property
+    def changes_key(self) -> bool:
+        """Whether records may leave it with another key than they came with."""
+        return False
+
+    @property
+    def carries_rows(self) -> bool:
+        """Whether it passes on each change of a table as the old and the new row."""
+        return False
+
+    @property
+    def emits_results(self) -> bool:
+        """Whether it emits what a function may return, with headers, and not a table's updates."""
+        return False
+
+    @property
+    def reuses_results(self) -> bool:
+        """Whether it keeps what it emits, or may emit it again: later steps must not change that."""
+        return False
+
+    @property
+    def given_key_serde(self) -> Serde[Any] | None:
+        """The serde of the keys that it gets."""
+        return self.key_serde
+
+    @property
+    def senders(self) -> list[Callable[..., Any]]:
+        """Its functions that take an `fl.Ctx`, and so may call `ctx.send`."""
+        return []
+
+    # Tables
+
+    @property
+    def tables_read(self) -> tuple[StoreNode, ...]:
+        """The tables that it looks values up in."""
+        return ()
+
+    @property
+    def right_side(self) -> Node | None:
+        """For a join by key, the step that gives its right side."""
+        return None
+
+    @property
+    def keeps_versions(self) -> bool:
+        """Whether it is a join that gets every record of a table's topic, and not its updates."""
+        return False
+
+    @property
+    def window_of_rows(self) -> WindowKind | None:
+        """The kind of windows, if its rows are windows: see `WindowedTable.to_table`."""
+        return None
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        """Its stores, except the one that has its name."""
+        return []
+
+    # Order and time
+
+    @property
+    def needs_order(self) -> bool:
+        """Whether its results may depend on the order of a key's records."""
+        return self.measures_gaps
+
+    @property
+    def measures_gaps(self) -> bool:
+        """Whether the time between two records of a key counts, as for timers and a `ttl`."""
+        return False
+
+    @property
+    def has_windows(self) -> bool:
+        """Whether it folds or joins in windows, which close as its time advances."""
+        return self.window is not None
+
+    @property
+    def waits_for_time(self) -> bool:
+        """Whether it has windows, timers or records that wait for stream time."""
+        return self.has_windows
+
+    @property
+    def depends_on_time(self) -> bool:
+        """Whether its results depend on stream time."""
+        return self.waits_for_time or self.measures_gaps
+
+    @property
+    def holds_results(self) -> bool:
+        """Whether it may keep results beyond a commit."""
+        return self.waits_for_time
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        """How long it may hold a result back; None if it emits at once."""
+        return None
+
+    @property
+    def has_wall_timers(self) -> bool:
+        """Whether it can set wall-clock timers."""
+        return False
+
+
+@dataclass(eq=False, kw_only=True)
+class FunctionNode(Node):
+    """Emits what a function of the app returns."""
+
+    function: Function
+
+    @property
+    def emits_results(self) -> bool:
+        return True
+
+    @property
+    def changes_key(self) -> bool:
+        return self.function.key_type is not UNSET
+
+    @property
+    def reuses_results(self) -> bool:
+        return self.function.form is Form.GENERATOR
+
+    @property
+    def senders(self) -> list[Callable[..., Any]]:
+        return [self.function.call] if self.function.takes_context else []
+
+
+@dataclass(eq=False, kw_only=True)
+class OperatorNode(Node):
+    """A step that an `Operator` runs. It gets `Record`s if it `emits_results`, and else `Row`s."""
+
+    def build(self, context: StepContext) -> Operator:
+        """Make its operator for one task."""
+        raise NotImplementedError
+
+    @property
+    def buffers(self) -> bool:
+        return True
+
+    @property
+    def input_serdes(self) -> Sequence[Serde[Any] | None]:
+        """The serde of the values on each of its sides."""
+        return (self.parents[0].value_serde if self.parents else None,)
+
+    @property
+    def changes_values(self) -> bool:
+        """Whether it may change or keep a value that it gets, so that a shared one is copied."""
+        return self.emits_results
+
+    @property
+    def follows_rows(self) -> bool:
+        """Whether a `JoinInputNode` tells it only which keys of a table have changed."""
+        return False
+
+    @property
+    def emits_deletes(self) -> bool:
+        """Whether its updates may be tombstones."""
+        return True
+
+    @property
+    def keyless_advice(self) -> str:
+        """What to do about records that it drops because they have no key."""
+        return "set a key in the producer"
+
+    def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
+        """The function that takes its operator's results, given the one that runs the next steps."""
+        return then
+
+
+@dataclass(eq=False, kw_only=True)
+class StoreNode(OperatorNode):
+    """A step with a store of its own; `name` is the store's.
+
+    state_key_serde: of the keys in the store, where `key_serde` may be windowed.
+    schedule: a second store, for the step's timers or the updates that it holds back.
+    ttl_ms: keys expire after this long without a change; None: never.
+    """
+
+    state_key_serde: Serde[Any]
+    state_serde: Serde[Any]
+    schedule: ScheduleNode | None = None
+    ttl_ms: int | None = None
+
+    @property
+    def is_table(self) -> bool:
+        """Whether the store can be queried by key; otherwise it is private to the step."""
+        return True
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [] if self.schedule is None else [self.schedule]
+
+    @property
+    def result_serde(self) -> Serde[Any]:
+        """The serde of the values that readers see, which may be derived from the state."""
+        return self.state_serde
+
+    def result_of(self, state: bytes) -> bytes:
+        """Convert a stored state to the encoded value that readers see."""
+        return without_shape(state) if self.may_have_shapes else state
+
+    @property
+    def may_have_shapes(self) -> bool:
+        """Whether its stored states may be more than their JSON; see `shapes`."""
+        return self.state_serde.name.startswith("json:")
+
+    def stored_key(self, key: bytes) -> bytes:
+        """The store key for a key or a key prefix."""
+        return key
+
+    def stored_value(self, stored: bytes) -> tuple[int, bytes]:
+        """Split a stored value into its timestamp in ms and the value that readers see."""
+        timestamp_ms, state = unpack_value(stored)
+        return timestamp_ms, self.result_of(state)
+
+    @property
+    def given_key_serde(self) -> Serde[Any] | None:
+        return self.state_key_serde
+
+    @property
+    def waits_for_time(self) -> bool:
+        return self.has_windows or self.schedule is not None
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        return 0
+
+    @property
+    def emits_old_values(self) -> bool:
+        """Whether a step downstream needs a row's old value."""
+        return any(child.carries_rows for child in self.children)
+
+    @property
+    def tables_of_rows(self) -> list[StoreNode]:
+        """The tables whose rows it regroups or copies."""
+        return [
+            table
+            for parent in self.parents
+            if parent.carries_rows
+            for table in parent.parents
+            if isinstance(table, StoreNode)
+        ]
+
+    @property
+    def derived_from(self) -> list[StoreNode]:
+        """The tables whose rows it must have seen from the beginning."""
+        return [*self.tables_read, *self.tables_of_rows]
+
+    @property
+    def expiring_tables(self) -> list[StoreNode]:
+        """The tables with a `ttl` that are read when a key is looked up in this one."""
+        return [] if self.ttl_ms is None else [self]
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        """What its stored state depends on; see `topology.wiring`. Commits store these texts.
+
+        `delay_ms`: how far its time is behind its task's.
+        """
+        return (f"rows of {table.name}" for table in self.tables_of_rows)
+
+    def lookup(self, context: StepContext) -> Callable[..., Any]:
+        """A function that returns a key's value, or None.
+
+        With `expiring_tables` it also takes the stream time; for a history, the record's time.
+        """
+        return context.operator_of(self, Table).lookup
+
+    def checked_serde(
+        self, context: StepContext, serde: Serde[Any], *, keeps_shapes: bool = False
+    ) -> Serde[Any]:
+        """For values that it stores: refuses those that would not be read back as they are."""
+        checked = with_round_trips(serde, "value", self.name, keeps_shapes=keeps_shapes)
+        return context.pulse.before_serde(checked)
+
+
+@dataclass(eq=False, kw_only=True)
+class UserStateNode(StoreNode):
+    """A store whose values are of a type that the user chose, and may change."""
+
+    @property
+    def has_state_type(self) -> bool:
+        """Whether the user has named such a type."""
+        return True
+
+    def check(self) -> None:
+        """Check for a forgotten annotation: a dataclass then has an attribute that is never stored."""
+        if is_dataclass(self.state_serde.type):
+            annotated = self.state_serde.type.__dataclass_fields__
+            for name, value in vars(self.state_serde.type).items():
+                is_data = isinstance(value, int | float | str | list | dict | set | None)
+                if is_data and name[0].islower() and name not in annotated:
+                    raise TopologyError(
+                        f"{name} in the state of {self.name} has no annotation, so it is not stored",
+                        code="TYPE_UNKNOWN",
+                        hint=f"annotate it, as in {name}: int = 0; a constant with ClassVar",
+                    )
+
+    def columns_not_in(self, state: bytes) -> list[str]:
+        """The aggregate columns added since this state was written, such as "sum ms"."""
+        return []
+
+    def stored_serde(self, app: str) -> Serde[Any]:
+        """The serde for stored states, which an older version may have written."""
+        checked = with_round_trips(self.state_serde, "state", self.name, keeps_shapes=True)
+        decode = checked.decode
+
+        def decode_stored(state: bytes) -> Any:
+            try:
+                return decode(state)
+            except Exception as error:
+                raise StateError(
+                    f"table {self.name} holds a state that is not of type"
+                    f" {type_name(self.state_serde.type)}: {error}",
+                    code="STATE_TYPE_CHANGED",
+                    hint="make the new type accept the old values, or recompute the tables",
+                    try_command=f"flowlog app reset {app}",
+                ) from error
+
+        return replace(checked, decode=decode_stored)
+
+    def running_serde(self, context: StepContext) -> Serde[Any]:
+        """`stored_serde`, for its operator."""
+        return context.pulse.before_serde(self.stored_serde(context.app))
+
+    def needs_guard(self, context: StepContext) -> bool:
+        """Whether a state must be copied before a function runs, to undo the call if it raises."""
+        return context.goes_on and not self.state_serde.is_immutable
+
+
+@dataclass(eq=False, kw_only=True)
+class SideStoreNode(StoreNode):
+    """One more store of another step; it is no part of the graph."""
+
+    key_serde: Serde[Any] | None = None
+    value_serde: Serde[Any] | None = None
+    state_key_serde: Serde[Any] = BYTES
+    state_serde: Serde[Any] = BYTES
+
+    @property
+    def is_table(self) -> bool:
+        return False
+
+
+@dataclass(eq=False, kw_only=True)
+class ScheduleNode(SideStoreNode):
+    """Keeps timers, or updates that are held back."""
+
+    def build(self, context: StepContext) -> Schedule:
+        return Schedule(context.stores[self.name])

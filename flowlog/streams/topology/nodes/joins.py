@@ -1,0 +1,309 @@
+"""The steps of joins, except the lookup of a stream in a table, which is a `MapNode`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Literal
+
+from flowlog.streams.operators.as_of_join import AsOfJoin
+from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
+from flowlog.streams.operators.foreign_key_join import (
+    ForeignKeyResults,
+    Subscriptions,
+    result_key,
+    result_of,
+)
+from flowlog.streams.operators.operator import Operator, Table
+from flowlog.streams.operators.rows import How
+from flowlog.streams.operators.stream_join import StreamJoin
+from flowlog.streams.operators.table_history import TableHistory
+from flowlog.streams.operators.table_join import TableJoin
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.windows.kinds import WindowKind
+
+from .base import FunctionNode, Node, OperatorNode, StoreNode
+from .folds import without_expired_rows
+from .sources import TableSourceNode, key_origins, source_topics
+from .step_context import StepContext
+
+HOLDS_FOR: Final = "records held for "
+"""The beginning of a text of `wiring`."""
+
+
+@dataclass(eq=False, kw_only=True)
+class JoinInputNode(Node):
+    """One side of a join; its only child is the join."""
+
+    side: int
+
+    keeps_values = True
+
+    @property
+    def reads_values(self) -> bool:
+        [join] = self.children
+        assert isinstance(join, OperatorNode), join.name
+        return not join.follows_rows
+
+
+@dataclass(eq=False, kw_only=True)
+class StreamJoinNode(FunctionNode, StoreNode):
+    """Pairs records of two streams that have the same key and lie close enough in time.
+
+    before_ms, after_ms: the right record's time lies in [left - before, left + after].
+    """
+
+    side_serdes: tuple[Serde[Any], Serde[Any]]
+    how: How
+    before_ms: int
+    after_ms: int
+    grace_ms: int
+
+    kind = "join"
+    is_table = False
+    has_windows = True
+
+    @property
+    def input_serdes(self) -> Sequence[Serde[Any] | None]:
+        return self.side_serdes
+
+    @property
+    def right_side(self) -> Node | None:
+        return self.parents[1]
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        return max(self.before_ms, self.after_ms, 0) + self.grace_ms
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield "history=" if self.keeps_versions else "within="
+        if self.keeps_versions or self.how != "inner":
+            grace_ms = self.grace_ms + delay_ms
+            yield f"{HOLDS_FOR}{self.after_ms + grace_ms} and {self.before_ms + grace_ms} ms"
+        for side, parent in zip(("left", "right"), self.parents, strict=True):
+            yield from (f"{topic} on the {side}" for topic in source_topics(parent))
+            yield from (f"{keys} on the {side}" for keys in key_origins(parent))
+
+    def build(self, context: StepContext) -> Operator:
+        left, right = (
+            self.checked_serde(context, one, keeps_shapes=True) for one in self.side_serdes
+        )
+        return StreamJoin(
+            context.stores[self.name],
+            left,
+            right,
+            context.pulse.before(self.function.call),
+            how=self.how,
+            before_ms=self.before_ms,
+            after_ms=self.after_ms,
+            grace_ms=self.grace_ms,
+            stream_time_ms=context.now_ms,
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
+
+
+@dataclass(eq=False, kw_only=True)
+class AsOfJoinNode(StreamJoinNode):
+    """Pairs a record with the last record before it in a table's topic.
+
+    The table is its parent, without a `JoinInputNode`.
+    """
+
+    history_ms: int
+    before_ms: int = 0
+    after_ms: int = 0
+
+    keeps_versions = True
+
+    @property
+    def derived_from(self) -> list[StoreNode]:
+        return [table for table in self.parents if isinstance(table, TableSourceNode)]
+
+    def build(self, context: StepContext) -> Operator:
+        left, right = (
+            self.checked_serde(context, one, keeps_shapes=True) for one in self.side_serdes
+        )
+        return AsOfJoin(
+            context.stores[self.name],
+            left,
+            right,
+            context.pulse.before(self.function.call),
+            is_inner=self.how == "inner",
+            history_ms=self.history_ms,
+            grace_ms=self.grace_ms,
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
+
+
+@dataclass(eq=False, kw_only=True)
+class TableJoinNode(StoreNode):
+    """A table computed from the rows that two tables have for a key."""
+
+    function: Callable[[Any, Any], Any]
+    tables: tuple[StoreNode, StoreNode]
+    how: How
+
+    follows_rows = True
+
+    @property
+    def kind(self) -> str:
+        return "table" if len(self.parents) == 1 else "join"
+
+    @property
+    def input_serdes(self) -> Sequence[Serde[Any] | None]:
+        return None, None
+
+    @property
+    def tables_read(self) -> tuple[StoreNode, ...]:
+        return self.tables
+
+    @property
+    def right_side(self) -> Node | None:
+        return self.tables[1]
+
+    @property
+    def window_of_rows(self) -> WindowKind | None:
+        return self.tables[0].window_of_rows
+
+    @property
+    def expiring_tables(self) -> list[StoreNode]:
+        return [table for side in self.tables for table in side.expiring_tables]
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield f'{self.tables[0].name} and {self.tables[1].name}, how="{self.how}"'
+
+    def lookup(self, context: StepContext) -> Callable[..., Any]:
+        expiring = [context.operator_of(table, ExpiringTable) for table in self.expiring_tables]
+        lookup = super().lookup(context)
+        return partial(read_at, expiring, lookup) if expiring else lookup
+
+    def build(self, context: StepContext) -> Table:
+        left, right = self.tables
+        join = TableJoin(
+            context.stores[self.name],
+            self.checked_serde(context, self.state_serde),
+            context.pulse.before(self.function),
+            context.operator_of(left, Table).value_of,
+            context.operator_of(right, Table).value_of,
+            how=self.how,
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
+        return without_expired_rows(self, join, context)
+
+
+@dataclass(eq=False, kw_only=True)
+class SubscribeNode(Node):
+    """Sends the rows of a table to the partition of another table's row that they refer to."""
+
+    key_of: Callable[[Any], Any]
+    foreign_key: Callable[[Any], bytes | None]
+    key_field: str | None = None
+    row_serde: Serde[Any]
+
+    kind = "subscribe"
+    changes_key = True
+    carries_rows = True
+    reads_values = False
+
+
+@dataclass(eq=False, kw_only=True)
+class SubscriptionsNode(StoreNode):
+    """Keeps which rows refer to which row of `table`, and answers each when either changes."""
+
+    function: Callable[[Any, Any], Any]
+    row_serde: Serde[Any]
+    joined_serde: Serde[Any]
+    table: StoreNode
+    is_inner: bool
+
+    kind = "join"
+    is_table = False
+    follows_rows = True
+    emits_deletes = False
+
+    @property
+    def how(self) -> Literal["inner", "left"]:
+        """The kind of join."""
+        return "inner" if self.is_inner else "left"
+
+    @property
+    def input_serdes(self) -> Sequence[Serde[Any] | None]:
+        return None, None
+
+    @property
+    def tables_read(self) -> tuple[StoreNode, ...]:
+        return (self.table,)
+
+    @property
+    def right_side(self) -> Node | None:
+        return self.table
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        fields = (one.key_field for one in self.parents if isinstance(one, SubscribeNode))
+        yield from (f'fk="{field}"' for field in fields if field)
+        yield f'{self.table.name}, how="{self.how}"'
+
+    def build(self, context: StepContext) -> Subscriptions:
+        return Subscriptions(
+            context.stores[self.name],
+            self.row_serde,
+            self.checked_serde(context, self.joined_serde),
+            context.pulse.before(self.function),
+            context.operator_of(self.table, Table).value_of,
+            how=self.how,
+            on_failure=context.on_failure,
+        )
+
+
+@dataclass(eq=False, kw_only=True)
+class ForeignKeyJoinNode(StoreNode):
+    """The joined table: the newest answer for each row."""
+
+    kind = "join"
+
+    def stored_key(self, key: bytes) -> bytes:
+        return result_key(key)
+
+    def stored_value(self, stored: bytes) -> tuple[int, bytes]:
+        return result_of(stored)
+
+    def build(self, context: StepContext) -> ForeignKeyResults:
+        store = context.stores[self.name]
+        return ForeignKeyResults(store, self.state_serde, cache_entries=context.cache_entries)
+
+
+@dataclass(eq=False, kw_only=True)
+class HistoryNode(StoreNode):
+    """Keeps the earlier rows of a table; see `loops`."""
+
+    table: StoreNode
+
+    is_table = False
+
+    def lookup(self, context: StepContext) -> Callable[..., Any]:
+        return context.operator_of(self, TableHistory).value_at
+
+    def build(self, context: StepContext) -> TableHistory:
+        table, serde = context.operator_of(self.table, Table), self.table.result_serde
+        store = context.stores[self.name]
+        history = TableHistory(self.name, store, serde, table.value_of, context.expects_records)
+        table.before_process = history.watch
+        return history
+
+
+def connect_join(join: StreamJoinNode | TableJoinNode, *inputs: Node) -> None:
+    """Connect a join to its left and right inputs."""
+    for side, parent in enumerate(inputs):
+        node = JoinInputNode(
+            name=join.name,
+            key_serde=parent.key_serde,
+            value_serde=parent.value_serde,
+            side=side,
+        )
+        parent.add(node)
+        node.add(join)

@@ -1,0 +1,73 @@
+"""The steps that read a topic."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from flowlog.streams.operators.source_table import EachRowTable, SourceTable
+from flowlog.streams.topology.topics import Topic
+
+from .base import Node, StoreNode
+from .step_context import StepContext
+
+
+@dataclass(eq=False, kw_only=True)
+class SourceNode(Node):
+    """Reads a topic."""
+
+    topic: Topic[Any, Any]
+
+
+@dataclass(eq=False, kw_only=True)
+class GlobalTableNode(Node):
+    """Keeps the latest value of each key of a whole topic in every worker."""
+
+    topic: Topic[Any, Any]
+
+
+@dataclass(eq=False, kw_only=True)
+class TableSourceNode(StoreNode):
+    """Keeps the latest value of each key of a topic.
+
+    emits_each_row: at once, and not each changed key at the commit; see `lookups`.
+    """
+
+    topic: Topic[Any, Any]
+    emits_each_row: bool = False
+
+    @property
+    def kind(self) -> str:
+        return "table"
+
+    @property
+    def as_of_joins(self) -> list[Node]:
+        """The joins that get every record of the topic, and not only the last one of a commit."""
+        return [child for child in self.children if child.keeps_versions]
+
+    def build(self, context: StepContext) -> SourceTable:
+        return (EachRowTable if self.emits_each_row else SourceTable)(
+            context.stores[self.name],
+            self.state_serde,
+            cache_entries=context.cache_entries,
+            keeps_old=self.emits_old_values,
+        )
+
+
+def source_topics(node: Node) -> list[str]:
+    """The topics that a step gets its records from, however far away."""
+    if isinstance(node, SourceNode | TableSourceNode):
+        return [node.topic.name]
+    return list(dict.fromkeys(name for parent in node.parents for name in source_topics(parent)))
+
+
+def key_origins(node: Node) -> Iterator[str]:
+    """For `wiring`: the app may put a key in another partition than its producer did."""
+    for parent in node.parents:
+        if parent.changes_key:
+            yield "repartitioned input"
+        elif isinstance(parent, SourceNode | TableSourceNode):
+            yield "direct input"
+        else:
+            yield from key_origins(parent)

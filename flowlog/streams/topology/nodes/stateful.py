@@ -1,0 +1,192 @@
+"""The step whose function takes `fl.State` or `fl.StateMap`, and may have timers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from flowlog.streams.context import Ctx, State, StateMap
+from flowlog.streams.operators.fold import Bind
+from flowlog.streams.operators.late_warning import AFTER_TIMER, LateWarning
+from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.operators.state_maps import StateMaps
+from flowlog.streams.operators.stateful_step import StatefulStep
+from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTimers
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.functions import Form, Function
+
+from .base import FunctionNode, ScheduleNode, SideStoreNode, UserStateNode
+from .sources import key_origins
+from .step_context import Pulse, StepContext
+
+
+@dataclass(eq=False, kw_only=True)
+class StateMapNode(SideStoreNode, UserStateNode):
+    """Keeps an `fl.StateMap`; `state_serde` is that of its values."""
+
+    entry_key_serde: Serde[Any]
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
+
+    def build(self, context: StepContext) -> StateMaps:
+        return StateMaps(context.stores[self.name], self.running_serde(context))
+
+
+@dataclass(eq=False, kw_only=True)
+class StatefulNode(FunctionNode, UserStateNode):
+    """Calls a function per record, which may read and change the state of the record's key.
+
+    timers, wall_timers: by name, the functions that its timers call.
+    wall_schedule: the store of its wall-clock timers.
+    maps: the stores of its `fl.StateMap` parameters, by their names.
+    """
+
+    timers: dict[str, Function] = field(default_factory=dict)
+    wall_timers: dict[str, Function] = field(default_factory=dict)
+    wall_schedule: ScheduleNode | None = None
+    maps: dict[str, StateMapNode] = field(default_factory=dict)
+
+    kind = "map with state"
+    needs_order = True
+
+    @property
+    def is_table(self) -> bool:
+        return self.function.state_type is not UNSET
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [*filter(None, (self.schedule, self.wall_schedule)), *self.maps.values()]
+
+    @property
+    def has_state_type(self) -> bool:
+        return self.is_table
+
+    @property
+    def measures_gaps(self) -> bool:
+        return self.schedule is not None
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        return None if self.schedule is None else 0
+
+    @property
+    def has_wall_timers(self) -> bool:
+        return self.wall_schedule is not None
+
+    @property
+    def senders(self) -> list[Callable[..., Any]]:
+        functions = self.function, *self.timers.values(), *self.wall_timers.values()
+        return [function.call for function in functions if function.takes_context]
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        return key_origins(self)
+
+    def build(self, context: StepContext) -> StatefulStep:
+        ctx, state = Ctx(self.state_key_serde, context.send), State[Any]()
+        maps = {name: context.operator_of(one, StateMaps) for name, one in self.maps.items()}
+        check = self.running_serde(context).encode if context.goes_on else None
+        inject = partial(
+            _with_injected,
+            self,
+            pulse=context.pulse,
+            context=ctx,
+            state=state,
+            maps=maps,
+            check=check,
+        )
+        call, timers, wall_timers = inject(self.function), None, None
+        if self.schedule is not None:
+            timers = StreamTimers(
+                context.operator_of(self.schedule, Schedule),
+                self.timers,
+                stream_time_ms=context.now_ms,
+            )
+            timers.on_late = LateWarning(self.name, context.partition, AFTER_TIMER)
+        if self.wall_schedule is not None:
+            schedule = context.operator_of(self.wall_schedule, Schedule)
+            wall_timers = WallClockTimers(schedule, self.wall_timers, context.wall_clock)
+        if handlers := self.timers | self.wall_timers:
+            ctx.timers = all_timers = Timers(filter(None, (timers, wall_timers)))
+            call = all_timers.dispatcher(
+                call, {name: inject(one) for name, one in handlers.items()}
+            )
+        bind = ctx.bind if self.function.takes_context or handlers else None
+        return StatefulStep(
+            self.name,
+            context.stores[self.name],
+            self.running_serde(context),
+            call,
+            state,
+            bind=_bind_with_maps(ctx, maps) if maps else bind,
+            needs_guard=self.needs_guard(context),
+            on_failure=context.on_failure,
+            timers=timers,
+            wall_timers=wall_timers,
+            cache_entries=context.cache_entries,
+        )
+
+
+def _bind_with_maps(context: Ctx, maps: Mapping[str, StateMaps]) -> Bind:
+    def bind(message: Any, key: bytes, timestamp_ms: int) -> None:
+        context.bind(message, key, timestamp_ms)
+        for one in maps.values():
+            one.begin(key, timestamp_ms)
+
+    return bind
+
+
+def _with_injected(
+    node: StatefulNode,
+    function: Function,
+    *,
+    pulse: Pulse,
+    context: Ctx,
+    state: State[Any],
+    maps: Mapping[str, StateMaps],
+    check: Callable[[Any], object] | None,
+) -> Callable[..., Sequence[Any]]:
+    """Wrap a function to inject its context and state, and to return a list of results.
+
+    `check`: raises for a state that cannot be stored.
+    """
+    injected = [
+        StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
+        if p.origin is StateMap
+        else {Ctx: context, State: state}[p.origin]
+        for p in function.parameters or ()
+        if p.is_injected
+    ]
+    user_function = function.call
+    is_generator = function.form is Form.GENERATOR
+    # Results are emitted after the batch. If one refers to the state, the next record changes it.
+    kept = (node.state_serde, *(one.state_serde for one in node.maps.values()))
+    needs_copy = not all(serde.is_immutable for serde in kept) and not (
+        node.value_serde and node.value_serde.is_immutable
+    )
+
+    def call(*values: Any) -> Sequence[Any]:
+        if pulse.is_due:
+            pulse.beat()
+        try:
+            given = user_function(*values, *injected)
+            if is_generator:
+                given = pulse.before_each(given)
+                results: Sequence[Any] = list(map(copy_value, given) if needs_copy else given)
+            else:
+                results = (copy_value(given) if needs_copy else given,)
+            if check is not None and state.value is not None:
+                check(state.value)
+            if maps:  # All are encoded first, because that may fail.
+                for one, changes in [(one, one.changes()) for one in maps.values()]:
+                    one.apply(changes)
+            return results
+        except Exception:
+            context.take_back()
+            raise
+
+    return call

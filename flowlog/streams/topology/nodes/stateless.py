@@ -1,0 +1,98 @@
+"""The steps without a store. `fuse` writes their code; an async `MapNode` has a stage."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.functions import Form
+from flowlog.streams.topology.topics import Topic
+
+from .base import FunctionNode, Node, StoreNode
+from .sources import GlobalTableNode
+
+CONCURRENCY: Final = 16
+
+_KINDS: Final = {Form.PLAIN: "map", Form.GENERATOR: "flat-map", Form.COROUTINE: "async map"}
+
+
+@dataclass(eq=False, kw_only=True)
+class MapNode(FunctionNode):
+    """Calls a function per record.
+
+    table: the function also gets the value that the record's key has there.
+    history: the earlier rows of that table, where the compiler finds that they are needed.
+    global_table: like `table`, for a global table; `global_key` returns the encoded key.
+    is_inner: records without such a value are left out.
+    """
+
+    input_key_serde: Serde[Any] | None
+    concurrency: int = CONCURRENCY
+    ordered: str = "key"
+    table: StoreNode | None = None
+    history: StoreNode | None = None
+    global_table: GlobalTableNode | None = None
+    global_key: Callable[[Any], bytes | None] | None = None
+    is_inner: bool = False
+
+    @property
+    def kind(self) -> str:
+        return _KINDS[self.function.form] if self.table is None else "join"
+
+    @property
+    def buffers(self) -> bool:
+        return self.function.form is Form.COROUTINE
+
+    @property
+    def given_key_serde(self) -> Serde[Any] | None:
+        return self.input_key_serde
+
+    @property
+    def tables_read(self) -> tuple[StoreNode, ...]:
+        return () if self.table is None else (self.table,)
+
+    @property
+    def right_side(self) -> Node | None:
+        return self.table
+
+
+@dataclass(eq=False, kw_only=True)
+class FilterNode(Node):
+    """Emits the records for whose value the function is true."""
+
+    function: Callable[[Any], Any]
+
+    kind = "filter"
+    keeps_values = True
+
+
+@dataclass(eq=False, kw_only=True)
+class MergeNode(Node):
+    """Emits the records of several steps."""
+
+    kind = "merge"
+    keeps_values = True
+
+
+@dataclass(eq=False, kw_only=True)
+class KeyNode(Node):
+    """Gives records a new key; without a function they keep theirs and are only repartitioned."""
+
+    key_of: Callable[[Any], Any] | None
+    partitions: int | None = None
+
+    changes_key = True
+    keeps_values = True
+
+    @property
+    def kind(self) -> str:
+        return "repartition" if self.key_of is None else "group by"
+
+
+@dataclass(eq=False, kw_only=True)
+class SinkNode(Node):
+    """Writes a topic."""
+
+    topic: Topic[Any, Any]

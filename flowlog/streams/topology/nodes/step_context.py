@@ -1,0 +1,65 @@
+"""What a node gets from its task to build its operator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from flowlog.streams.context import Send
+from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.rows import OnFailure
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.store import Store
+
+if TYPE_CHECKING:
+    from .base import Node, OperatorNode
+
+T = TypeVar("T")
+OperatorT = TypeVar("OperatorT", bound=Operator)
+
+
+class Pulse(Protocol):
+    """Lets the worker act between two calls of the app's functions; see `runtime.tasks.pulse`."""
+
+    is_due: bool
+
+    def beat(self) -> None: ...
+
+    def before(self, function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]: ...
+
+    def before_each(self, results: Iterable[T]) -> Iterator[T]: ...
+
+    def before_serde(self, serde: Serde[T]) -> Serde[T]: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepContext:
+    """One step in one task.
+
+    now_ms: the step's time as of the last commit; -1 before any record.
+    goes_on: whether the step goes on after a record has failed.
+    expects_records: whether records in flight may still need the current rows of the task's tables.
+    stores: the task's, by name.
+    delays_ms: `Stage.delay_ms` of each of the task's stages.
+    """
+
+    app: str
+    partition: int
+    now_ms: int
+    cache_entries: int
+    goes_on: bool
+    on_failure: OnFailure
+    send: Send
+    pulse: Pulse
+    wall_clock: Callable[[], int]
+    expects_records: Callable[[], bool]
+    stores: Mapping[str, Store]
+    delays_ms: Mapping[Node, int | None]
+    operators: Callable[[OperatorNode], Operator]
+
+    def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:
+        """The operator of another step or store of the task, which must be of this kind."""
+        operator = self.operators(node)
+        assert isinstance(operator, kind), node.name
+        return operator
