@@ -19,7 +19,6 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     TableKeyNode,
     TableSourceNode,
-    window_of_rows,
 )
 from flowlog.streams.topology.rekeying import leads_to_state
 
@@ -40,7 +39,7 @@ def regroup_changes(roots: Iterable[Node]) -> None:
     """
     for node in list(_reachable(roots, set())):
         if isinstance(node, TableKeyNode) and node.children:
-            is_of_windows = window_of_rows(node.parents[0]) is not None
+            is_of_windows = node.parents[0].window_of_rows is not None
             if not is_of_windows and all(map(_takes_changes, node.children)):
                 _allow_changes(replace_with_key_node(node))
         elif isinstance(node, KeyNode) and node.key_of and _emits_changes(node.parents[0]):

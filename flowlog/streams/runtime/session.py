@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Final, Self
 
@@ -12,6 +12,7 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalReader, Global
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
+from flowlog.streams.runtime.tasks.counters import Counters
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.pulse import Pulse
@@ -42,6 +43,7 @@ class SessionOptions:
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
+    counters: Counters = field(default_factory=Counters)
 
 
 class Session:
@@ -106,6 +108,7 @@ class Session:
             cluster_option=transport.settings.option,
             memory=options.memory,
             pulse=pulse,
+            counters=options.counters,
         )
         stack.callback(tasks.drop)
         links.guard.running_parts = tasks.running_parts

@@ -23,6 +23,7 @@ from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.streams.runtime.queries.owners import Owners
 from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.tasks.counters import TaskCounts
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import (
     DamagedStoreError,
@@ -202,6 +203,10 @@ class Worker:
 
     def running(self) -> Mapping[TaskId, Task]:
         return self._session.tasks.running
+
+    def counts(self) -> Mapping[TaskId, TaskCounts]:
+        """What its tasks have committed since it started; a snapshot that never changes."""
+        return self._options.counters.snapshot()
 
     def member_id(self) -> str:
         """This worker's id in the app's group."""

@@ -44,7 +44,7 @@ from flowlog.streams.topology.topology import (
     Topology,
     internal_partition_counts,
 )
-from flowlog.streams.topology.wiring import code_checksums, derived_from, is_other_code, wiring
+from flowlog.streams.topology.wiring import code_checksums, is_other_code, wiring
 
 from .inventory import Inventory, kind_of, members_of
 from .lost_offsets import may_resume, offsets_moved
@@ -106,7 +106,7 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     for _, node in topology.stores():
         if not is_other_code(before.get(node.name, now[node.name]), now[node.name]):
             continue
-        if any(derived_from(node)):
+        if node.derived_from:
             yield f"{node.name} has changed: it will be wrong unless the existing rows give the same results"
         else:
             yield f"{node.name} has changed: its existing rows are neither recomputed nor written again"
@@ -370,7 +370,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
             continue
-        old = [table.name for table in derived_from(node) if table.name in known]
+        old = [table.name for table in node.derived_from if table.name in known]
         if old:
             yield StateError(
                 f"{node.name} is new, and would lack the rows that table {old[0]} already has",

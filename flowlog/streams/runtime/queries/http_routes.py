@@ -40,7 +40,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 from urllib.parse import parse_qsl, unquote
 
 import anyio
@@ -55,6 +55,7 @@ from starlette.routing import Route
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.durations import to_ms
 from flowlog.streams.errors import NotHereError
+from flowlog.streams.runtime.tasks.counters import Outcome, TaskCounts
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import describe_job
 from flowlog.streams.topology.describe import describe
@@ -252,7 +253,8 @@ class _Routes:
 
     def tasks(self, _request: Request) -> Response:
         tasks = sorted(self._worker.running().values(), key=lambda task: task.id)
-        rows = [_describe_task(task) for task in tasks]
+        counts = self._worker.counts()
+        rows = [_describe_task(task, counts.get(task.id, TaskCounts())) for task in tasks]
         rows += [
             {**describe_job(job), "state": "restoring"}
             for job in self._worker.state.restoring_jobs()
@@ -371,18 +373,15 @@ def _row_fields(node: StoreNode, row: Row) -> dict[str, Any]:
     return {**window, **value, "timestamp": row.timestamp_ms, "closed": row.is_closed}
 
 
-def _describe_task(task: Task) -> dict[str, Any]:
+def _describe_task(task: Task, counts: TaskCounts) -> dict[str, Any]:
     return {
         "id": str(task.id),
         "state": "running",
         "position": position_of(task),
         "stores": sorted(task.stores),
         "stream_time": task.stream_time_ms,
-        "records": task.record_count,
-        "dropped": task.pipeline.dropped_count,
-        "set_aside": task.times.set_aside_count,
-        "skipped": task.pipeline.failures.skipped_count,
-        "dead_letters": task.pipeline.failures.dead_letter_count,
+        **{outcome: counts.total(outcome) for outcome in get_args(Outcome)},
+        "steps": dict(counts.steps),
     }
 
 

@@ -16,10 +16,10 @@ from itertools import islice
 from typing import Any, Final
 from uuid import UUID
 
+from flowlog.streams.operators.foreign_key_join import NO_FOREIGN_KEY
 from flowlog.streams.operators.rows import LEFT, RIGHT
 from flowlog.streams.serdes.serde import BYTES, STR
 from flowlog.streams.topology.join_sides import join_sides
-from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Topology
 

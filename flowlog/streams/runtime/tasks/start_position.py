@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.topology.delays import depends_on_time
 from flowlog.streams.topology.topology import SubTopology
 
 
@@ -60,7 +59,7 @@ def steps_moved_ahead(
 
 
 def _timed_stores(sub_topology: SubTopology) -> set[str]:
-    return {node.name for node in sub_topology.stores if depends_on_time(node)}
+    return {node.name for node in sub_topology.stores if node.depends_on_time}
 
 
 def _is_same_commit(one: TaskPosition, other: TaskPosition) -> bool:

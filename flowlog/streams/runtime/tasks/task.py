@@ -30,6 +30,7 @@ from .async_stage import may_query
 from .async_steps import AsyncRunner, Concurrency
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
@@ -73,6 +74,7 @@ class Task:
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        counters: Counters | None = None,
         placement_check: PlacementCheck,
         tasks: Iterable[Task] = (),
     ) -> None:
@@ -102,6 +104,7 @@ class Task:
             memory=memory or StateMemory(),
             pulse=pulse or Pulse(),
             expects_records=self.expects_records,
+            counters=counters or Counters(),
         )
         self.outputs = self.pipeline.outputs
         self.next_offsets = dict(offsets)

@@ -43,8 +43,8 @@ from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .async_steps import AsyncRunner
-from .building import columns_not_in, stored_state_serde
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .pulse import Pulse
 from .start_position import start_position
 from .task import Task
@@ -119,6 +119,7 @@ class TaskSet:
         cluster_option: str = "",
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        counters: Counters | None = None,
     ) -> None:
         """Nothing runs yet.
 
@@ -137,6 +138,7 @@ class TaskSet:
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
+        self.counters = counters or Counters()
         self._memory = memory or StateMemory()
         self._pulse = pulse
         self._topology = topology
@@ -433,8 +435,8 @@ class TaskSet:
         """
         for _, stored in store.scan(b"", None):
             state = unpack_value(stored)[1]
-            stored_state_serde(self._topology.app, node).decode(state)
-            new = columns_not_in(node, state)
+            node.stored_serde(self._topology.app).decode(state)
+            new = node.columns_not_in(state)
             if new:
                 log.warning(
                     "table %s: the new columns %s do not include earlier records; to compute them"
@@ -532,6 +534,7 @@ class TaskSet:
             wall_clock=self._wall_clock,
             memory=self._memory,
             pulse=self._pulse,
+            counters=self.counters,
             placement_check=self._placement_check,
             tasks=self.running.values(),
         )

@@ -18,7 +18,7 @@ from flowlog.streams.on_error import Dlq
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds, time_text, unit_advice
-from flowlog.streams.topology.delays import is_awaited, own_delay_ms
+from flowlog.streams.topology.delays import is_awaited
 from flowlog.streams.topology.horizon import DAY_MS, Horizon, TimeRules
 from flowlog.streams.topology.nodes import Node, SourceNode, TableSourceNode
 from flowlog.streams.topology.segment import Gate
@@ -169,7 +169,6 @@ class TimeChecks:
     ) -> None:
         """`tasks`: a live view of the worker's tasks. `first_times`: as of the last commit."""
         self._first_times = first_times
-        self.set_aside_count = 0
         self.ahead_ms = rules.ahead_ms
         self.checks: dict[str, AheadCheck] = {}
         self._task, self._rules, self._tasks = task, rules, tasks
@@ -212,7 +211,7 @@ class TimeChecks:
 
     def may_close(self, step: Node, time_ms: int) -> bool:
         """Whether `idle_close` may move time there: a step may hold a wrong first record."""
-        last_ms = time_ms - (own_delay_ms(step) or 0) - 1
+        last_ms = time_ms - (step.own_delay_ms or 0) - 1
         is_first = self.input.stream_ms < 0 and self._rules.expects_future
         if is_first or not self.input.is_beyond(last_ms):
             return True
@@ -256,7 +255,7 @@ class TimeChecks:
         identity = (message, None if message is not None else key, time_ms)
         if identity != self._last:  # It may be kept from several steps.
             self._last, self._is_kept = identity, False
-            self.set_aside_count += 1
+            task.pipeline.tally.steps[gate.steps[0].name]["set_aside"] += 1
             log.warning(
                 "%s: set aside %s: %s",
                 task.app,

@@ -33,9 +33,8 @@ from flowlog.streams.topology.names import (
     name_and_version,
     reset_topic,
 )
-from flowlog.streams.topology.nodes import FoldNode, StreamJoinNode
+from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR, FoldNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.wiring import CLOSES_AFTER, HOLDS_FOR
 
 from .guard import reads_what_it_writes, wall_clock_steps
 from .log import Step, VersionLog, Versions, role_of
