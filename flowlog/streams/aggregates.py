@@ -249,7 +249,9 @@ class _Generator:
             raise ConfigError(f"fl.agg(): {error}") from None
         described = ",".join(f"{name}={known}" for known, (name, _, _) in self._parts.items())
         return ReadyAggregation(
-            state_serde=Serde(f"agg:{described}", state, self._encoder(), decode),
+            state_serde=Serde(
+                f"agg:{described}", state, self._encoder(), decode, "agg", needs_check=True
+            ),
             result_serde=serde_for(into) if into else self._dict_serde(),
             init=state,
             update=functions["update"],

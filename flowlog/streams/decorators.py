@@ -425,7 +425,7 @@ def _fold_node(
     if folds_rows and options.window is not None:
         _check_window_over_rows(name, parent.parents[0], options.window, options.late)
     key_serde = parent.key_serde or STR
-    if options.window is not None and key_serde.name.startswith("windowed"):
+    if options.window is not None and key_serde.format == "windowed":
         raise ConfigError(
             f"{name}: the keys of {parent.name} include their windows, so none would be combined",
             hint='give those emit="close", and rekey them in a step with fl.rec(value, key=ctx.key.key)',

@@ -441,7 +441,7 @@ def _lookup_key(key_of: Callable[[Any], Any], table: Node) -> Callable[[Any], by
     serde = table.state_key_serde if isinstance(table, StoreNode) else table.key_serde
     assert serde is not None, table.name
 
-    takes_any_type = serde.name.startswith("json:")
+    takes_any_type = serde.format == "json"
 
     def key_bytes(value: Any) -> bytes | None:
         if (key := key_of(value)) is None:

@@ -445,7 +445,7 @@ def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
         own is not None
         and wanted is not None
         and own.type == wanted.type
-        and wanted.name.startswith("windowed:")
+        and wanted.format == "windowed"
     )
     if own is not None and wanted is not None and own != wanted and not is_windowed:
         raise TopologyError(

@@ -33,7 +33,8 @@ class TwoSpellings(Serde[Any]):
     def choose(self, *, is_first: bool) -> None:
         """Call it while no task runs."""
         self._chosen[0] = self.first if is_first else self.current
-        object.__setattr__(self, "name", self._chosen[0].name)
+        for name in "name", "format", "needs_check":
+            object.__setattr__(self, name, getattr(self._chosen[0], name))
 
 
 def with_first_spelling(key_type: Any, serde_of: Callable[[Any], Serde[Any]]) -> Serde[Any]:
@@ -47,6 +48,8 @@ def with_first_spelling(key_type: Any, serde_of: Callable[[Any], Serde[Any]]) ->
         serde.type,
         lambda key: chosen[0].encode(key),
         lambda data: chosen[0].decode(data),
+        format=serde.format,
+        needs_check=serde.needs_check,
         is_immutable=serde.is_immutable,
         current=serde,
         first=first,
@@ -59,7 +62,7 @@ def _first_serde(key_type: Any, serde_of: Callable[[Any], Serde[Any]]) -> Serde[
         inner = _first_serde(typing.get_args(key_type)[0], serde_of)
         return None if inner is None else windowed_serde(inner)
     serde = serde_of(key_type)
-    kind = serde.name.partition(":")[0]
+    kind = serde.format
     if kind == "text" or (kind == "str" and key_type is not str):
         return _quoted(serde, key_type)
     if kind != "json":
@@ -82,7 +85,15 @@ def _quoted(serde: Serde[Any], key_type: Any) -> Serde[Any]:
     def decode(data: bytes) -> Any:
         return decode_json(data) if data.startswith(b'"') else serde.decode(data)
 
-    return Serde(f"json:{type_name(key_type)}", serde.type, encode, decode, is_immutable=True)
+    return Serde(
+        f"json:{type_name(key_type)}",
+        serde.type,
+        encode,
+        decode,
+        "json",
+        needs_check=True,
+        is_immutable=True,
+    )
 
 
 def _dump_model(key: Any) -> bytes:

@@ -58,7 +58,7 @@ def _key_serde(key_type: Any) -> Serde[Any]:
     if float in types_in(key_type):  # 5 is read back as 5.0.
         encode, decode = serde.encode, serde.decode
         return replace(serde, encode=lambda key: encode(_with_one_zero(decode(encode(key)))))
-    return (text_serde(serde.type) if serde.name.startswith("json:") else None) or serde
+    return (text_serde(serde.type) if serde.format == "json" else None) or serde
 
 
 def _with_one_zero(key: Any) -> Any:

@@ -47,11 +47,11 @@ def with_round_trips(
         what: "state" or "value".
         keeps_shapes: see `shapes`; for stores, whose bytes no other program reads.
     """
-    if not serde.name.startswith(("json:", "agg:")):
+    if not serde.needs_check:
         return serde
     encode = (serde.encode_in_flight if what == "value" else None) or serde.encode
     is_exact, decode = proof_for(serde.type), serde.decode
-    keeps_shapes = keeps_shapes and serde.name.startswith("json:")
+    keeps_shapes = keeps_shapes and serde.format == "json"
 
     def encode_and_check(value: Any) -> bytes:
         try:

@@ -8,9 +8,15 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar
 
 T = TypeVar("T")
+
+Format = Literal[
+    "str", "bytes", "int", "float", "int32", "int64", "float64",
+    "text", "json", "agg", "windowed", "session", "other",
+]  # fmt: skip
+"""The kind of bytes. "text" is a key without JSON's quotes, and "agg" the state of an `fl.agg`."""
 
 
 @dataclass(frozen=True)
@@ -25,6 +31,9 @@ class Serde(Generic[T]):
     type: Any
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
+    format: Format = "other"
+    needs_check: bool = False
+    """Whether a value may not be read back as it was written; see `round_trip`."""
     is_immutable: bool = False
     """Whether values are immutable, and so can be shared with a function without copying."""
     encode_in_flight: Callable[[T], bytes] | None = None
@@ -37,9 +46,9 @@ class Serde(Generic[T]):
         return hash(self.name)
 
 
-BYTES: Final[Serde[bytes]] = Serde("bytes", bytes, b"".__add__, bytes, is_immutable=True)
+BYTES: Final[Serde[bytes]] = Serde("bytes", bytes, b"".__add__, bytes, "bytes", is_immutable=True)
 """Its `encode` takes any buffer, and no number: `bytes(5)` would be five zeros."""
-STR: Final[Serde[str]] = Serde("str", str, str.encode, bytes.decode, is_immutable=True)
+STR: Final[Serde[str]] = Serde("str", str, str.encode, bytes.decode, "str", is_immutable=True)
 
 
 def _encode_int(value: int) -> bytes:
@@ -52,13 +61,15 @@ def _encode_float(value: float) -> bytes:
     return repr(float(value)).encode()
 
 
-INT: Final[Serde[int]] = Serde("int", int, _encode_int, int, is_immutable=True)
-FLOAT: Final[Serde[float]] = Serde("float", float, _encode_float, float, is_immutable=True)
+INT: Final[Serde[int]] = Serde("int", int, _encode_int, int, "int", is_immutable=True)
+FLOAT: Final[Serde[float]] = Serde("float", float, _encode_float, float, "float", is_immutable=True)
 
 
-def _binary(name: str, kind: type[int] | type[float], layout: str) -> Serde[float]:
+def _binary(name: Format, kind: type[int] | type[float], layout: str) -> Serde[float]:
     packer = struct.Struct(layout)
-    return Serde(name, kind, packer.pack, lambda data: packer.unpack(data)[0], is_immutable=True)
+    return Serde(
+        name, kind, packer.pack, lambda data: packer.unpack(data)[0], name, is_immutable=True
+    )
 
 
 int32: Final = _binary("int32", int, ">i")

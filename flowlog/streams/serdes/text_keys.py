@@ -49,4 +49,4 @@ def text_serde(key_type: Any) -> Serde[Any] | None:
                 raise
             return msgspec.json.decode(data, type=key_type)  # See `first_keys`.
 
-    return Serde(f"text:{type_name(key_type)}", key_type, encode, decode, is_immutable=True)
+    return Serde(f"text:{type_name(key_type)}", key_type, encode, decode, "text", is_immutable=True)

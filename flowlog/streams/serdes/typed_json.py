@@ -57,6 +57,8 @@ def json_serde(value_type: Any) -> Serde[Any]:
         value_type,
         encode,
         decode,
+        format="json",
+        needs_check=True,
         is_immutable=_is_immutable(value_type),
     )
 
@@ -126,6 +128,8 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
         value_type,
         encode,
         decode,
+        format="json",
+        needs_check=True,
         encode_in_flight=lambda value: encode(value, exclude=_unset_fields(value)),
     )
 

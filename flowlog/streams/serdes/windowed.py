@@ -39,7 +39,8 @@ def windowed_serde(
         end_ms = None if end_of is None else end_of(start_ms)
         return Windowed(decode_key(data[:-START_BYTES]), start_ms, end_ms)
 
-    return Serde(f"windowed:{inner.name}", Windowed[inner.type], encode, decode, is_immutable=True)  # type: ignore[name-defined]
+    key_type = Windowed[inner.type]  # type: ignore[name-defined]
+    return Serde(f"windowed:{inner.name}", key_type, encode, decode, "windowed", is_immutable=True)
 
 
 def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
@@ -54,4 +55,5 @@ def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
         end_ms, start_ms = _SPAN.unpack_from(data, len(data) - _SPAN.size)
         return Windowed(inner.decode(data[: -_SPAN.size]), start_ms, end_ms)
 
-    return Serde(f"session:{inner.name}", Windowed[inner.type], encode, decode, is_immutable=True)  # type: ignore[name-defined]
+    key_type = Windowed[inner.type]  # type: ignore[name-defined]
+    return Serde(f"session:{inner.name}", key_type, encode, decode, "session", is_immutable=True)

@@ -14,7 +14,7 @@ def join_sides(sub_topology: SubTopology) -> Iterator[tuple[Node, list[Source], 
     reached = [
         (source, dict.fromkeys(_with_same_keys(source.node)))
         for source in sub_topology.sources
-        if not source.topic.key_serde_or_text.name.startswith("windowed:")
+        if source.topic.key_serde_or_text.format != "windowed"
     ]
     for join in dict.fromkeys(node for _, nodes in reached for node in nodes):
         if (table := join.right_side) is not None:

@@ -13,9 +13,6 @@ from .nodes import StoreNode, UserStateNode
 _PARTS: Final = ("keys", "values", "windows")
 _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
 """Key types stored as text; each is a subset of the next."""
-_KINDS: Final = frozenset(
-    ("str", "bytes", "int", "float", "int32", "int64", "float64", "text", "json", "agg", "windowed")
-)
 
 
 def state_form(node: StoreNode) -> str:
@@ -60,5 +57,4 @@ def has_narrower_keys(before: str, now: str) -> bool:
 
 
 def _kind(serde: Serde[Any]) -> str:
-    kind = serde.name.partition(":")[0]
-    return kind if kind in _KINDS else "other"
+    return "other" if serde.format == "session" else serde.format

@@ -380,7 +380,7 @@ def test_a_step_that_may_query_tables_waits_until_they_are_loaded(start, monkeyp
     run.write(FIRST)
     run.assign(FIRST, OTHER)
     [stream] = run.tasks.values()
-    stream.queries_tables = True
+    stream.pipeline.queries_tables = True
     run.step(after_s=1)
     run.step(after_s=1) if not run.sent else None
     assert run.sent == [("copy", b"1")]

@@ -65,7 +65,7 @@ def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
     if serde in (STR, BYTES):
         return _text_field(name, data)
     try:
-        if serde.name.startswith("json:"):
+        if serde.format == "json":
             return {name: _as_json(data)}
         return {name: serde.decode(data)}
     except Exception:  # a serde may raise anything on invalid input
@@ -84,7 +84,7 @@ def _as_json(data: bytes) -> msgspec.Raw:
 
 def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:
     """A key as the field `key`, in the form that `key_from_text` reads."""
-    if serde.name.startswith("json:"):
+    if serde.format == "json":
         try:
             value = json.loads(key)
             if isinstance(value, str) and key_from_text(serde, value) == key:
@@ -92,7 +92,7 @@ def key_field(serde: Serde[Any], key: bytes) -> dict[str, Any]:
         except (ValueError, RecursionError, ConfigError):
             pass
         return _text_field("key", key)
-    if serde.name.partition(":")[0] in ("str", "int", "float", "bytes", "text"):
+    if serde.format in ("str", "int", "float", "bytes", "text"):
         return _text_field("key", key)
     try:
         return {"key": str(serde.decode(key))}
@@ -110,15 +110,15 @@ def key_from_text(serde: Serde[Any], text: str) -> bytes:
     """
     if serde in (STR, BYTES):
         return text.encode(errors="surrogateescape")
-    if serde.name.startswith("json:"):
+    if serde.format == "json":
         _check_depth(text)
     try:
-        if serde.name.startswith("json:"):
+        if serde.format == "json":
             try:
                 return serde.encode(serde.decode(text.encode()))
             except Exception:  # a type may raise anything on invalid input
                 return serde.encode(serde.decode(json.dumps(text).encode()))
-        if serde.name.startswith("text:"):
+        if serde.format == "text":
             return serde.encode(serde.decode(text.encode()))
         if serde.type in (int, float, str):
             return serde.encode(serde.type(text))

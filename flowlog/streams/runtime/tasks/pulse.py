@@ -53,7 +53,7 @@ class Pulse:
 
     def before_serde(self, serde: Serde[T]) -> Serde[T]:
         """Wrap a store's JSON serde: its type may have slow validators or serializers."""
-        if not serde.name.startswith("json:"):
+        if serde.format != "json":
             return serde
         return replace(
             serde, encode=self._before_one(serde.encode), decode=self._before_one(serde.decode)

@@ -278,7 +278,7 @@ class StoreNode(OperatorNode):
     @property
     def may_have_shapes(self) -> bool:
         """Whether its stored states may be more than their JSON; see `shapes`."""
-        return self.state_serde.name.startswith("json:")
+        return self.state_serde.format == "json"
 
     def stored_key(self, key: bytes) -> bytes:
         """The store key for a key or a key prefix."""
