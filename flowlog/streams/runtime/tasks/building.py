@@ -46,7 +46,7 @@ class OperatorStages:
         self._context = partial(
             StepContext,
             app=app,
-            partition=pipeline.partition,
+            partition=pipeline.id.partition,
             cache_entries=cache_entries,
             pulse=pulse,
             wall_clock=wall_clock,
@@ -87,7 +87,7 @@ class OperatorStages:
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""
         if node.late_topic is None:
-            return LateWarning(node.name, self._pipeline.partition)
+            return LateWarning(node.name, self._pipeline.id.partition)
         append, failures = self._pipeline.append_to(node.late_topic), self._pipeline.failures
 
         def write(rows: Sequence[Row]) -> None:

@@ -29,15 +29,16 @@ from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
-from .async_stage import AsyncStage, find_gathering_step, may_query, shared_concurrency
-from .async_steps import AsyncRunner
+from .async_stage import AsyncStage
 from .building import OperatorStages
+from .call_pool import CallPool
 from .counters import Counters, Tally, TaskCounts
 from .drops import Drops
 from .failures import Failures
 from .outputs import Outputs, OutRow, Refused, SentBy
 from .pulse import Pulse
 from .stages import OperatorStage, TaskStage
+from .task_calls import TaskCalls
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -63,7 +64,7 @@ class Pipeline:
         stores: Mapping[str, Store],
         stream_time_ms: int,
         partition_counts: Mapping[str, int],
-        runner: AsyncRunner,
+        runner: CallPool,
         global_rows: GlobalRows,
         wall_clock: Callable[[], int],
         memory: StateMemory,
@@ -73,7 +74,7 @@ class Pipeline:
     ) -> None:
         """`expects_records`: whether records in flight may still need a table's current rows."""
         self.sub_topology = sub_topology
-        self.partition = partition
+        self.id = TaskId(sub_topology.number, partition)
         self.stores = stores
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
@@ -112,11 +113,11 @@ class Pipeline:
         }
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
-        self.queries_tables = may_query(sub_topology)
-        self.concurrency = shared_concurrency(sub_topology, async_stages)
-        self.gathering, held = find_gathering_step(sub_topology, async_stages)
+        self.calls = TaskCalls(topology, sub_topology, async_stages, runner, pulse)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
-        self._after_turn = [stage for one, stage in stages if one.node not in held]
+        self._after_turn = [stage for one, stage in stages if one.node not in self.calls.held]
+        self._flush_at: int | None = None
+        """The place in `_in_order` at which a flush waits for async calls."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
         self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
 
@@ -131,22 +132,32 @@ class Pipeline:
     # Work
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
-        """Process messages of a topic. A `gathering` step keeps its rows for `process_stages`."""
+        """Process messages of a topic. The steps in `calls.held` wait for `process_stages`."""
         run = self._runs[topic]
         self.tally.topics[topic] += len(messages)
         if topic in self._one_by_one:
             for message in messages:
                 run((message,))
-                self.process_stages()
+                self._process(self._in_order)
         else:
             run(messages)
-            for stage in self._after_turn:
-                stage.process(self.stream_time_ms)
+            self._process(self._after_turn)
 
     def process_stages(self) -> None:
         """Let each stage process its buffered rows, and see the stream time."""
-        for stage in self._in_order:
+        self._process(self._in_order)
+
+    def _process(self, stages: Sequence[TaskStage]) -> None:
+        calls = self.calls if self.calls.stages else None
+        for stage in stages:
             stage.process(self.stream_time_ms)
+            if calls is not None and calls.stops_at(stage):
+                return
+
+    @property
+    def is_flushing(self) -> bool:
+        """Whether a flush waits for async calls. Only another `flush` may go on with it."""
+        return self._flush_at is not None
 
     def _follow(self, node: Node, rows: Sequence[Any]) -> None:
         self._followers[node](rows)
@@ -180,19 +191,26 @@ class Pipeline:
     @property
     def counts(self) -> TaskCounts:
         """What the task has committed in this worker."""
-        task = TaskId(self.sub_topology.number, self.partition)
-        return self._counters.snapshot().get(task, TaskCounts())
+        return self._counters.snapshot().get(self.id, TaskCounts())
 
     def dirty_count(self) -> int:
         """How many keys wait for the next commit."""
         return sum(stage.operator.dirty_count() for stage in self._operators)
 
-    def flush(self, inputs: InputsRead) -> None:
-        """Encode what changed: changelog rows and updates go to the outputs."""
-        for stage in self._in_order:
+    def flush(self, inputs: InputsRead) -> bool:
+        """Encode what changed: changelog rows and updates go to the outputs.
+
+        Returns False if it has to wait for async calls; call it again then.
+        """
+        first, self._flush_at = self._flush_at or 0, None
+        for at, stage in enumerate(self._in_order[first:], first):
             stage.process(self.stream_time_ms)
+            if self.calls.stops_at(stage):
+                self._flush_at = at
+                return False
             if isinstance(stage, OperatorStage):
                 self._flush_stage(stage, inputs)
+        return True
 
     def _flush_stage(self, stage: OperatorStage, inputs: InputsRead) -> None:
         name = stage.node.name
@@ -200,7 +218,7 @@ class Pipeline:
         if flushed.changelog:
             self._written_changelogs.add(name)
             flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
-            self.outputs.add_to(self.changelog_of(name), self.partition, flushed.changelog)
+            self.outputs.add_to(self.changelog_of(name), self.id.partition, flushed.changelog)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
@@ -214,7 +232,7 @@ class Pipeline:
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             stage.written(self._memory)
-        self._counters.commit(TaskId(self.sub_topology.number, self.partition), self.tally)
+        self._counters.commit(self.id, self.tally)
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
@@ -237,7 +255,11 @@ class Pipeline:
 
     # Wiring
 
-    def send(
+    def send(self, step: Node, *record: Any) -> Callable[[], None]:
+        """See `Send`."""
+        return self.prepare_send(step, *record)()
+
+    def prepare_send(
         self,
         step: Node,
         topic: Any,
@@ -246,22 +268,29 @@ class Pipeline:
         timestamp_ms: int,
         headers: Headers | None,
         message: Any,
-    ) -> Callable[[], None]:
-        """See `Send`."""
+    ) -> Callable[[], Callable[[], None]]:
+        """See `PrepareSend`. It changes nothing, so any thread may call it."""
         if isinstance(topic, str):
             if topic not in self._declared_topics:
                 raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
             topic = self._declared_topics[topic]
-        if reader := self._topology.combined_topics.get(topic.name):
-            self._warn_of_own_topic(topic.name, reader)
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
         row = (key_bytes, encoded, timestamp_ms, headers, SentBy(step, message))
-        if topic.partitioner is None:
-            self.outputs.append_to(topic.name)(row)
+        partition = None
+        if topic.partitioner is not None:
+            count = self._partition_counts[topic.name]
+            partition = topic.choose_partition(key_bytes, encoded, count)
+        return partial(self._add_sent, topic.name, partition, row)
+
+    def _add_sent(self, topic: str, partition: int | None, row: OutRow) -> Callable[[], None]:
+        if reader := self._topology.combined_topics.get(topic):
+            self._warn_of_own_topic(topic, reader)
+        if partition is None:
+            self.outputs.append_to(topic)(row)
         else:
-            self._append_partitioned(topic, row)
-        return lambda: self.outputs.remove(topic.name, row)
+            self.outputs.append_at(topic, partition, row)
+        return lambda: self.outputs.remove(topic, row)
 
     def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic. It raises if the topic's partitioner does."""
@@ -287,7 +316,7 @@ class Pipeline:
         serde = node.parents[0].value_serde if len(node.parents) == 1 else None
         return lambda error, row: self.failures.handle(error, node, row[3], row, serde)
 
-    def _async_stage(self, node: MapNode, runner: AsyncRunner) -> TaskStage:
+    def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
         counts, on_failure = self.tally.steps[node.name], self.on_failure(node)
 
         def fail(error: Exception, row: Row) -> None:
@@ -298,7 +327,10 @@ class Pipeline:
             counts["records"] += len(results)
             self._follow(node, results)
 
-        return AsyncStage(node, runner, partial(self.send, node), fail, then)
+        send = partial(self.prepare_send, node)
+        return AsyncStage(
+            node, self.id, runner, self._pulse, prepare_send=send, fail=fail, then=then
+        )
 
     def _bind(
         self, segment: Segment | None, origin: Node, time_arguments: TimeArguments, topic: str = ""
@@ -325,12 +357,15 @@ class Pipeline:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.send, step))
+        look_ahead = self.calls.look_aheads.get(topic)
+        if look_ahead is not None:
+            look_ahead.replace(arguments)
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
 
         def run_and_advance(rows: Sequence[Any]) -> None:
             self.stream_time_ms = run(rows, self.stream_time_ms)
 
-        return run_and_advance
+        return run_and_advance if look_ahead is None else partial(look_ahead.run, run_and_advance)
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
         error, (key, value, timestamp_ms, _, origin) = refused
