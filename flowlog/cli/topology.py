@@ -40,8 +40,10 @@ def _step_lines(steps: list[Document]) -> Iterator[str]:
     kinds = max((len(step["kind"]) for step in steps), default=0)
     for step in steps:
         facts = [f"from {', '.join(step['inputs'])}"]
-        if step["writes"]:
-            facts.append(f"to {', '.join(step['writes'])}")
+        if writes := step["writes"] + ["topics chosen at run time"] * step.get(
+            "may_write_more", False
+        ):
+            facts.append(f"to {', '.join(writes)}")
         if step["store"]:
             facts.append(f"keeps {step['store']}")
         yield f"  step    {step['name']:<{names}}  {step['kind']:<{kinds}}  {'  '.join(facts)}"

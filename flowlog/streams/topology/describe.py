@@ -9,7 +9,6 @@ from flowlog.streams.windows.kinds import WindowKind
 
 from .names import repartition_topic
 from .nodes import (
-    FoldNode,
     JoinInputNode,
     Node,
     SinkNode,
@@ -18,6 +17,7 @@ from .nodes import (
 )
 from .rekeying import leads_to_state
 from .segment import Segment
+from .sends import sent_topics
 
 if TYPE_CHECKING:
     from .topology import SubTopology, Topology
@@ -27,11 +27,13 @@ def describe(topology: Topology) -> dict[str, Any]:
     """The topology in dictionaries and lists.
 
     `{"app", "sub_topologies": [{"number", "sources": [topic], "steps": [{"name", "kind",
-    "inputs": [name], "writes": [topic], "store"}], "sinks": [topic], "stores": [name]}],
+    "inputs": [name], "writes": [topic], "may_write_more", "store"}],
+    "sinks": [topic], "stores": [name]}],
     "internal_topics": [{"name", "kind", "partitions_like": [topic], "config"}],
     "stores": [{"name", "kind", "changelog", "key", "value", "window", "sub_topology"}]}`.
 
-    `inputs` of a step are names of steps or of topics.
+    `inputs` of a step are names of steps or of topics. `may_write_more`: it passes a topic to
+    `ctx.send` that its source code does not show.
     """
     return {
         "app": topology.app,
@@ -63,7 +65,7 @@ def _sub_topology(app: str, sub_topology: SubTopology) -> dict[str, Any]:
         "number": sub_topology.number,
         "sources": [source.topic.name for source in sub_topology.sources],
         "steps": steps,
-        "sinks": sinks,
+        "sinks": list(dict.fromkeys([*sinks, *(t for step in steps for t in step["writes"])])),
         "stores": [node.name for node in sub_topology.stores],
     }
 
@@ -74,7 +76,7 @@ def _collect(
     """Add a step and what follows it, up to repartition topics."""
     if isinstance(node, SinkNode):
         for step in steps:
-            if step["name"] == parent:
+            if step["name"] == parent and node.topic.name not in step["writes"]:
                 step["writes"].append(node.topic.name)
         return
     if isinstance(node, JoinInputNode):
@@ -97,11 +99,14 @@ def _collect(
 
 
 def _step(node: Node, parent: str) -> dict[str, Any]:
+    late = [] if node.late_topic is None else [node.late_topic.name]
+    sent = [topic for function in node.senders for topic in sent_topics(function)]
     return {
         "name": node.name,
         "kind": node.kind,
         "inputs": [parent, *(table.name for table in node.tables_read if table.name != parent)],
-        "writes": [],
+        "writes": list(dict.fromkeys([*late, *filter(None, sent)])),
+        "may_write_more": None in sent,
         "store": node.name if isinstance(node, StoreNode) else None,
     }
 
@@ -110,11 +115,6 @@ def _written(sub_topology: SubTopology) -> list[str]:
     segments: list[Segment] = [source.segment for source in sub_topology.sources]
     segments += [stage.segment for stage in sub_topology.stages if stage.segment is not None]
     topics = [topic.name for segment in segments for topic in segment.sinks.values()]
-    topics += [
-        node.late_topic.name
-        for node in sub_topology.stores
-        if isinstance(node, FoldNode) and node.late_topic is not None
-    ]
     return list(dict.fromkeys(topics))
 
 
