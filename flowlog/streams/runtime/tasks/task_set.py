@@ -32,6 +32,7 @@ from flowlog.streams.topology.topology import TaskId, Topology
 
 from .call_pool import CallPool
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .pulse import Pulse
 from .start_position import start_position
 from .state_check import Start, StateCheck
@@ -78,6 +79,7 @@ class TaskSet:
         cluster_option: str = "",
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        counters: Counters | None = None,
     ) -> None:
         """Nothing runs yet.
 
@@ -96,6 +98,7 @@ class TaskSet:
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
+        self.counters = counters or Counters()
         self._memory = memory or StateMemory()
         self._pulse = pulse
         self._topology = topology
@@ -349,6 +352,7 @@ class TaskSet:
             wall_clock=self._wall_clock,
             memory=self._memory,
             pulse=self._pulse,
+            counters=self.counters,
             placement_check=self._placement_check,
             tasks=self.running.values(),
         )
