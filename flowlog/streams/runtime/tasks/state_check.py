@@ -33,8 +33,6 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId, Topology
 
-from .building import columns_not_in, stored_state_serde
-
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 _COMMITS_LOST: Final = (
@@ -166,8 +164,8 @@ class StateCheck:
         """
         for _, stored in store.scan(b"", None):
             state = unpack_value(stored)[1]
-            stored_state_serde(self._topology.app, node).decode(state)
-            new = columns_not_in(node, state)
+            node.stored_serde(self._topology.app).decode(state)
+            new = node.columns_not_in(state)
             if new:
                 log.warning(
                     "table %s: the new columns %s do not include earlier records; to compute them"
