@@ -309,12 +309,13 @@ class RandomApp:
         prompt = stream.prompt and self.promises.order_after_by
         return replace(stream, topics=stream.topics | BY, prompt=prompt)
 
-    def repartition(self) -> Stream:
+    def repartition(self) -> Stream | None:
         source = self.stream()
+        if self.deletes.get(source.name):
+            return None  # Whether they pass depends on the steps that follow.
         partitions = self.random.choice((None, None, 1, 3))
         name = self.name("repartition", source, partitions)
         handle = source.handle.repartition(name=name, partitions=partitions)
-        self.deletes[name] = self.deletes.get(source.name, [])
         return self.after_by(replace(source, name=name, handle=handle))
 
     # Steps with fl.State
