@@ -353,12 +353,9 @@ def _problem_rows(
     cluster: Any, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
     """The errors that would keep a worker from starting; most need the app's code."""
-    from flowlog.streams.runtime.admin.start_checks import (
-        moved_offsets,
-        problems,
-        stranded_records,
-        unfinished_reset,
-    )
+    from flowlog.streams.runtime.admin.offset_checks import moved_offsets, stranded_records
+    from flowlog.streams.runtime.admin.start_checks import problems
+    from flowlog.streams.runtime.refusals import unfinished_reset
 
     found: list[FlowlogError] = []
     if inventory.is_resetting:

@@ -1,7 +1,8 @@
-"""The version of what apps store: commits, changelogs, marks, small logs and local stores.
+"""The version of what apps store: commits, definitions, changelogs, marks, small logs and local stores.
 
 Data without a number has format 2, except the commits that `first_format` recognizes. A release that
-changes any of these formats raises `FORMAT`, and adds a migration to `runtime/upgrading`.
+changes any of these formats raises `FORMAT`, and adds a migration to `runtime/upgrading`. A new
+field that earlier releases may ignore is not such a change.
 """
 
 from __future__ import annotations

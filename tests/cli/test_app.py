@@ -184,6 +184,7 @@ def test_an_app_without_offsets_is_reset_by_name_and_gives_up_its_state(
             "spent-changelog",
             "sizes-changelog",
             "by-size-repartition",
+            "flowlog-definition-changelog",
             f"{ran.name}-prices-changelog",
         )
     }
@@ -318,7 +319,7 @@ def test_without_a_confirmation_only_the_plan_is_shown(ran: Shop, run: Run, ask:
     assert code == 1
     assert f"{ran.name}-spent-changelog" in out
     assert err.splitlines()[-2].startswith("error[CONFIRMATION_NEEDED]")
-    assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 4
+    assert len(json.loads(ask("app", "describe", ran.name, "-o", "json"))["topics"]) == 5
 
 
 @pytest.mark.thorough
@@ -557,7 +558,7 @@ def test_a_reset_by_name_leaves_an_app_alone_whose_name_begins_the_same(
         pass
     ask("app", "reset", ran.name, "--yes")
     document = json.loads(ask("app", "describe", other.file, "-o", "json"))
-    assert (len(document["inputs"]), len(document["topics"]), document["problems"]) == (3, 4, [])
+    assert (len(document["inputs"]), len(document["topics"]), document["problems"]) == (3, 5, [])
 
 
 @pytest.mark.thorough

@@ -17,9 +17,12 @@ from flowlog.client.offsets import Partition
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import NewTopic, create_topic, delete_records
+from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.kafka.definition_log import read_definitions
+from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.kafka.version_log import VersionLog
+from flowlog.streams.topology.names import definition_topic
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
@@ -38,10 +41,15 @@ class Shop:
     def __init__(self, bootstrap, folder):
         self.name, self.bootstrap, self.folder = f"app-{uuid4().hex[:8]}", bootstrap, folder
         self.cluster = Cluster(ClientSettings(bootstrap=bootstrap))
-        self.app = fl.App(self.name, partitions=1)
-        self.source = self.app.topic(self.name, value=int)
+        self.deploy()
         self.input = Partition(self.name, 0)
         create_topic(self.cluster, NewTopic(self.name, 1, -1, {"retention.ms": "-1"}))
+
+    def deploy(self):
+        """Begin a new version of the code."""
+        self.app = fl.App(self.name, partitions=1)
+        self.source = self.app.topic(self.name, value=int)
+        return self.source
 
     def worker(self, disk="first", **settings):
         return RunningWorker(self.app, self.bootstrap, self.folder / disk, **WORKER, **settings)
@@ -139,6 +147,72 @@ def test_commits_fit_a_small_metadata_limit_or_the_worker_says_why_not(
         shop.count_to(2)
     else:
         assert shop.refusal().code == "METADATA_TOO_LARGE"
+
+
+def test_an_app_too_large_for_its_commits_keeps_its_checks(shop):
+    def deploy(last_window):
+        shop.deploy().count(name="seen")
+        for number in range(30):
+            window = last_window if number == 29 else "1m"
+            shop.source.count(name=f"table-{number}", window=fl.tumbling(window))
+
+    deploy("1m")
+    shop.send(0, 1)
+    shop.count_to(2)
+    deploy("5m")
+    assert "table-29: its windows changed from tumbling(1m) to tumbling(5m)" in str(shop.refusal())
+
+
+def test_a_changed_app_is_refused_after_its_offsets_have_expired(shop):
+    shop.source.count(name="seen")
+    shop.send(0, 1)
+    shop.count_to(2)
+    shop.expire(0)
+    shop.deploy().count(name="seen", window=fl.tumbling("1m"))
+    assert shop.refusal().code == "STATE_TYPE_CHANGED"
+
+
+def test_a_deleted_definition_log_is_written_again_by_the_previous_code(shop):
+    def deploy(*names):
+        source = shop.deploy()
+        for name in names:
+            source.count(name=name)
+
+    deploy("seen")
+    shop.send(0, 1)
+    shop.count_to(2)
+    delete_topic(shop.cluster, definition_topic(shop.name))
+    deploy("seen", "more")
+    assert shop.refusal().code == "DEFINITION_LOST"
+    for names in ["seen"], ["seen"], ["seen", "more"]:
+        deploy(*names)
+        shop.count_to(2)
+    logged = read_definitions(shop.cluster, shop.name)
+    assert [list(one.stores) for one in logged] == [["seen"], ["seen", "more"]]
+
+
+def test_a_running_worker_finds_the_definition_of_one_that_started_later(shop):
+    transport = KafkaTransport(shop.cluster.settings)
+    shop.source.count(name="seen")
+    first = transport.prepare_topics(shop.app.topology(), partitions=1)
+    shop.deploy().count(name="seen")
+    shop.source.count(name="more")
+    later = transport.prepare_topics(shop.app.topology(), partitions=1)
+    assert list(first.find_definition(later.definition_id).stores) == ["seen", "more"]
+    assert first.find_definition("lost.id") is None
+
+
+def test_a_definition_of_a_later_release_is_refused_and_other_records_are_skipped(shop, caplog):
+    shop.source.count(name="seen")
+    create_topic(shop.cluster, NewTopic(definition_topic(shop.name), 1, -1, {}))
+    with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
+        writer.write(OutgoingRecord(None, b"?"))
+    assert read_definitions(shop.cluster, shop.name) == ()
+    assert "is not a definition" in caplog.text
+    with RecordWriter(shop.cluster, definition_topic(shop.name)) as writer:
+        writer.write(OutgoingRecord(None, b"?", (("flowlog.format", b"3"),)))
+    assert shop.refusal().code == "NEWER_FORMAT"
+    assert f"{shop.name}-seen-changelog" not in shop.cluster.topic_names()
 
 
 def test_a_store_that_a_query_finds_damaged_is_restored(shop, caplog):

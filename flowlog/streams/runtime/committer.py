@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
-from flowlog.streams.errors import TableMovingError
-from flowlog.streams.runtime.kafka.positions import PositionEncoder
+from flowlog.streams.errors import StateError, TableMovingError
+from flowlog.streams.runtime.kafka.positions import encode_position
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.task import Task
@@ -56,7 +56,6 @@ class Committer:
         self._steps = steps
         self._freshness = freshness
         self._check = CommitCheck(links)
-        self._positions = PositionEncoder()
         self._next_store_flush_s = 0.0
 
     def maybe_announce(self) -> None:
@@ -93,8 +92,7 @@ class Committer:
         try:
             is_committed = links.output.commit(offsets, links.input, give_up)
         except MetadataTooLargeError:
-            self._positions.note_refusal()
-            raise
+            raise _too_large(offsets) from None
         if not is_committed:
             log.warning("%s: stopped without the last commit: no response", links.app)
             self.drop_work()
@@ -172,11 +170,12 @@ class Committer:
         producer = "" if is_released else links.output.transactional_id
         member = "" if is_released else links.input.member_id()
         position = task.position(owner=self.address, producer=producer, member=member)
+        position = replace(position, definition=links.topics.definition_id)
         offsets = []
         for topic, offset in task.next_offsets.items():
             topic_id = links.topics.ids.get(topic, "")
             own = replace(position, topic_id=topic_id, offset=offset, at_ms=links.clock.now_ms())
-            offsets.append(Committed(topic, task.partition, offset, self._positions.encode(own)))
+            offsets.append(Committed(topic, task.partition, offset, encode_position(own)))
         return offsets
 
     def _flush_stores(self) -> None:
@@ -206,3 +205,13 @@ class Committer:
             log.warning(
                 "%s: a restart will restore more than it has to: %s", self._links.app, error
             )
+
+
+def _too_large(offsets: Sequence[Committed]) -> StateError:
+    longest = max((len(one.metadata or "") for one in offsets), default=0)
+    return StateError(
+        f"a task needs {longest} bytes of commit metadata, which the cluster refuses",
+        code="METADATA_TOO_LARGE",
+        hint="raise the brokers' offset.metadata.max.bytes, or give the app's tables and steps"
+        " shorter names",
+    )

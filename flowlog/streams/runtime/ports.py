@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from flowlog.streams.runtime.tasks.outputs import OutRow, Refused
     from flowlog.streams.runtime.versions.log import Versions
     from flowlog.streams.state.entry import ChangelogRow
+    from flowlog.streams.topology.definition import Definition
     from flowlog.streams.topology.topology import Topology
 
 BATCH_RECORDS: Final = 1_000  # larger batches fall out of the processor's cache between two steps
@@ -313,6 +314,12 @@ class AppTopics(Protocol):
     counts: dict[str, int]
     """The partition counts; updated in place."""
     ids: Mapping[str, str]
+    definition_id: str
+    """Of the app's `Definition`, which is in its definition log; "" if it needs none."""
+
+    def find_definition(self, definition_id: str) -> Definition | None:
+        """The definition that a commit names; None if the log has lost it. It may read the log."""
+        ...
 
     def check(self) -> None:
         """Check now."""
@@ -420,7 +427,7 @@ class Transport(Protocol):
         ...
 
     def prepare_topics(self, topology: Topology, *, partitions: int | None) -> AppTopics:
-        """Check that the app fits what it has stored, and create its missing topics."""
+        """Check that the app fits what it has stored, create its missing topics, and log its definition."""
         ...
 
     def open_output(self, app: str, *, is_transactional: bool, stop: threading.Event) -> Output:

@@ -106,6 +106,7 @@ class Session:
             cluster_option=transport.settings.option,
             memory=options.memory,
             pulse=pulse,
+            find_definition=links.topics.find_definition,
         )
         stack.callback(tasks.drop)
         links.guard.running_parts = tasks.running_parts

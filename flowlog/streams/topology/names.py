@@ -9,6 +9,8 @@ from typing import Any, Final
 from flowlog.errors import ConfigError
 
 RESET_SUFFIX: Final = ".flowlog-reset"
+DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
+"""Every release keeps a topic that ends in -changelog out of the app's patterns."""
 _LEGAL: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _VERSIONED: Final = re.compile(r"(?P<name>.+)\.v(?P<version>[1-9][0-9]*)")
 
@@ -46,6 +48,11 @@ def repartition_topic(app: str, name: str) -> str:
 def changelog_topic(app: str, store: str) -> str:
     """The name of a store's changelog topic, as in Kafka Streams."""
     return f"{app}-{store}-changelog"
+
+
+def definition_topic(app: str) -> str:
+    """The log of the definitions that the app has run with."""
+    return app + DEFINITION_SUFFIX
 
 
 def reset_topic(app: str) -> str:

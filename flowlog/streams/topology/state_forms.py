@@ -1,4 +1,4 @@
-"""The form of a stored state: its key, value and window types. Tasks commit it, as text."""
+"""The form of a stored state: its key, value and window types. A `Definition` has it, as text."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Facts about a step that its stored state depends on, such as the two sides of a join.
 
-Tasks commit them. A later version of the app may add facts, but does not start if one is gone.
+They are part of the app's `Definition`. A later version of the app may add facts, but does not start if one is gone.
 """
 
 from __future__ import annotations

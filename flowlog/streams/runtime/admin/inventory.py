@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final
 
 from flowlog.client.cluster import Cluster
@@ -15,19 +16,26 @@ from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember, describe_group, list_groups
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import describe_topics
+from flowlog.streams.runtime.kafka.definition_log import read_definitions
 from flowlog.streams.runtime.kafka.positions import (
     TaskPosition,
     committed_positions,
-    fingerprint,
+    last_definition,
     read_commits,
 )
-from flowlog.streams.topology.names import changelog_topic, reset_topic
+from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.names import (
+    DEFINITION_SUFFIX,
+    changelog_topic,
+    definition_topic,
+    reset_topic,
+)
 from flowlog.streams.topology.topology import Topology
 
 _KINDS: Final = ("changelog", "repartition")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Inventory:
     """An app's commits and topics.
 
@@ -39,6 +47,7 @@ class Inventory:
     taken_topics: internal topics of the code that belong to another app, with that app's name.
     topic_ids: of the topics that the code reads or owns.
     fresh: the partitions whose offsets a flowlog command has set; see `NOTHING_READ`.
+    definitions: its definition log, oldest first; needs the code.
     """
 
     app: str
@@ -50,6 +59,7 @@ class Inventory:
     taken_topics: Mapping[str, str] = field(default_factory=dict)
     topic_ids: Mapping[str, str] = field(default_factory=dict)
     fresh: frozenset[Partition] = frozenset()
+    definitions: tuple[Definition, ...] = ()
 
     @property
     def has_first_format(self) -> bool:
@@ -81,14 +91,31 @@ class Inventory:
         """The unused topics that the commits name, so that they are surely the app's."""
         return sorted(_named(self.app, self.positions.values()) & set(self.unused_topics))
 
+    @property
+    def definition(self) -> Definition:
+        """What the stored state was made with, as far as that is known."""
+        return self._last_definition[0]
+
+    @property
+    def lost_definitions(self) -> Mapping[str, str]:
+        """By store, the id in its last commit, where the definition log lacks that id."""
+        return self._last_definition[1]
+
+    @cached_property
+    def _last_definition(self) -> tuple[Definition, Mapping[str, str]]:
+        if self.positions or not self.definitions:
+            by_id = {one.id: one for one in self.definitions}
+            return last_definition(self.positions.values(), by_id.get)
+        last, stores = self.definitions[-1], {}  # The commits have expired, or were overwritten.
+        for name, store in last.stores.items():
+            topic = changelog_topic(self.app, name)
+            if last.is_same_topic(topic, self.topic_ids.get(topic, "")):
+                stores[name] = store
+        return Definition(stores), {}
+
     def is_same_topic(self, topic: str) -> bool | None:
         """Whether the topic has the id that the last commit naming it has; None if that is unknown."""
-        name, topic_id = fingerprint(topic, ""), self.topic_ids.get(topic)
-        for position in sorted(self.positions.values(), key=lambda one: -one.commit_number):
-            for known in position.fingerprints:
-                if topic_id and known.startswith(name) and known != name:
-                    return known == fingerprint(topic, topic_id)
-        return None
+        return self.definition.is_same_topic(topic, self.topic_ids.get(topic, ""))
 
     def topics_of_commits(self, sources: Collection[str]) -> Iterator[str]:
         """The internal topics that are named by the commits of the tasks that read these topics."""
@@ -106,7 +133,9 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
     positions = commits.positions
     counts = {name: len(topic.partitions) for name, topic in cluster.metadata().topics.items()}
     named = _named(app, positions.values())
-    similar = {name for name in counts if kind_of(app, name)} - named
+    similar = {
+        name for name in counts if kind_of(app, name) and not name.endswith(DEFINITION_SUFFIX)
+    } - named
     found = named | similar
     used = found if topology is None else {topic.name for topic in topology.internal_topics}
     owners = _other_owners(cluster, app, similar | (named - used))
@@ -117,12 +146,13 @@ def take_inventory(cluster: Cluster, app: str, topology: Topology | None = None)
         app,
         positions,
         counts,
-        tuple(sorted(own & counts.keys())),
+        tuple(sorted({*own, definition_topic(app)} & counts.keys())),
         tuple(sorted(unused & counts.keys())),
         commits.foreign,
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},
         {name: one.topic_id for name, one in described.items()},
         frozenset(commits.fresh),
+        () if topology is None or reset_topic(app) in counts else read_definitions(cluster, app),
     )
 
 

@@ -12,14 +12,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec.structs import replace
+
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
-from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position, fingerprint
+from flowlog.streams.runtime.kafka.definition_log import record_definition
+from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.kafka.ranges import read_ranges
 from flowlog.streams.runtime.refusals import move_command
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, Inputs, decode_inputs
+from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.nodes import Node, StoreNode, TableSourceNode
 from flowlog.streams.topology.topology import SubTopology, Topology
 
@@ -73,7 +77,12 @@ def recover_offsets(
     if not positions:
         return
     offsets = {part: position.offset for part, position in positions.items()}
-    metadata = {part: encode_position(position) for part, position in positions.items()}
+    definition = define(topology, inventory.topic_ids)
+    record_definition(cluster, topology.app, definition, inventory.definitions)
+    metadata = {
+        part: encode_position(replace(position, definition=definition.id))
+        for part, position in positions.items()
+    }
     try:
         alter_offsets(cluster, topology.app, offsets, metadata)
     except ClientError as error:
@@ -109,7 +118,6 @@ def _positions(
 ) -> dict[Partition, TaskPosition]:
     ids = inventory.topic_ids
     changelogs = {topology.changelog_of(node): node for node in sub_topology.stores}
-    watched = [*changelogs, *sorted(topology.topics_before(sub_topology))]
     is_timeless = {s.topic.name for s in sub_topology.sources if not s.moves_time}
     positions = {}
     for number in {part.number for part in ends if part.topic in changelogs}:
@@ -127,7 +135,6 @@ def _positions(
                     stores=tuple(n.name for t, n in changelogs.items() if t in ids),
                     commit_number=time.time_ns() // 1_000_000,
                     offset=max(offsets),
-                    fingerprints=tuple(fingerprint(t, ids.get(t, "")) for t in watched),
                     topic_id=ids[topic],
                 )
     return positions

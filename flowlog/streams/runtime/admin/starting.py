@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import time
+from itertools import chain
 from typing import Final
 
 from flowlog.client.cluster import Cluster
@@ -21,21 +23,29 @@ from .lost_offsets import (
     recover_offsets,
     warn_of_repeated_results,
 )
-from .start_checks import check_inventory, problems
+from .offset_checks import (
+    foreign_offsets,
+    report_deleted_input,
+    report_expired_deletes,
+    stranded_records,
+)
+from .start_checks import doubts, problems
 
-RESET_RECHECK_S: Final = 1.0
+log: Final = logging.getLogger("flowlog.streams.start")
+
+RECHECK_S: Final = 1.0
 
 
 def check_start(cluster: Cluster, topology: Topology) -> Inventory:
     """Convert state of an earlier release, recover lost offsets, and compare the app with its state.
 
     Raises:
-        StateError, TopologyError: see `check_inventory` and `upgrade`.
+        StateError, TopologyError: see `start_checks`, `offset_checks` and `upgrade`.
         ClientError: the cluster does not respond, or refuses.
     """
     inventory = _inventory(cluster, topology)
-    if inventory.is_resetting:
-        time.sleep(RESET_RECHECK_S)  # This broker may not know yet that the reset has finished.
+    if inventory.is_resetting or inventory.lost_definitions:
+        time.sleep(RECHECK_S)  # This broker may not know yet of a deleted topic, or of a new one.
         inventory = _inventory(cluster, topology)
     for problem in problems(topology, inventory):  # An app that is refused changes nothing.
         raise problem
@@ -44,8 +54,32 @@ def check_start(cluster: Cluster, topology: Topology) -> Inventory:
         inventory = _inventory(cluster, topology)
     elif not inventory.positions and _start_without_commits(cluster, topology, inventory):
         inventory = _inventory(cluster, topology)
-    check_inventory(cluster, topology, inventory)
+    for problem in chain(
+        problems(topology, inventory),
+        foreign_offsets(cluster, topology, inventory),
+        stranded_records(cluster, topology, inventory),
+    ):
+        raise problem
+    _warn(cluster, topology, inventory)
     return inventory
+
+
+def _warn(cluster: Cluster, topology: Topology, inventory: Inventory) -> None:
+    app, option = topology.app, cluster.settings.option
+    for doubt in doubts(topology, inventory):
+        log.warning(
+            "%s: %s. To recompute all tables: flowlog app reset %s%s", app, doubt, app, option
+        )
+    report_deleted_input(cluster, topology, inventory)
+    report_expired_deletes(cluster, topology, inventory)
+    if inventory.unused_topics:
+        log.warning(
+            "%s: no step uses these topics any more; unless another app does, delete them:"
+            " flowlog topics delete %s%s",
+            app,
+            " ".join(inventory.unused_topics),
+            option,
+        )
 
 
 def _inventory(cluster: Cluster, topology: Topology) -> Inventory:

@@ -1,17 +1,16 @@
 """A task's position, stored in its offset commit metadata: the one place all workers can read.
 
-It holds stream time, the app's tables, and the committing worker. The worker's identity is used to
-route queries, place standbys, and end its open transaction if it dies. The format is JSON, because
-tools display it.
+It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
+worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
+format is JSON, because tools display it.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
-from zlib import crc32
 
 import msgspec
 from msgspec import structs
@@ -20,17 +19,12 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import topic_ids
-from flowlog.logs import RARELY
-from flowlog.streams.errors import StateError
 from flowlog.streams.formats import FORMAT, UNNUMBERED, check_format
+from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 from .first_format import decode_first_commit
 
 log: Final = logging.getLogger(__name__)
-
-METADATA_BYTES_MAX: Final = 4096
-"""The brokers' default for `offset.metadata.max.bytes`."""
-
 
 NOTHING_READ: Final = "flowlog: nothing read yet"
 """Metadata for an offset set by a flowlog command when no table holds records of the topic."""
@@ -46,15 +40,13 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: the highest timestamps that it has sent to repartition topics.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
     stores: the names of its tables.
-    forms: the state form of each table; see `state_form`.
-    wiring: the facts that each state depends on; see `topology.wiring`.
-    code: see `code_checksums`.
+    definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
+        part of the definition instead.
     own_inputs: the topics that it writes and that the app also reads as streams.
     loading: the tables that have not been read to their end since the app's first start.
     commit_number: increases with each of the task's commits, and jumps when the task starts.
     jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
     offset: the one that was committed with it; tools may change that and keep the metadata.
-    fingerprints: of its changelogs and the topics that its records come from; see `fingerprint`.
     at_ms: when it was committed, by the wall clock.
     owner: HOST:PORT of the worker's HTTP server; "" without one.
     producer: the worker's transactional id; "" once it has released the task.
@@ -73,15 +65,12 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
-    forms: tuple[str, ...] = msgspec.field(default=(), name="f")
-    wiring: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="c")
-    code: dict[str, str] = msgspec.field(default_factory=dict, name="k")
+    definition: str | Definition = msgspec.field(default="", name="df")
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     commit_number: int = msgspec.field(default=0, name="n")
     jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")
     offset: int = msgspec.field(default=-1, name="x")
-    fingerprints: tuple[str, ...] = msgspec.field(default=(), name="y")
     at_ms: int = msgspec.field(default=0, name="a")
     owner: str = msgspec.field(default="", name="h")
     producer: str = msgspec.field(default="", name="p")
@@ -103,67 +92,34 @@ class _Numbered(msgspec.Struct):
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
 
-def fingerprint(topic: str, topic_id: str) -> str:
-    """A short form of a topic's name and, after the first eight characters, of its id."""
-    return f"{crc32(topic.encode()):08x}{topic_id[:8]}"
+class _InlineDefinition(msgspec.Struct):
+    """The fields in which a commit of b95a1ce7 describes its task. A long commit lacks some of them.
 
-
-def encode_position(position: TaskPosition, bytes_max: int = METADATA_BYTES_MAX) -> str:
-    """The metadata of a commit. If it is too long, what only detects changes of the app is left out."""
-    encoded = _encode(position)
-    if len(encoded) > bytes_max:
-        log.warning(
-            "a task has too many tables to record their definitions in %d bytes: incompatible"
-            " changes to them will not be detected",
-            bytes_max,
-            extra=RARELY,
-        )
-        forms = tuple(" ".join(form.split()[:3]) for form in position.forms)
-        encoded = _encode(structs.replace(position, forms=forms, wiring={}, code={}))
-    if len(encoded) > bytes_max:
-        encoded = _encode(structs.replace(position, forms=(), wiring={}, code={}, fingerprints=()))
-    return encoded.decode()
-
-
-def _encode(position: TaskPosition) -> bytes:
-    """The format comes first, and is written although it is the default."""
-    rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED))[1:]
-    return b'{"flowlog":%d%s%s' % (FORMAT, b"" if rest == b"}" else b",", rest)
-
-
-class PositionEncoder:
-    """Fits a worker's positions into the cluster's `offset.metadata.max.bytes`.
-
-    Not every cluster lets a client read that setting, so the limit is found by its refusals.
+    forms: in the order of the stores.
+    fingerprints: each is a `topic_checksum`, and the start of that topic's id.
     """
 
-    def __init__(self) -> None:
-        self._bytes_max = METADATA_BYTES_MAX
-        self._longest = 0
-        """Since the last refusal."""
+    forms: tuple[str, ...] = msgspec.field(default=(), name="f")
+    wiring: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict, name="c")
+    code: dict[str, str] = msgspec.field(default_factory=dict, name="k")
+    fingerprints: tuple[str, ...] = msgspec.field(default=(), name="y")
 
-    def encode(self, position: TaskPosition) -> str:
-        """See `encode_position`."""
-        metadata = encode_position(position, self._bytes_max)
-        self._longest = max(self._longest, len(metadata))
-        return metadata
-
-    def note_refusal(self) -> None:
-        """The cluster found a commit too large: try the next lower power of two.
-
-        Raises:
-            StateError: METADATA_TOO_LARGE, nothing more can be left out.
-        """
-        longest, self._longest = self._longest, 0
-        if longest > self._bytes_max:
-            raise StateError(
-                f"a task needs {longest} bytes of commit metadata, which the cluster refuses",
-                code="METADATA_TOO_LARGE",
-                hint="raise the brokers' offset.metadata.max.bytes, or give the app's tables and"
-                " steps shorter names",
+    def definition(self, names: Sequence[str]) -> Definition:
+        forms = dict(zip(names, self.forms, strict=False))
+        stores = {
+            name: StoreDefinition(
+                forms.get(name, ""), self.wiring.get(name, ()), self.code.get(name, "")
             )
-        while 0 < longest <= self._bytes_max:
-            self._bytes_max //= 2
+            for name in names
+            if name in forms
+        }
+        return Definition(stores, {one[:8]: one[8:] for one in self.fingerprints})
+
+
+def encode_position(position: TaskPosition) -> str:
+    """The metadata of a commit. The format comes first, and is written although it is the default."""
+    rest = msgspec.json.encode(structs.replace(position, format=UNNUMBERED)).decode()[1:]
+    return f'{{"flowlog":{FORMAT}{"" if rest == "}" else ","}{rest}'
 
 
 def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosition | None:
@@ -180,10 +136,39 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
     try:
         check_format(msgspec.json.decode(metadata, type=_Numbered).format, "the app's last commit")
         position = msgspec.json.decode(metadata, type=TaskPosition)
+        if not position.definition:
+            inline = msgspec.json.decode(metadata, type=_InlineDefinition)
+            if inline.forms or inline.fingerprints:
+                position = structs.replace(position, definition=inline.definition(position.stores))
     except msgspec.DecodeError:
         log.warning("commit metadata of another program ignored: %.80r", metadata)
         return None
     return position if offset is None or position.offset in (-1, offset) else None
+
+
+def last_definition(
+    positions: Iterable[TaskPosition], find: Callable[[str], Definition | None]
+) -> tuple[Definition, dict[str, str]]:
+    """What the stored state was made with: each store and topic as of the last commit that defines it.
+
+    Also returns, by store, the id of that definition if `find` does not have it.
+    """
+    stores: dict[str, StoreDefinition] = {}
+    topics: dict[str, str] = {}
+    lost: dict[str, str] = {}
+    for position in sorted(positions, key=lambda one: one.commit_number):
+        named = position.definition
+        found = find(named) if named and isinstance(named, str) else named
+        if isinstance(found, Definition):
+            topics.update((topic, id_) for topic, id_ in found.topics.items() if id_)
+            for name in found.stores.keys() & position.stores:
+                stores[name] = found.stores[name]
+                lost.pop(name, None)
+        elif found is None:
+            for name in position.stores:
+                lost[name] = str(named)
+                stores.pop(name, None)
+    return Definition(stores, topics), lost
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,9 +17,11 @@ from flowlog.streams.runtime.admin.topics import TopicWatch, prepare_topics
 from flowlog.streams.runtime.admin.trimming import Trimmer
 from flowlog.streams.runtime.ports import TopicPart, Work
 from flowlog.streams.runtime.threads import WorkThread
+from flowlog.streams.topology.definition import Definition, define
 from flowlog.streams.topology.topology import Topology
 
 from .cluster_view import KafkaView
+from .definition_log import read_definitions, record_definition
 from .group_protocol import prepare_group
 from .group_reader import GroupReader
 from .sender import KafkaSender, TransactionalSender
@@ -50,7 +52,7 @@ class KafkaTransport:
         inventory = check_start(self.cluster, topology)
         counts = prepare_topics(self.cluster, topology, partitions=partitions)
         topology = dataclasses.replace(topology, sorted_before=inventory.sorted_topics)
-        return KafkaTopics(self.cluster, topology, counts)
+        return KafkaTopics(self.cluster, topology, counts, inventory.definitions)
 
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event
@@ -66,12 +68,30 @@ class KafkaTransport:
 class KafkaTopics(TopicWatch):
     """See `AppTopics`."""
 
-    def __init__(self, cluster: Cluster, topology: Topology, counts: dict[str, int]) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        topology: Topology,
+        counts: dict[str, int],
+        logged: Sequence[Definition],
+    ) -> None:
         super().__init__(cluster, topology, counts)
         self.topology = topology
         self.counts = counts
         self._compaction = CompactionWatch(cluster.quick(), topology)
         self._trimmer = Trimmer(cluster, topology)
+        definition = define(topology, self.ids)
+        record_definition(cluster, topology.app, definition, logged)
+        self.definition_id = definition.id
+        self._definitions: dict[str, Definition | None] = {
+            one.id: one for one in (*logged, definition)
+        }
+
+    def find_definition(self, definition_id: str) -> Definition | None:
+        if definition_id not in self._definitions:  # A worker with other code has started since.
+            logged = read_definitions(self._cluster, self.topology.app)
+            self._definitions |= {definition_id: None} | {one.id: one for one in logged}
+        return self._definitions[definition_id]
 
     def check_gap(self, part: TopicPart, offset: int, messages: Sequence[Any]) -> None:
         self._compaction.check(*part, offset, messages)

@@ -12,6 +12,7 @@ from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.ports import Committed, TopicPart
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.topology import Matches
 
 from .group import Group
@@ -66,6 +67,8 @@ class MemoryCluster:
         self.producers: dict[str, Producer] = {}
         self.versions: dict[str, Versions] = {}
         self.matches: dict[str, Matches] = {}
+        self.definitions: dict[str, Definition] = {}
+        """Of all apps, by id."""
         self.change_count = 0
         """Grows with every write and commit."""
         self._is_incremental = is_incremental

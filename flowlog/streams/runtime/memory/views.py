@@ -13,6 +13,7 @@ from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_positio
 from flowlog.streams.runtime.ports import CommitRefusedError, Committed, TopicPart
 from flowlog.streams.runtime.refusals import replaced
 from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.topology.definition import Definition, define
 from flowlog.streams.topology.patterns import pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import Matches, Topology
 
@@ -85,6 +86,12 @@ class MemoryTopics:
         self.ids: Mapping[str, str] = dict(cluster.topic_ids)
         self._cluster = cluster
         self._named = set(topology.source_topics()) - topology.matched_counts().keys()
+        definition = define(topology, self.ids)
+        self.definition_id = definition.id
+        cluster.definitions[definition.id] = definition
+
+    def find_definition(self, definition_id: str) -> Definition | None:
+        return self._cluster.definitions.get(definition_id)
 
     def check(self) -> None:
         for name in self._named:

@@ -25,9 +25,6 @@ def start_position(
     if all(_is_same_commit(one, oldest_first[0]) for one in oldest_first):
         return oldest_first[0]
     time_ms = _stream_time_ms(sub_topology, positions)
-    forms = {name: "" for one in oldest_first for name in one.stores}
-    for one in oldest_first:
-        forms.update(zip(one.stores, one.forms, strict=False))
     return replace(
         oldest_first[-1],
         stream_time_ms=time_ms,
@@ -40,8 +37,7 @@ def start_position(
         done={topic: one.done[topic] for topic, one in positions.items() if topic in one.done},
         loading=tuple(topic for topic, one in positions.items() if topic in one.loading),
         sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},
-        stores=tuple(forms),
-        forms=tuple(forms.values()),
+        stores=tuple(dict.fromkeys(name for one in oldest_first for name in one.stores)),
         own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
         jumps=(),
     )

@@ -7,15 +7,15 @@ runs before it joins its group.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec import structs
 
 from flowlog.client.errors import ClientError
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
+from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position, last_definition
 from flowlog.streams.runtime.ports import Committed
 from flowlog.streams.runtime.queries.query import keys_of
 from flowlog.streams.runtime.refusals import offsets_moved, replaced
@@ -23,6 +23,7 @@ from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
     FoldNode,
     StatefulNode,
@@ -50,6 +51,7 @@ class Start:
     position: None where the last commit is not by this app.
     moved: topics whose offsets the app did not commit itself, or that have none.
     tables: by topic, those that the app had when it last committed its offset.
+    forms: by store, the `state_form` that it was last committed with, where that is known.
     """
 
     stores: dict[str, Store]
@@ -58,6 +60,7 @@ class Start:
     position: TaskPosition | None
     moved: frozenset[str]
     tables: Mapping[str, Collection[str]]
+    forms: Mapping[str, str] = field(default_factory=dict)
 
     def has_skipped(self, table: str, read: Collection[str]) -> bool:
         """Whether a version without this table has run since it read these topics."""
@@ -76,11 +79,13 @@ class StateCheck:
         topic_ids: Mapping[str, str],
         wall_clock: Callable[[], int],
         cluster_option: str,
+        find_definition: Callable[[str], Definition | None],
     ) -> None:
         self._topology = topology
         self._topic_ids = topic_ids
         self._wall_clock = wall_clock
         self._cluster_option = cluster_option
+        self._find_definition = find_definition
 
     def positions(self, parts: Sequence[Committed]) -> dict[str, TaskPosition]:
         """The committed positions, by topic.
@@ -103,6 +108,11 @@ class StateCheck:
                     raise replaced(self._topology.app, part.topic, self._cluster_option)
                 positions[part.topic] = position
         return positions
+
+    def forms(self, positions: Iterable[TaskPosition]) -> dict[str, str]:
+        """See `Start.forms`. Raises ClientError if the definition log cannot be read."""
+        definition, _ = last_definition(positions, self._find_definition)
+        return {name: store.form for name, store in definition.stores.items()}
 
     def claim(self, node: StoreNode, store: Store, partition: int) -> None:
         """Tie a store to its changelog; clear it if its state came from another one."""
@@ -156,7 +166,7 @@ class StateCheck:
             if isinstance(node, UserStateNode):
                 self._check_type(node, store)
             if isinstance(node, FoldNode | StatefulNode):
-                self._check_keys(node, store, start.position)
+                self._check_keys(node, store, start.forms.get(node.name, ""))
 
     def _check_type(self, node: UserStateNode, store: Store) -> None:
         """Decode one state, to detect a type change before there is work to lose.
@@ -179,16 +189,13 @@ class StateCheck:
                 )
             return
 
-    def _check_keys(
-        self, node: FoldNode | StatefulNode, store: Store, position: TaskPosition | None
-    ) -> None:
+    def _check_keys(self, node: FoldNode | StatefulNode, store: Store, form: str) -> None:
         """After a key type change from text to numbers, check that every key round-trips.
 
         Raises:
             StateError: STATE_TYPE_CHANGED.
         """
-        forms = {} if position is None else dict(zip(position.stores, position.forms, strict=False))
-        if not has_narrower_keys(forms.get(node.name, ""), state_form(node)):
+        if not has_narrower_keys(form, state_form(node)):
             return
         serde = node.state_key_serde
         for key in keys_of(store, node):

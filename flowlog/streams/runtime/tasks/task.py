@@ -138,9 +138,7 @@ class Task:
         """Its inputs, except repartition topics."""
         for topic in self.external_topics:
             self.inputs[topic].time_limit = self.times.input
-        self._stamp = CommitStamp(
-            topology, sub_topology, position, topic_ids=self._topic_ids, now_ms=wall_clock()
-        )
+        self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
         self._stream_topics = topology.stream_topics()
         self._is_dirty = self._defers_marks = False
         self.pipeline.bind(self._time_arguments)

@@ -25,6 +25,7 @@ from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, Sto
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
     StoreNode,
 )
@@ -78,15 +79,17 @@ class TaskSet:
         cluster_option: str = "",
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        find_definition: Callable[[str], Definition | None] = lambda definition_id: None,
     ) -> None:
         """Nothing runs yet.
 
         Args:
             reads_from_start: whether topics without a committed offset are read from the first.
             cluster_option: for the commands that a person may try; see `ClientSettings.option`.
+            find_definition: see `AppTopics`.
         """
         self._wall_clock = wall_clock
-        self._check = StateCheck(topology, topic_ids, wall_clock, cluster_option)
+        self._check = StateCheck(topology, topic_ids, wall_clock, cluster_option, find_definition)
         self._reads_from_start = reads_from_start
         self.restored_count = 0
         """The number of changelog records restored for this worker's tasks."""
@@ -280,6 +283,7 @@ class TaskSet:
         sub_topology = self._topology.sub_topologies[task_id.sub_topology]
         positions = self._check.positions(parts)
         position = start_position(sub_topology, positions)
+        forms = self._check.forms(positions.values()) if sub_topology.stores else {}
         stores = {
             node.name: self.take_copy(node, task_id.partition)
             or self.open_store(node, task_id.partition)
@@ -294,6 +298,7 @@ class TaskSet:
             position,
             moved=frozenset(topics) - positions.keys(),
             tables={topic: one.stores for topic, one in positions.items()},
+            forms=forms,
         )
         if not stores:
             self._run(task_id, start)

@@ -20,17 +20,20 @@ from flowlog.client.offsets import Partition, end_offsets
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
 from flowlog.streams.runtime.admin.reset import delete_resources, state_folders
-from flowlog.streams.runtime.admin.start_checks import lost_facts
+from flowlog.streams.runtime.kafka.definition_log import read_definitions
 from flowlog.streams.runtime.kafka.positions import (
     TaskPosition,
     committed_positions,
     decode_position,
+    last_definition,
 )
 from flowlog.streams.runtime.kafka.version_log import VersionLog
 from flowlog.streams.state.rocks import delete_stores
+from flowlog.streams.topology.definition import Definition, compare, define
 from flowlog.streams.topology.names import (
     application_id,
     changelog_topic,
+    definition_topic,
     name_and_version,
     reset_topic,
 )
@@ -270,7 +273,7 @@ class Rebuild:
                 code="CANNOT_REBUILD",
                 hint="run the live version with this release first",
             )
-        check_same_timing(self._topology, positions)
+        check_same_timing(self._topology, self._definition_of(live, positions))
         followed = self._topics_read_by(live)
         if not followed:
             raise StateError(
@@ -475,10 +478,24 @@ class Rebuild:
             time.sleep(POLL_INTERVAL_S)  # the group is rebalancing
         return set()
 
+    def _definition_of(self, app: str, positions: Iterable[TaskPosition]) -> Definition:
+        """Raises StateError, DEFINITION_LOST, if that of a table in both versions is unknown."""
+        logged = {one.id: one for one in read_definitions(self._cluster, app)}
+        definition, lost = last_definition(positions, logged.get)
+        if any(node.name in lost for _, node in self._topology.stores()):
+            raise StateError(
+                f"{definition_topic(app)} lacks the live version's definition: it is unknown whether"
+                " both versions emit their results at the same times",
+                code="DEFINITION_LOST",
+                hint="restart a worker of the live version, which writes it again",
+            )
+        return definition
+
     def _topics_of(self, app: str) -> tuple[str, ...]:
         """A version's internal topics, as named in its commits."""
         inventory = take_inventory(self._cluster, app)
         named = {changelog_topic(app, table) for table in inventory.tables}
+        named.add(definition_topic(app))
         named |= {topic for position in inventory.positions.values() for topic in position.sent}
         return tuple(sorted(named & inventory.partition_counts.keys()))
 
@@ -532,12 +549,12 @@ def refuse(topology: Topology) -> None:
         raise reads_what_it_writes(min(both))
 
 
-def check_same_timing(topology: Topology, live: Iterable[TaskPosition]) -> None:
+def check_same_timing(topology: Topology, live: Definition) -> None:
     """Raises StateError, CANNOT_REBUILD, if the versions would emit a result at different times."""
-    for node, fact in lost_facts(topology, live):
-        if fact.startswith((CLOSES_AFTER, HOLDS_FOR)):
+    for change in compare(live, define(topology, {})):
+        if change.kind == "wiring" and change.detail.startswith((CLOSES_AFTER, HOLDS_FOR)):
             raise StateError(
-                f"the live version of {node.name} has {fact}: results around the switch would be"
+                f"the live version of {change.store} has {change.detail}: results around the switch would be"
                 " written twice or never",
                 code="CANNOT_REBUILD",
                 hint="keep the version and reset the app; or rename the step, if that is acceptable",

@@ -1,7 +1,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import closing, nullcontext
+from contextlib import nullcontext
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -11,18 +12,39 @@ import flowlog as fl
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.admin.offset_checks import counted_again
 from flowlog.streams.runtime.admin.start_checks import (
-    counted_again,
     doubts,
     problems,
     resumed_topics,
 )
-from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.sandbox import Sandbox
+from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.versions.rebuild import check_same_timing
-from flowlog.streams.topology.state_forms import state_form
+from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.wiring import code_checksums, wiring
+
+
+def ids_of(topology: Topology) -> dict[str, str]:
+    topics = (*topology.external_topics, *topology.internal_topics)
+    return {topic.name: "first" for topic in topics}
+
+
+def after_running(app: fl.App | Topology) -> Inventory:
+    """What a worker of the app leaves on the cluster."""
+    topology = app.topology() if isinstance(app, fl.App) else app
+    ids = ids_of(topology)
+    definition = define(topology, ids)
+    positions = {
+        (topic, 0): TaskPosition(
+            sent={written.topic.name: 0 for written in one.writes},
+            stores=tuple(n.name for n in one.stores),
+            definition=definition.id,
+        )
+        for one in topology.sub_topologies
+        for topic in one.topics
+    }
+    counts = dict.fromkeys(ids, 1)
+    return Inventory("app", positions, counts, (), (), topic_ids=ids, definitions=(definition,))
 
 
 def counting(*tables: str) -> Topology:
@@ -149,15 +171,13 @@ def folding(state: Any = int, key: Any = str, window: Any = None) -> Topology:
     return app.topology()
 
 
-def refused(before: Topology, now: Topology, **changes: Any) -> list[str]:
+def refused(before: Topology, now: Topology, *, has_definition: bool = True) -> list[str]:
     """What is said when a version of the app follows another."""
-    [node] = [node for _, node in before.stores() if node.name == "a"]
-    others = [one.name for _, one in before.stores() if one is not node]
-    committed = TaskPosition(stores=("a", *others), forms=(state_form(node),))
-    committed = msgspec.structs.replace(committed, **changes)
-    topics = {"lines": 1, **{f"app-{name}-changelog": 1 for name in ("a", *others)}}
-    errors = problems(now, Inventory("app", {("lines", 0): committed}, topics, (), ()))
-    return [f"{error.code} {error}" for error in errors]
+    inventory = after_running(before)
+    if not has_definition:
+        positions = {k: TaskPosition(stores=v.stores) for k, v in inventory.positions.items()}
+        inventory = replace(inventory, positions=positions)
+    return [f"{error.code} {error}" for error in problems(now, inventory)]
 
 
 MINUTES = fl.tumbling("1m")
@@ -179,7 +199,9 @@ def test_state_that_would_be_read_as_something_else_is_refused(
     [error] = refused(folding(**before), folding(**now))
     assert error.startswith("STATE_TYPE_CHANGED table a: its ")
     assert change in error
-    assert refused(folding(**before), folding(**now), forms=()) == []  # by an older flowlog
+    assert (
+        refused(folding(**before), folding(**now), has_definition=False) == []
+    )  # by an older flowlog
 
 
 @pytest.mark.parametrize(
@@ -306,17 +328,12 @@ def wired(
 def test_a_change_that_the_state_cannot_follow_is_refused(
     change: dict[str, Any], step: str
 ) -> None:
-    before = wired()
-    with closing(Sandbox(before, partitions=1, now_ms=0)) as sandbox:
-        sandbox.start()
-        positions = {(task.topics[0], 0): task.position() for task in sandbox.running().values()}
-    topics = {topic.name: 1 for topic in before.internal_topics}
-    inventory = Inventory("app", positions, topics, (), ())
+    inventory = after_running(wired())
     assert list(problems(wired(), inventory)) == []
     errors = problems(wired(**change), inventory)
     assert {(error.code, str(error).split()[0]) for error in errors} == {("STEP_CHANGED", step)}
     with pytest.raises(FlowlogError, match="twice or never") if step == "closed" else nullcontext():
-        check_same_timing(wired(**change), positions.values())
+        check_same_timing(wired(**change), inventory.definition)
 
 
 @pytest.mark.parametrize(
@@ -342,13 +359,10 @@ def test_which_changes_a_restart_and_a_rebuild_accept(
         app.join(app.table("a", value=New), app.table("b", key=int, value=int), fk=fk)(first)
         return app.topology()
 
-    positions = {
-        ("left", sub.number): TaskPosition(wiring=wiring(sub)) for sub in version().sub_topologies
-    }
-    topics = {topic.name: 1 for topic in version().internal_topics}
-    assert any(problems(version(**change), Inventory("app", positions, topics, (), ()))) != in_place
+    inventory = after_running(version())
+    assert any(problems(version(**change), inventory)) != in_place
     with nullcontext() if rebuilds else pytest.raises(FlowlogError, match="twice or never"):
-        check_same_timing(version(**change), positions.values())
+        check_same_timing(version(**change), inventory.definition)
 
 
 def test_nothing_is_derived_from_a_topic_that_was_read_as_a_stream() -> None:
@@ -379,21 +393,8 @@ def test_a_changed_function_that_regroups_a_table_is_reported(
         app.table("rows", value=str).group_by(key_of, name="by", key=str).count(name="counts")
         return app.topology()
 
-    code = code_checksums(regrouping(lambda row: row[:1]).sub_topologies[1])
-    inventory = Inventory("app", {("topic", 0): TaskPosition(code=code)}, {}, (), ())
+    inventory = after_running(regrouping(lambda row: row[:1]))
     assert any(doubts(regrouping(key_of), inventory)) == is_doubted
-
-
-def after_running(app: fl.App) -> Inventory:
-    """What a worker of the app leaves on the cluster."""
-    topology = app.topology()
-    with closing(Sandbox(topology, partitions=1, now_ms=0)) as sandbox:
-        sandbox.start()
-        positions = {
-            (t, 0): task.position() for task in sandbox.running().values() for t in task.topics
-        }
-    topics = (*topology.external_topics, *topology.internal_topics)
-    return Inventory("app", positions, {topic.name: 1 for topic in topics}, (), ())
 
 
 def shop(change: str = "") -> fl.App:
@@ -431,3 +432,65 @@ def test_a_change_that_differs_from_a_fresh_start_is_reported(change: str, expec
     ]
     assert " ".join(reports).startswith(expected)
     assert len(reports) == bool(expected) + (change == "table")
+
+
+@pytest.mark.parametrize(
+    ("change", "codes", "is_doubted"),
+    [("", [], False), ("filter", [], True), ("inner", ["DEFINITION_LOST"], True)],
+)
+def test_without_its_definition_log_an_app_may_change_only_its_functions(change, codes, is_doubted):
+    topology, inventory = shop(change).topology(), replace(after_running(shop()), definitions=())
+    assert [error.code for error in problems(topology, inventory)] == codes
+    assert (
+        "lacks the app's last definition" in " ".join(doubts(topology, inventory))
+    ) == is_doubted
+
+
+@pytest.mark.parametrize(
+    ("is_logged", "code"), [(True, "TOPIC_DELETED"), (False, "DEFINITION_LOST")]
+)
+def test_a_changelog_that_was_created_anew_is_refused(is_logged, code):
+    inventory = after_running(counting("a"))
+    inventory = replace(
+        inventory,
+        topic_ids={**inventory.topic_ids, "app-a-changelog": "second"},
+        definitions=inventory.definitions if is_logged else (),
+    )
+    assert [error.code for error in problems(counting("a"), inventory)] == [code]
+
+
+@pytest.mark.parametrize(("lost_number", "codes"), [(-1, []), (1, ["DEFINITION_LOST"])])
+def test_a_lost_definition_matters_only_in_the_last_commit_of_a_table(lost_number, codes):
+    inventory = after_running(counting("a"))
+    lost = TaskPosition(stores=("a",), definition="lost.id", commit_number=lost_number)
+    inventory = replace(inventory, positions={**inventory.positions, ("lines", 1): lost})
+    assert [error.code for error in problems(counting("a"), inventory)] == codes
+
+
+def test_a_definition_that_no_commit_names_is_not_compared():
+    inventory = after_running(folding(state=int))
+    never_committed = after_running(folding(state=str)).definitions
+    inventory = replace(inventory, definitions=inventory.definitions + never_committed)
+    assert list(problems(folding(state=int), inventory)) == []
+
+
+@pytest.mark.parametrize(
+    ("changelog_id", "codes"), [("first", ["STATE_TYPE_CHANGED"]), ("new", [])]
+)
+def test_after_its_offsets_expired_an_app_is_compared_with_its_last_definition(changelog_id, codes):
+    ids = {"app-a-changelog": changelog_id}
+    inventory = replace(after_running(folding(state=int)), positions={}, topic_ids=ids)
+    assert [error.code for error in problems(folding(state=str), inventory)] == codes
+
+
+def test_a_commit_of_the_second_release_is_compared_like_a_logged_definition():
+    commit = decode_position('{"s":["a"],"f":["str str none"],"c":{"a":["repartitioned input"]}}')
+    inventory = Inventory("app", {("lines", 0): commit}, {"app-a-changelog": 1}, (), ())
+    codes = [error.code for error in problems(folding(state=int), inventory)]
+    assert codes == ["STATE_TYPE_CHANGED", "STEP_CHANGED"]
+
+
+def test_an_app_without_internal_topics_has_no_definition_to_log():
+    app = fl.App("app")
+    app.topic("lines", value=str).to("out")
+    assert define(app.topology(), {"lines": "id"}).id == ""

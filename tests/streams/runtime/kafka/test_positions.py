@@ -5,6 +5,7 @@ import logging
 import pytest
 
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position, encode_position
+from flowlog.streams.topology.definition import Definition, StoreDefinition
 
 
 def test_a_position_survives_the_metadata_of_a_commit() -> None:
@@ -12,17 +13,24 @@ def test_a_position_survives_the_metadata_of_a_commit() -> None:
         stream_time_ms=99,
         writers={"a-repartition": "AAEC"},
         stores=("counts",),
+        definition="1f.2e",
         owner="127.0.0.1:6066",
         producer="app-1",
     )
     assert decode_position(encode_position(position)) == position
 
 
-def test_a_position_with_very_many_tables_still_fits_into_a_commit() -> None:
-    stores = tuple(f"table-{number}" for number in range(200))
-    metadata = encode_position(TaskPosition(stores=stores, forms=("str json tumbling(1m)",) * 200))
-    assert len(metadata) < 4096
-    assert decode_position(metadata) == TaskPosition(stores=stores)
+def test_the_definition_in_a_commit_of_the_second_release_is_read() -> None:
+    position = decode_position(
+        '{"t":9,"s":["a","b"],"f":["str json none",""],"c":{"a":["stream input"]},'
+        '"k":{"a":"12:1f","b":"12:2e"},"y":["0a1b2c3dAbCdEfGh"]}'
+    )
+    stores = {
+        "a": StoreDefinition("str json none", ("stream input",), "12:1f"),
+        "b": StoreDefinition(code="12:2e"),
+    }
+    definition = Definition(stores, {"0a1b2c3d": "AbCdEfGh"})
+    assert position == TaskPosition(9, stores=("a", "b"), definition=definition)
 
 
 def test_a_fresh_position_is_short() -> None:

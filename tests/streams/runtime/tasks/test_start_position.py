@@ -43,7 +43,6 @@ def test_each_topic_keeps_its_own_progress_and_time_is_that_of_the_latest_stream
             {KEYED: "w"},
             done={KEYED: "d"},
             stores=("counts", "names"),
-            forms=("", ""),
             loading=("names",),
             commit_number=2,
         )

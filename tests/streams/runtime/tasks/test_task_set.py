@@ -19,6 +19,7 @@ from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
+from flowlog.streams.topology.definition import Definition, StoreDefinition
 from flowlog.streams.topology.topology import TaskId
 
 
@@ -73,6 +74,7 @@ def tasks_of(
         topic_ids={"lines": "new", "app-seen-changelog": "new"},
         wall_clock=SystemClock().now_ms,
         memory=memory,
+        find_definition={"text": Definition({"seen": StoreDefinition("str json none")})}.get,
     )
 
 
@@ -80,13 +82,22 @@ def tasks_of(
     ("key", "is_kept"),
     [(b"42", True), (b"-1", True), (b"ada", False), (b"007", False), (b"\xff", False)],
 )
-def test_text_keys_become_numbers_if_each_of_them_is_one(key: bytes, is_kept: bool) -> None:
+@pytest.mark.parametrize(
+    "committed",
+    [
+        encode_position(TaskPosition(stores=("seen",), definition="text")),
+        '{"s":["seen"],"f":["str json none"]}',
+    ],
+    ids=["logged", "second release"],
+)
+def test_text_keys_become_numbers_if_each_of_them_is_one(
+    key: bytes, is_kept: bool, committed: str
+) -> None:
     """007 would be read as 7, which is another key."""
     app = fl.App("app")
     app.topic("lines", key=int, value=str).count(name="seen")
     store = MemoryStore()
     store.write([(b"1", pack_value(0, b"1")), (key, pack_value(0, b"1"))], StorePosition())
-    committed = encode_position(TaskPosition(stores=("seen",), forms=("str json none",)))
     restorer: Any = EndingRestorer()
     tasks = tasks_of(app, restorer, store)
     tasks.assign([Committed("lines", 0, 5, committed)])
