@@ -1,19 +1,17 @@
 """Resets an app: its next worker recomputes every table, from the start or from a given time.
 
 A reset has several steps, and any of them may fail. The topic `APP.flowlog-reset` exists from the first
-to the last, and no worker starts meanwhile. It holds what a second attempt needs from the deleted commits.
+to the last, and no worker starts meanwhile. Nor does another reset; see `reset_lock`.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
-
-import msgspec
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
@@ -25,13 +23,13 @@ from flowlog.client.topics import delete_topic
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import NOTHING_READ
 from flowlog.streams.runtime.kafka.sender import end_transaction_of
-from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 from flowlog.streams.state.rocks import delete_stores
 from flowlog.streams.topology.names import reset_topic
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import Topology
 
 from .inventory import Inventory, kind_of, members_of
+from .reset_lock import Attempt, ResetLock, read_attempts
 
 log: Final = logging.getLogger("flowlog.streams.reset")
 
@@ -64,13 +62,6 @@ class ResetPlan:
         return not (self.topics or self.sources or self.state)
 
 
-class _Attempt(msgspec.Struct, frozen=True):
-    """A record of the reset topic; the fields are those of `ResetPlan`."""
-
-    topics: tuple[str, ...]
-    rewritten: tuple[str, ...]
-
-
 def plan_reset(
     cluster: Cluster,
     inventory: Inventory,
@@ -88,7 +79,7 @@ def plan_reset(
         StateError: workers of the app are running, or `own_topics` is needed.
     """
     refuse_running(cluster, inventory)
-    attempts = _earlier_attempts(cluster, inventory)
+    attempts = read_attempts(cluster, inventory.app) if inventory.is_resetting else []
     left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
     own = {*inventory.internal_topics, *inventory.abandoned_topics, *left}
     own_inputs = _own_inputs(inventory, attempts, topology)
@@ -126,13 +117,8 @@ def plan_reset(
     )
 
 
-def _earlier_attempts(cluster: Cluster, inventory: Inventory) -> list[_Attempt]:
-    records = read_log(cluster, reset_topic(inventory.app)) if inventory.is_resetting else []
-    return [msgspec.json.decode(record.value or b"", type=_Attempt) for record in records]
-
-
 def _own_inputs(
-    inventory: Inventory, attempts: Sequence[_Attempt], topology: Topology | None
+    inventory: Inventory, attempts: Sequence[Attempt], topology: Topology | None
 ) -> set[str]:
     """The topics that the app writes and reads as streams. A table's rows are only overwritten."""
     committed = {topic for one in inventory.positions.values() for topic in one.own_inputs}
@@ -188,41 +174,65 @@ def execute_reset(cluster: Cluster, plan: ResetPlan) -> None:
 
     Raises:
         ClientError: the cluster refuses; running the reset again resumes it.
-        StateError: another process holds a local store; the app can go on as it is.
+        StateError: another reset runs; or another process holds a local store, and the app can go on
+            as it is.
     """
+    lock = ResetLock(cluster, plan.app, topics=plan.topics, rewritten=plan.rewritten)
+    lock.wait_until_free()
     for folder in plan.state:  # First, so that a store in use does not leave the app locked.
         delete_stores(folder)
-    marker = reset_topic(plan.app)
-    append_to_log(cluster, marker, msgspec.json.encode(_Attempt(plan.topics, plan.rewritten)))
-    delete_resources(cluster, plan.app, topics=plan.topics, producers=plan.producers)
-    if plan.offsets:
-        alter_offsets(cluster, plan.app, plan.offsets, dict.fromkeys(plan.offsets, NOTHING_READ))
-    _delete_topics(cluster, [marker])
+    lock.take()
+    try:
+        left = set(plan.topics).intersection(cluster.topic_names())
+        delete_resources(
+            cluster, plan.app, topics=left, producers=plan.producers, before_step=lock.keep
+        )
+        if plan.offsets:
+            lock.keep()
+            metadata = dict.fromkeys(plan.offsets, NOTHING_READ)
+            alter_offsets(cluster, plan.app, plan.offsets, metadata)
+        lock.keep()
+        _delete_topics(cluster, [reset_topic(plan.app)], lambda: None)
+    except BaseException:
+        lock.release()
+        raise
 
 
 def delete_resources(
-    cluster: Cluster, app: str, *, topics: Collection[str], producers: Collection[str]
+    cluster: Cluster,
+    app: str,
+    *,
+    topics: Collection[str],
+    producers: Collection[str],
+    before_step: Callable[[], None] = lambda: None,
 ) -> None:
-    """Delete the app's group and these topics. Raises `ClientError`.
+    """Delete the app's group and these topics. Raises `ClientError`, and what `before_step` raises.
 
     Changelogs go last: if this is interrupted, a worker refuses state that has no offsets.
     """
     for producer in producers:  # fence killed workers, which may still be alive
+        before_step()
         end_transaction_of(cluster.settings, producer)
+    before_step()
     try:
         delete_group(cluster, app)
     except ClientError as error:
         if error.code != "GROUP_NOT_FOUND":
             raise
-    _delete_topics(cluster, sorted(topics, key=lambda topic: kind_of(app, topic) == "changelog"))
+    in_order = sorted(topics, key=lambda topic: (kind_of(app, topic) == "changelog", topic))
+    _delete_topics(cluster, in_order, before_step)
 
 
-def _delete_topics(cluster: Cluster, topics: Sequence[str]) -> None:
+def _delete_topics(
+    cluster: Cluster, topics: Sequence[str], before_step: Callable[[], None]
+) -> None:
     """Waits until they are gone, so that a worker started right away does not see them."""
     for topic in topics:
+        before_step()
         delete_topic(cluster, topic)
     deadline_s = time.monotonic() + cluster.timeout_s
     while left := set(topics).intersection(cluster.topic_names()):
         if time.monotonic() > deadline_s:
             raise ClientError(f"topic {min(left)} is still there", code="TIMED_OUT")
+        before_step()
         time.sleep(0.05)
