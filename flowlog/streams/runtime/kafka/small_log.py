@@ -39,7 +39,7 @@ def _read_to_end(cluster: Cluster, topic: str, offset: int) -> list[ReceivedReco
     with RecordReader(cluster, group=None, committed_only=True) as reader:
         reader.assign({Partition(topic, 0): offset})
         while time.monotonic() < deadline_s:
-            for item in reader.poll(0.2):
+            for item in reader.poll(0.02):  # A poll waits for a full batch.
                 if isinstance(item, Partition):
                     return records
                 check_entry(item)
