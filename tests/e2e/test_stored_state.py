@@ -22,6 +22,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.kafka.definition_log import read_definitions
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.kafka.version_log import VersionLog
+from flowlog.streams.runtime.versions.rebuild import Rebuild
 from flowlog.streams.topology.names import definition_topic
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
@@ -189,6 +190,21 @@ def test_a_deleted_definition_log_is_written_again_by_the_previous_code(shop):
         shop.count_to(2)
     logged = read_definitions(shop.cluster, shop.name)
     assert [list(one.stores) for one in logged] == [["seen"], ["seen", "more"]]
+
+
+def test_a_rebuild_compares_with_the_live_definition_and_needs_it(shop):
+    shop.source.count(name="seen")
+    shop.source.count(name="closed", window=fl.tumbling("1m"), emit="close")
+    shop.send(0, 1)
+    shop.count_to(2)
+    new = fl.App(shop.name, version=2)
+    new.topic(shop.name, value=int).count(name="closed", window=fl.tumbling("5m"), emit="close")
+    rebuild = Rebuild(shop.cluster, new.topology(), shop.folder, print)
+    with pytest.raises(FlowlogError, match="twice or never"):
+        rebuild.plan()
+    delete_topic(shop.cluster, definition_topic(shop.name))
+    with pytest.raises(FlowlogError, match="lacks the live version's definition"):
+        rebuild.plan()
 
 
 def test_a_running_worker_finds_the_definition_of_one_that_started_later(shop):

@@ -7,7 +7,6 @@ the `Inventory`, and serve the worker and `flowlog app describe` alike.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from functools import partial
 from itertools import product
 from typing import Final
 
@@ -240,18 +239,22 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
         name for name in now.stores if changelog_topic(app, name) in inventory.partition_counts
     }
     changes = [one for one in compare(inventory.definition, now) if one.store in stored]
-    refusal = partial(StateError, hint=_UNDO_OR_REBUILD, try_command=f"flowlog app reset {app}")
+    reset = f"flowlog app reset {app}"
     for change in changes:
         if change.kind == "form":
-            yield refusal(
+            yield StateError(
                 f"table {change.store}: its {change.detail}, but its stored state has the old format",
                 code="STATE_TYPE_CHANGED",
+                hint=_UNDO_OR_REBUILD,
+                try_command=reset,
             )
     for change in changes:
         if change.kind == "wiring":
-            yield refusal(
+            yield StateError(
                 f"{change.store} has changed, but its state was computed with {change.detail}",
                 code="STEP_CHANGED",
+                hint=_UNDO_OR_REBUILD,
+                try_command=reset,
             )
     lost = inventory.lost_definitions
     if unknown := [name for name in stored & lost.keys() if not now.fits_state_of(lost[name])]:
@@ -261,5 +264,5 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
             code="DEFINITION_LOST",
             hint="start the previous code once, which writes its definition again; or recompute"
             " the tables",
-            try_command=f"flowlog app reset {app}",
+            try_command=reset,
         )
