@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Final, Self
 
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
+from flowlog.streams.runtime.tasks.counters import Counters
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.pulse import Pulse
@@ -41,6 +42,7 @@ class SessionOptions:
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
+    counters: Counters = field(default_factory=Counters)
 
 
 class Session:
@@ -106,6 +108,7 @@ class Session:
             memory=options.memory,
             pulse=pulse,
             find_definition=links.topics.find_definition,
+            counters=options.counters,
         )
         stack.callback(tasks.drop)
         links.guard.running_parts = tasks.running_parts

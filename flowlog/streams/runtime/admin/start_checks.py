@@ -27,7 +27,6 @@ from flowlog.streams.topology.topology import (
     Topology,
     internal_partition_counts,
 )
-from flowlog.streams.topology.wiring import derived_from
 
 from .inventory import Inventory
 
@@ -53,7 +52,7 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     for _, node in topology.stores():
         if node.name not in changed:
             continue
-        if any(derived_from(node)):
+        if node.derived_from:
             yield f"{node.name} has changed: it will be wrong unless the existing rows give the same results"
         else:
             yield f"{node.name} has changed: its existing rows are neither recomputed nor written again"
@@ -206,7 +205,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     for _, node in topology.stores():
         if node.name in known or topology.changelog_of(node) in inventory.partition_counts:
             continue
-        old = [table.name for table in derived_from(node) if table.name in known]
+        old = [table.name for table in node.derived_from if table.name in known]
         if old:
             yield StateError(
                 f"{node.name} is new, and would lack the rows that table {old[0]} already has",

@@ -29,6 +29,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topol
 from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
@@ -72,6 +73,7 @@ class Task:
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        counters: Counters | None = None,
         placement_check: PlacementCheck,
         tasks: Iterable[Task] = (),
     ) -> None:
@@ -101,6 +103,7 @@ class Task:
             memory=memory or StateMemory(),
             pulse=pulse or Pulse(),
             expects_records=self.expects_records,
+            counters=counters or Counters(),
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)

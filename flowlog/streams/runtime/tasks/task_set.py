@@ -33,6 +33,7 @@ from flowlog.streams.topology.topology import TaskId, Topology
 
 from .call_pool import CallPool
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .pulse import Pulse
 from .start_position import start_position
 from .state_check import Start, StateCheck
@@ -80,6 +81,7 @@ class TaskSet:
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
         find_definition: Callable[[str], Definition | None] = lambda definition_id: None,
+        counters: Counters | None = None,
     ) -> None:
         """Nothing runs yet.
 
@@ -99,6 +101,7 @@ class TaskSet:
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
         self.running: dict[TaskId, Task] = {}
+        self.counters = counters or Counters()
         self._memory = memory or StateMemory()
         self._pulse = pulse
         self._topology = topology
@@ -354,6 +357,7 @@ class TaskSet:
             wall_clock=self._wall_clock,
             memory=self._memory,
             pulse=self._pulse,
+            counters=self.counters,
             placement_check=self._placement_check,
             tasks=self.running.values(),
         )
