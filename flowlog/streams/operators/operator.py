@@ -30,6 +30,8 @@ class Operator:
         """Rows that came too late. The task takes them after each `process`."""
         self.partly_late: list[Row] = []
         """Like `late`, for rows that missed only some of their windows."""
+        self.releases_updates = False
+        """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
         self.before_process: Callable[[Sequence[Row]], Iterable[Row]] | None = None
         """Passes the rows on, for another step that must see each before this one does."""
         self.after_flush: Callable[[Flushed, int], None] | None = None

@@ -9,6 +9,7 @@ import msgspec
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
+from flowlog.streams.windows.stored import TIME_MAX_MS
 
 from .schedule import Schedule
 
@@ -39,7 +40,8 @@ class RateLimit:
             self._schedule.put(key, due_ms, _encode((timestamp_ms, encoded, old)))
         self._committed_ms = stream_time_ms
         flushed.updates = []
-        while found := self._schedule.pop_due(stream_time_ms):
+        until_ms = TIME_MAX_MS if self._schedule.releases_updates else stream_time_ms
+        while found := self._schedule.pop_due(until_ms):
             key, _, note = found
             timestamp_ms, encoded, old = _decode(note)
             value = Tombstone if encoded is None else self._serde.decode(encoded)

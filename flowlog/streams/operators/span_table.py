@@ -164,7 +164,7 @@ class SpanTable(WindowedFold):
         if self._emit.when is When.CLOSE:
             return [self._last(span) for span in closed if not span.is_hidden]
         if self._emit.when is When.TIME:
-            due = {*self._waiting.due(stream_time_ms)}
+            due = {*self._waiting.due(stream_time_ms, takes_all=self.releases_updates)}
             due.update(span for span in closed if self._waiting.forget(span) is not None)
             return [
                 update for span in sorted(due, key=_by_end) for update in self._updates_of(span)

@@ -257,7 +257,7 @@ class WindowTable(WindowedFold):
 
     def _due(self, closed: list[int], stream_time_ms: int) -> set[bytes]:
         """The windows that have waited for long enough, or have closed."""
-        due = set(self._waiting.due(stream_time_ms))
+        due = set(self._waiting.due(stream_time_ms, takes_all=self.releases_updates))
         if closed:
             starts = set(map(pack_start, closed))
             last = {key for key, _ in self._waiting.items() if key[:START_BYTES] in starts}

@@ -148,10 +148,10 @@ class Waiting(Generic[W]):
         """Remove the window; return when it began to wait, or None."""
         return self._since.pop(window, None)
 
-    def due(self, stream_time_ms: int) -> Iterator[W]:
-        """Remove and yield the windows that are due."""
+    def due(self, stream_time_ms: int, *, takes_all: bool = False) -> Iterator[W]:
+        """Remove and yield the windows that are due, or all."""
         heap = self._heap
-        while heap and heap[0][0] + self._wait_ms <= stream_time_ms:
+        while heap and (takes_all or heap[0][0] + self._wait_ms <= stream_time_ms):
             since_ms, _, window = heapq.heappop(heap)
             if self._since.get(window) == since_ms:
                 del self._since[window]

@@ -184,6 +184,7 @@ class Committer:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
         if not task.pipeline.is_flushing:
             task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
+        task.pipeline.set_releases_updates(self._links.guard.releases_updates)
         while True:
             with self._steps.calling(task):
                 task.calls.owes_commit = not task.flush()

@@ -197,6 +197,11 @@ class Pipeline:
         """How many keys wait for the next commit."""
         return sum(stage.operator.dirty_count() for stage in self._operators)
 
+    def set_releases_updates(self, releases: bool) -> None:
+        """See `Operator.releases_updates`."""
+        for stage in self._operators:
+            stage.operator.releases_updates = releases
+
     def flush(self, inputs: InputsRead) -> bool:
         """Encode what changed: changelog rows and updates go to the outputs.
 

@@ -137,6 +137,8 @@ class VersionGuard:
         """The followed partitions where the live version was idle at that offset."""
         self._stop_offsets: dict[TopicPart, int] = {}
         """Where the live version stops reading, once it is asked to finish."""
+        self._live_releases = True
+        """False if the live version runs b95a1ce7, which keeps its updates: this one must, too."""
         self._next_follow_s = 0.0
         self._follower: ClusterView | None = None
 
@@ -244,6 +246,14 @@ class VersionGuard:
         """
         return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
 
+    @property
+    def releases_updates(self) -> bool:
+        """Whether tables must emit what `emit=fl.every(...)` holds back.
+
+        Which updates wait depends on batches and commits, so two versions agree only if none does.
+        """
+        return bool(self._role.drain_request) and (self._role.is_live or self._live_releases)
+
     def limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit. Starts following the partition."""
         if part[0] in self._own_topics:
@@ -269,6 +279,7 @@ class VersionGuard:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
             if position is not None:
                 self._limits[part] = entry.offset
+                self._live_releases &= isinstance(position.definition, str)
                 (self._idle.add if position.is_idle else self._idle.discard)(part)
                 if entry.topic in position.loading:
                     parts.discard(part)

@@ -1,0 +1,58 @@
+"""Scenarios of a rebuild on simulated workers, reduced from the seeds that found them."""
+
+from contextlib import closing
+
+import pytest
+
+import flowlog as fl
+from flowlog.testing.workers import Faults, WorkerSimulation
+from tests.streams.simulation.rebuilds import RebuildLeader
+
+WINDOWS = {
+    "no window": None,
+    "tumbling": fl.tumbling(1_000),
+    "hopping": fl.hopping(1_000, every=500),
+    "session": fl.session(500),
+    "sliding": fl.sliding(1_000, grace=200),
+}
+LATE_RECORD = (b"z", 1), (b"a", 2), (b"z", 100), (b"a", 3), (b"z", 101)
+
+
+def limited_counts(version, window):
+    app = fl.App("clicks", version=version)
+    options = {} if window is None else {"window": window}
+    counts = app.topic("clicks", value=str).count(name="counts", emit=fl.every(30), **options)
+    counts.to(app.topic("out", key=str if window is None else fl.Windowed[str], value=int))
+    return app
+
+
+def updates(window, *, is_rebuilt, records=LATE_RECORD):
+    """The live version takes a record at a time, and the new one reads them all at once."""
+    old = limited_counts(1, window)
+    with closing(WorkerSimulation(old, 0, faults=Faults(slows_workers=False))) as simulation:
+        simulation.start_workers(1)
+        for key, time_ms in records:
+            simulation.write("clicks", (key, b"", 5_000 + time_ms, None, None))
+            simulation.settle(0.25)
+        if is_rebuilt:
+            RebuildLeader(simulation, old, limited_counts(2, window))
+            simulation.start_workers(1)
+            simulation.settle()
+        simulation.write("clicks", (b"z", b"", 20_000, None, None))
+        simulation.settle(0.25)
+        records = simulation.cluster.read("out")
+    return [(one.key(), one.value()) for one in records if one.key().startswith(b"a")]
+
+
+@pytest.mark.parametrize("kind", WINDOWS)
+def test_an_update_that_only_the_old_version_holds_back_is_not_lost(kind):
+    expected = updates(WINDOWS[kind], is_rebuilt=False)
+    assert b"2" in dict(expected).values()
+    assert updates(WINDOWS[kind], is_rebuilt=True) == expected
+
+
+@pytest.mark.parametrize("kind", WINDOWS)
+def test_an_update_that_both_versions_hold_back_is_written_once(kind):
+    found = updates(WINDOWS[kind], is_rebuilt=True, records=[(b"z", 1), (b"a", 2)])
+    assert found
+    assert len(found) == len(set(found))
