@@ -173,6 +173,12 @@ class WorkerSimulation:
                 self._disturb_a_worker()
         self._fault_rate = 0
 
+    def wait_for_group(self) -> None:
+        """Run until the workers have their partitions, so that the next faults meet work."""
+        end_s = self._clock.now_s + SETTLE_MAX_S
+        while self._waiting_reason() and self._clock.now_s < end_s:
+            self.run_for(0.05)
+
     def fail_next_commit(self, fault: Fault | None = None) -> None:
         """The next worker that commits meets a fault there, unless the workers settle first."""
         if self._faults.loses_work:
@@ -243,14 +249,20 @@ class WorkerSimulation:
         if slot.worker is not None and slot.worker.machine.is_dead:
             slot.worker = None
 
-    def _busy_reason(self) -> str:
+    def _waiting_reason(self) -> str:
         sessions = self.sessions()
-        if len(sessions) < len(self._workers()) or self._planned:
-            return "a worker is starting, or more input comes"
+        if not sessions or len(sessions) < len(self._workers()):
+            return "a worker is starting"
         if any(worker.machine.silent_since_s < inf for worker in self._workers()):
             return "a worker is frozen"
-        if not sessions or not self.cluster.group(sessions[0].topology.app).is_stable:
-            return "the group is rebalancing"
+        is_stable = all(self.cluster.group(one.topology.app).is_stable for one in sessions)
+        has_dead = len(self.cluster.group(sessions[0].topology.app).members) > len(sessions)
+        return "the group is rebalancing" if has_dead or not is_stable else ""
+
+    def _busy_reason(self) -> str:
+        if reason := self._waiting_reason() or ("more input comes" if self._planned else ""):
+            return reason
+        sessions = self.sessions()
         if any(session.tasks.restoring_jobs() for session in sessions):
             return "a task is being restored"
         if any(one.transaction for one in self.cluster.producers.values()):
@@ -269,10 +281,17 @@ class WorkerSimulation:
         slot = self.random.choice(self._slots)
         if slot.worker is None:
             self._start(slot)
+            if self._faults.ends_workers and self._chance(0.3):  # as in a crash loop
+                self.plan(self.random.uniform(0.3, 1.5), partial(self._stop_briefly, slot))
         elif self._chance(0.25) or not self._faults.ends_workers:
             self._freeze(slot, slot.worker)
         else:
             self.random.choice((self._stop, self._kill)[: 1 + self._faults.loses_work])(slot)
+            self._maybe_replace(slot)
+
+    def _stop_briefly(self, slot: _Slot) -> None:
+        if slot.worker is not None and not slot.is_in_step:
+            self._stop(slot)
             self._maybe_replace(slot)
 
     def _freeze(self, slot: _Slot, worker: MemoryWorker) -> None:

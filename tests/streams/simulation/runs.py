@@ -36,7 +36,10 @@ def backlog(simulation, app, count=None):
     simulation.stop_workers()
     write(simulation, app.inputs[:count], transaction_rate=pick.choice((0, 0.1)))
     simulation.start_workers(pick.randint(1, 3))
-    simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
+    for _ in range(pick.randint(1, 4)):
+        if pick.random() < 0.8:
+            simulation.wait_for_group()
+        simulation.disturb(pick.choice((0.3, 0.6, 2)), fault_count=pick.choice((1, 2, 4)))
 
 
 def feed(simulation, records):
