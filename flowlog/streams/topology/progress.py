@@ -1,114 +1,148 @@
-"""Tracks the event time up to which a repartition topic's writers have sent all their records.
-
-Where its records meet those of other topics, in a join or a table, all are processed in timestamp
-order. On a backlog one writer may be hours behind another, and the reader cannot see what it has
-yet to send. So each writer's marks also report its progress through its input: as the mark's
-timestamp, or by saying that it has no more input for now; see `stream_time`.
-
-In such a topic a few bytes after the value identify the writer; one writer's records stay in order,
-whatever their timestamps. A header would work too, but costs more than all the other handling of
-the record.
-
-    value of a record:   value | 00 "flw" | writer, uint16
-"""
+"""Works out a task's place in the app, as far as its progress depends on it."""
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Collection
-from typing import Any, Final
+import logging
+from collections.abc import Collection, Mapping
+from typing import Final
 
-from .stream_time import BEHIND, read_mark
+from flowlog.logs import RARELY
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.progress.marks import EVERYTHING
+from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic, WrittenTopic
+from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 
-EVERYTHING: Final = 2**62
-"""Later than any record: a writer has sent all there is."""
+from .delays import holders, is_awaited, reaches
+from .loops import inputs_behind, loops_fed
+from .nodes import FoldNode, Node, StatefulNode, StreamJoinNode
+from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
 
-WRITERS_MAX: Final = 200
-"""The most writers whose records can be ordered; a commit has limited room for each."""
+log: Final = logging.getLogger("flowlog.streams.tasks")
 
-_SIGNATURE: Final = struct.Struct(">4sH")
-_MAGIC: Final = b"\0flw"
-UNKNOWN_WRITER: Final = 2**16 - 1
-"""The writer of records without a signature: older versions write none."""
-
-
-def signature(writer: int) -> bytes:
-    """What a writer puts after its values."""
-    return _SIGNATURE.pack(_MAGIC, writer)
-
-
-def take_signature(message: Any) -> int:
-    """Strip the signature from the message's value and return the writer's number."""
-    value = message.value()
-    if value is None or value[-6:-2] != _MAGIC:
-        return UNKNOWN_WRITER
-    message.set_value(value[:-6])
-    return value[-2] << 8 | value[-1]  # type: ignore[no-any-return]
+_TOO_MANY: Final = (
+    "%d tasks write %s, and only the records of %d can be sorted by time: on a backlog, joins and"
+    " folds get them out of order. Read fewer partitions"
+)
 
 
-class Progress:
-    """The progress of a repartition topic's writers, according to the marks in one partition."""
+def plan_progress(
+    topology: Topology, task_id: TaskId, topics: Collection[str], counts: Mapping[str, int]
+) -> Plan:
+    """The plan of a task that is assigned these topics; `counts`: of all topics' partitions.
 
-    def __init__(self, writer_count: int, absent: Collection[int] = ()) -> None:
-        """`absent`: numbers that no task has now; they have sent everything."""
-        self.absent = absent
-        self._times = [EVERYTHING if writer in absent else -1 for writer in range(writer_count)]
-        self.time_ms = -1
-        """Nothing earlier is on its way; `EVERYTHING` once all writers have sent all there is."""
-        self.slowest_mark_count = 0
-        """How many marks have come from a writer that was furthest behind then."""
-        self._stale_until: dict[int, int] = {}
-        """Writers that have received more input since their last mark, and the offset at which
-        their newer marks begin."""
+    Raises:
+        TopologyError: too many tasks write one of them.
+    """
+    sub_topology = topology.sub_topologies[task_id.sub_topology]
+    sources = [source for source in sub_topology.sources if source.is_repartition]
+    reads = {s.topic.name: _read(topology, s, sources, topics, counts) for s in sources}
+    follows_marks = topology.needs_marks(sub_topology, counts)
+    for read in reads.values():
+        if follows_marks and len(read.writers) > WRITERS_MAX:
+            raise TopologyError(
+                f"{len(read.writers)} tasks write {read.name}; the maximum is {WRITERS_MAX}",
+                hint="read topics with fewer partitions, or send them through one that has fewer",
+            )
+    return Plan(
+        task=task_id,
+        reads=reads,
+        writes=[_written(topology, task_id, one, counts) for one in sub_topology.writes],
+        partition_counts=counts,
+        follows_marks=follows_marks,
+        needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
+        loops_fed=loops_fed(topology, sub_topology) if follows_marks else {},
+        tables={source.topic.name for source in sub_topology.sources if not source.moves_time},
+        lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
+        idle_close=_idle_close(topology, sub_topology),
+    )
 
-    def note(self, message: Any) -> None:
-        """Apply a mark."""
-        writer, _, state = read_mark(message.value())
-        if writer in self.absent:
-            return
-        self._make_room(writer)
-        if self._times[writer] == self.time_ms:
-            self.slowest_mark_count += 1
-        is_old = message.offset() < self._stale_until.get(writer, 0)
-        self._times[writer] = message.timestamp()[1] if state == BEHIND or is_old else EVERYTHING
-        self.time_ms = min(self._times)
 
-    def invalidate(self, writer: int, end_offset: int) -> None:
-        """A writer has more input: treat its marks before this offset as stale."""
-        self._make_room(writer)
-        self._stale_until[writer] = end_offset
-        self._times[writer] = self.time_ms = -1
+def _read(
+    topology: Topology,
+    source: Source,
+    sources: Collection[Source],
+    topics: Collection[str],
+    counts: Mapping[str, int],
+) -> ReadTopic:
+    name = source.topic.name
+    writers = topology.writer_tasks(name, counts)
+    extra_hops = None
+    if topology.needs_order(name):
+        most = max(max(topology.hop_counts(one.topic.name)) for one in sources)
+        extra_hops = most - min(topology.hop_counts(name))
+    return ReadTopic(
+        name=name,
+        writers=writers,
+        absent={number for number, task in enumerate(writers) if task == NO_TASK},
+        reports_progress=topology.reports_progress(name),
+        is_sorted=name in topics and topology.is_merged_by_time(name),
+        extra_hops=extra_hops if len(writers) > 1 or extra_hops else None,
+        has_equal_writers=len(topology.writers_of(name)) == 1,
+        is_in_loop=topology.is_in_loop(name),
+    )
 
-    def last_writers(self) -> list[int]:
-        """The writers that are furthest behind; none if all have sent everything."""
-        if self.time_ms == EVERYTHING:
-            return []
-        return [writer for writer, time_ms in enumerate(self._times) if time_ms == self.time_ms]
 
-    def is_ahead(self, writer: int) -> bool:
-        """Whether a writer is ahead of the slowest one."""
-        return writer < len(self._times) and self._times[writer] > self.time_ms
+def _written(
+    topology: Topology, task_id: TaskId, written: Repartition, counts: Mapping[str, int]
+) -> WrittenTopic:
+    name = written.topic.name
+    writers = topology.writer_tasks(name, counts)
+    grace_ms = written.grace_ms if len(writers) > 1 else None
+    reports_progress = topology.reports_progress(name)
+    return WrittenTopic(
+        name=name,
+        number=writers.index(task_id),
+        is_signed=_needs_signature(topology, name, len(writers)),
+        grace_ms=EVERYTHING if grace_ms is None else grace_ms,
+        delay_ms=written.delay_ms or 0,
+        holders=written.holders,
+        is_awaited=written.is_awaited,
+        reports_progress=reports_progress,
+        wakes_readers=reports_progress or (len(writers) > 1 and written.is_awaited),
+        loop_inputs=inputs_behind(topology, topology.sub_topologies[task_id.sub_topology], written),
+    )
 
-    def _make_room(self, writer: int) -> None:
-        """The topics that are read may have grown since this worker started."""
-        self._times += [-1] * (writer + 1 - len(self._times))
 
-    def assume(self, writer: int, time_ms: int) -> None:
-        """Take this for the writer's progress until its next mark."""
-        self._times[writer] = time_ms
-        self.time_ms = min(self._times)
+def _needs_signature(topology: Topology, topic: str, writer_count: int) -> bool:
+    """Whether the topic's readers tell its writers apart; their commits have limited room."""
+    if not topology.is_merged_by_time(topic):
+        return False
+    sources = topology.sub_topology_of(topic).sources
+    most = SORTED_WRITERS_MAX // sum(source.is_repartition for source in sources)
+    if writer_count > most:
+        log.warning(_TOO_MANY, writer_count, topic, most, extra=RARELY)
+    return 1 < writer_count <= most
 
-    def forget(self, writer: int) -> None:
-        """Do not wait for a writer until its next mark."""
-        self.assume(writer, EVERYTHING)
 
-    def pack(self) -> str:
-        """A bitmap of the writers that have sent everything; the others will send more marks."""
-        done = (1 << writer for writer, time in enumerate(self._times) if time == EVERYTHING)
-        return f"{sum(done):x}"
+def _idle_close(topology: Topology, sub_topology: SubTopology) -> IdleClose:
+    waits = _idle_waits_ms(sub_topology)
+    holding = {}
+    for node in waits:
+        read = {source.topic.name for source in sub_topology.sources if reaches(source.node, node)}
+        holding[node.name] = _holding_writers(topology, read)
+    return IdleClose(
+        waits_ms={node.name: wait_ms for node, wait_ms in waits.items()},
+        lookups=frozenset(sub_topology.topics_only_looked_up(waits)),
+        holders=holding,
+        total_ms=sum(sum(_idle_waits_ms(one).values()) for one in topology.sub_topologies),
+    )
 
-    def restore(self, packed: str) -> None:
-        """Restore the state saved by `pack`."""
-        done = int(packed or "0", 16) | sum(1 << writer for writer in self.absent)
-        self._times = [EVERYTHING if done >> n & 1 else -1 for n in range(len(self._times))]
-        self.time_ms = min(self._times)
+
+def _idle_waits_ms(sub_topology: SubTopology) -> dict[Node, int]:
+    return {
+        node: node.idle_close_ms
+        for node in sub_topology.stores
+        if isinstance(node, FoldNode | StreamJoinNode) and node.idle_close_ms is not None
+    }
+
+
+def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, str]:
+    """See `IdleClose.holders`. Timers do not count: they hold no records."""
+    found = {}
+    for sub_topology in topology.sub_topologies:
+        for written in sub_topology.writes:
+            steps = [one for one in holders(written.node, ()) if not isinstance(one, StatefulNode)]
+            if steps and written.topic.name in topics:
+                endless = (one.name for one in steps if not getattr(one, "idle_close_ms", None))
+                found[written.topic.name] = min(endless, default="")
+    return found

@@ -1,0 +1,9 @@
+"""How far a task has come, and what it may do next. No I/O and no clock: time is an argument.
+
+`InputProgress`: up to what moment has this partition been received completely?
+`Writers`: how far is each task that writes a repartition topic?
+`TaskProgress`: what may this task do now, what does it report, and what does it wait for?
+
+`Timing` has all durations, and `marks` all bytes. Names that end in `_s` are seconds on the monotonic
+clock. Names that end in `_ms` are event time, except in `idleness`.
+"""

@@ -1,0 +1,62 @@
+"""For how long a task has had no input, and which windows `idle_close` may close."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from .input_progress import AllInputs
+from .plan import IdleClose
+from .timing import TIMING
+from .upstream import Upstream
+from .waits import Alert
+
+_WAITS: Final = (
+    "idle_close of %s waits for results that %s still holds: give that an idle_close too"
+)
+_WAITS_LONG: Final = (
+    "idle_close of %s still waits after %d s without input: an earlier step has results that only a"
+    " new record can release. Is a timer pending before a window?"
+)
+
+
+class Idleness:
+    """Times are in ms, on the monotonic clock."""
+
+    def __init__(self, plan: IdleClose, inputs: AllInputs, upstream: Upstream) -> None:
+        self._plan = plan
+        self._inputs = inputs
+        self._upstream = upstream
+        self.since_ms = inf
+        """When the task last had input."""
+        self._stream_since_ms = inf
+        """The same, without the topics that are only looked up."""
+
+    def note_input(self, now_ms: float, topic: str = "") -> None:
+        """The task starts, or has had input from this topic."""
+        self.since_ms = now_ms
+        if topic not in self._plan.lookups:
+            self._stream_since_ms = now_ms
+
+    def due_tables(self, now_ms: float, alerts: list[Alert]) -> list[str]:
+        """The tables to be closed; the task has processed all input from before `now_ms`."""
+        plan, idle_ms = self._plan, now_ms - self._stream_since_ms
+        tables = [name for name, wait_ms in plan.waits_ms.items() if idle_ms >= wait_ms]
+        if not tables or not plan.lookups.issuperset(self._inputs.unfinished()):
+            return []
+        if not self._upstream.are_idle_except(plan.lookups):
+            return []
+        for table in tables:
+            for topic, step in plan.holders[table].items():
+                if self._upstream.is_holding(topic):  # The windows lack results of records read.
+                    if step:
+                        alerts.append(Alert(_WAITS, (table, step)))
+                    elif idle_ms > plan.total_ms + TIMING.patience_s * 1000:
+                        alerts.append(Alert(_WAITS_LONG, (table, idle_ms / 1000)))
+                    return []
+        return tables
+
+    def next_due_ms(self, now_ms: float) -> float:
+        """The next time at which a table will have been idle for long enough; inf if none."""
+        times = (self._stream_since_ms + wait_ms for wait_ms in self._plan.waits_ms.values())
+        return min((time_ms for time_ms in times if time_ms > now_ms), default=inf)

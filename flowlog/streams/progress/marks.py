@@ -1,0 +1,89 @@
+"""The bytes by which a task tells the readers of a repartition topic how far it is.
+
+A mark is a record without a key, which each writer sends to every partition between its records:
+
+    writer, uint32 | its stream time in ms, int64 | format, 4 bits | state, 4 bits
+
+The format counts from `UNNUMBERED`. The mark's timestamp is the time up to which the writer has
+processed its input.
+
+Where readers sort the records, a signature after each value names the writer. A header would work
+too, but costs more than all the other handling of the record.
+
+    value | 00 "flw" | writer, uint16
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+from flowlog.streams.formats import UNNUMBERED, check_format
+from flowlog.streams.records import Headers
+
+EVERYTHING: Final = 2**62
+"""Later than any record: a writer has sent all there is."""
+
+BEHIND: Final = 0
+"""The writer has a backlog."""
+IDLE: Final = 1
+"""It has had nothing to send for a while, and is not waited for."""
+AT_END: Final = 2
+"""It has sent all there is, but is not idle yet: to stream time that is the same as `BEHIND`."""
+HOLDING: Final = 3
+"""It is idle, but holds results back: stream time must not pass them."""
+NEAR_END: Final = 4
+"""Like `AT_END`, but it may not have processed the last second or so of its input."""
+
+UNKNOWN_WRITER: Final = 2**16 - 1
+"""The writer of records without a signature."""
+HEADER: Final = "flowlog.time"
+"""Set on a record that is later than a downstream window's grace: the writing task's stream time.
+This makes lateness independent of other tasks' progress."""
+
+_MARK: Final = struct.Struct(">IqB")
+_SIGNATURE: Final = struct.Struct(">4sH")
+_MAGIC: Final = b"\0flw"
+_TIME: Final = struct.Struct(">q")
+
+pack_mark = _MARK.pack
+
+
+def read_mark(mark: bytes) -> tuple[int, int, int]:
+    """Writer, time and state. Raises NewerFormatError."""
+    if newer := mark[12] >> 4:
+        check_format(UNNUMBERED + newer, "a mark in a repartition topic")
+    return _MARK.unpack(mark)
+
+
+def is_idle_mark(message: Any) -> bool:
+    """Whether a message of a repartition topic only says that its writer has nothing to send."""
+    return message.key() is None and read_mark(message.value())[2] in (IDLE, HOLDING)
+
+
+def signature(writer: int) -> bytes:
+    """What a writer puts after its values."""
+    return _SIGNATURE.pack(_MAGIC, writer)
+
+
+def take_signature(message: Any) -> int:
+    """Strip the signature from the message's value and return the writer's number."""
+    value = message.value()
+    if value is None or value[-6:-2] != _MAGIC:
+        return UNKNOWN_WRITER
+    message.set_value(value[:-6])
+    return value[-2] << 8 | value[-1]  # type: ignore[no-any-return]
+
+
+def with_time(headers: Headers | None, stream_time_ms: int) -> Headers:
+    """Headers with the time of the writing task."""
+    return [*(headers or ()), (HEADER, _TIME.pack(stream_time_ms))]
+
+
+def time_in(headers: Headers, stream_time_ms: int) -> tuple[int, Headers | None]:
+    """The record's stream time, at least `stream_time_ms`, and its headers without `HEADER`."""
+    name, value = headers[-1]
+    if name != HEADER or value is None:
+        return stream_time_ms, headers
+    (time_ms,) = _TIME.unpack(value)
+    return max(time_ms, stream_time_ms), headers[:-1] or None

@@ -1,0 +1,121 @@
+"""What a task's progress starts from: its place in the app, and its last commit."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+
+class TaskName(Protocol):
+    """See `TaskId`."""
+
+    @property
+    def sub_topology(self) -> int: ...
+
+    @property
+    def partition(self) -> int: ...
+
+
+@dataclass(frozen=True, slots=True)
+class ReadTopic:
+    """A repartition topic that the task reads.
+
+    writers: in the order of their numbers in its marks.
+    absent: the numbers that no task has now.
+    reports_progress: its marks also say how far their writers have read.
+    is_sorted: its records are processed in timestamp order.
+    extra_hops: other records reach the task through so many more repartition topics. None if live
+        records need no `ReorderDelay`.
+    has_equal_writers: all are tasks of one sub-topology, so those that are ahead can wait.
+    """
+
+    name: str
+    writers: Sequence[TaskName]
+    absent: Collection[int]
+    reports_progress: bool
+    is_sorted: bool
+    extra_hops: int | None
+    has_equal_writers: bool
+    is_in_loop: bool
+
+
+@dataclass(frozen=True, slots=True)
+class WrittenTopic:
+    """A repartition topic that the task writes.
+
+    number: the task's, among the topic's writers.
+    grace_ms: records that are later than this carry the task's stream time.
+    delay_ms: how far behind stream time its records may be.
+    holders: the steps that may hold its records back.
+    is_awaited: a downstream step depends on time, and must wait for what they hold.
+    wakes_readers: they must hear that the task has input again before it processes any.
+    loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
+    """
+
+    name: str
+    number: int
+    is_signed: bool
+    grace_ms: int
+    delay_ms: int
+    holders: Collection[Any]
+    is_awaited: bool
+    reports_progress: bool
+    wakes_readers: bool
+    loop_inputs: Collection[str]
+
+
+@dataclass(frozen=True, slots=True)
+class IdleClose:
+    """The task's steps with `idle_close`.
+
+    waits_ms: how long each waits.
+    lookups: the topics whose updates do not keep their windows open.
+    holders: for each, the topics whose writers may hold results back, with the name of a step that
+        holds them and has no `idle_close`, or "".
+    total_ms: by then every `idle_close` of the app is due, even one after the other.
+    """
+
+    waits_ms: Mapping[str, int]
+    lookups: frozenset[str]
+    holders: Mapping[str, Mapping[str, str]]
+    total_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """A task's place in the app; see `plan_progress`.
+
+    follows_marks: its stream time comes from marks, not from the timestamps of records.
+    needs_time: one of its steps, or one downstream, depends on time.
+    loops_fed: for each input outside loops, the inputs through which its records come back.
+    tables: the inputs that move no time.
+    lookups: those of them whose rows are only looked up, so readers need not hear of them.
+    """
+
+    task: TaskName
+    reads: Mapping[str, ReadTopic]
+    writes: Sequence[WrittenTopic]
+    partition_counts: Mapping[str, int]
+    follows_marks: bool
+    needs_time: bool
+    loops_fed: Mapping[str, Collection[str]]
+    tables: Collection[str]
+    lookups: Collection[str]
+    idle_close: IdleClose
+
+
+class Saved(Protocol):
+    """What a commit keeps of a task's progress; see `TaskPosition`."""
+
+    @property
+    def stream_time_ms(self) -> int: ...
+
+    @property
+    def writers(self) -> Mapping[str, str]: ...
+
+    @property
+    def progress(self) -> Mapping[str, str]: ...
+
+    @property
+    def sent(self) -> Mapping[str, int]: ...

@@ -1,0 +1,102 @@
+"""The stream time of a task behind repartition topics: the time up to which its input has arrived.
+
+A task that reads external topics uses the greatest timestamp it has seen, and so does one that
+reads a repartition topic written directly by a single task. With many writers, one may be hours
+ahead on a backlog. So the reader's time is the least of the times in their marks. A writer that is
+idle is not waited for, unless it still holds results back, such as those of open windows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from .writers import Writers
+
+
+class StreamTime:
+    """It never decreases.
+
+    While a writer is idle, time follows the others with a short delay. Otherwise records written to
+    all partitions at once could move it hours ahead before the idle writer has reported its share.
+    """
+
+    def __init__(
+        self, now_ms: int, writers: Mapping[str, Writers], tables: Collection[str] = ()
+    ) -> None:
+        """Follow the marks that the task has processed.
+
+        Args:
+            writers: by repartition topic.
+            tables: the topics whose writers are waited for, but do not advance stream time.
+        """
+        self.now_ms = now_ms
+        self._writers = writers
+        self._tables = tables
+        self._streams = [one for topic, one in writers.items() if topic not in tables]
+        self._parts: list[StreamTime] = []
+        self._seen_ms = now_ms
+        self._reached_ms = self._settled_ms = now_ms
+        """What the busy writers had reached at the last call of `settle`, and at the one before."""
+
+    def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
+        """A stream time that ignores these topics; it advances along with this one."""
+        writers = {name: one for name, one in self._writers.items() if name not in topics}
+        self._parts.append(StreamTime(now_ms, writers, self._tables))
+        return self._parts[-1]
+
+    def follow_marks(self) -> int:
+        """A writer has changed; return the stream time."""
+        for part in self._parts:
+            part._move()
+        return self._move()
+
+    def seen(self, timestamp_ms: int) -> int:
+        """Record the greatest timestamp of a batch from other topics; return the stream time."""
+        self._seen_ms = max(self._seen_ms, timestamp_ms)
+        for part in self._parts:
+            part.seen(timestamp_ms)
+        return self._move()
+
+    def settle(self) -> int:
+        """Called every `settle_s`: idle writers have had time to say that they have more."""
+        self._settled_ms, self._reached_ms = self._reached_ms, self._reached()
+        return self._move()
+
+    @property
+    def is_settling(self) -> bool:
+        """Whether time is about to move on without the idle writers."""
+        return self._reached() > self.now_ms
+
+    @property
+    def are_writers_idle(self) -> bool:
+        """Whether nothing more is on its way."""
+        return not any(writers.has_busy for writers in self._writers.values())
+
+    @property
+    def are_writers_holding(self) -> bool:
+        """Whether an idle writer holds results back."""
+        return any(writers.has_holding for writers in self._writers.values())
+
+    @property
+    def lag_ms(self) -> int:
+        """How far stream time is behind the input that is furthest ahead."""
+        return max(self._latest_ms, self._seen_ms) - self.now_ms
+
+    def _move(self) -> int:
+        time_ms = self._reached()
+        if any(writers.has_idle for writers in self._writers.values()):
+            settled_ms = self._settled_ms
+            if self.are_writers_idle:
+                settled_ms = max(settled_ms, self._latest_ms)
+            time_ms = min(time_ms, settled_ms)
+        self.now_ms = max(self.now_ms, time_ms)
+        return self.now_ms
+
+    def _reached(self) -> int:
+        """The time reached by the writers that are not idle."""
+        busy = [one.time_ms for one in self._writers.values() if one.time_ms is not None]
+        return min([*busy, max(self._latest_ms, self._seen_ms)])
+
+    @property
+    def _latest_ms(self) -> int:
+        return max((writers.latest_ms for writers in self._streams), default=-1)
