@@ -13,6 +13,7 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
+from flowlog.streams.progress.timing import Timing
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -108,10 +109,10 @@ def test_a_topic_stays_sorted_when_the_fold_is_removed_with_records_in_flight(
 ) -> None:
     bootstrap = str(flowlog_broker.bootstrap)
     with monkeypatch.context() as patch:
-        patch.setattr("flowlog.streams.runtime.tasks.merged_input.DELAY_COMMITS", 10**9)
+        patch.setattr("flowlog.streams.progress.order.TIMING", Timing(delay_commits=10**9))
         with RunningWorker(make_app(name), bootstrap, tmp_path) as old:
             list(sending(bootstrap, name, range(100)))
-            writers = [task for task in old.worker.running().values() if task.marks.sent]
+            writers = [task for task in old.worker.running().values() if task.progress.marks.sent]
             old.wait_until(lambda: sum(task.record_count for task in writers) == 100, "sent on")
     with RunningWorker(make_app(name, has_fold=False), bootstrap, tmp_path) as new:
         new.wait_until(

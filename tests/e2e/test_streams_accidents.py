@@ -510,7 +510,7 @@ def test_a_join_waits_for_rows_that_an_open_transaction_hides(
     def inputs() -> dict[str, tuple[int, bool]]:
         tasks = list(running.worker.running().values())
         return {
-            one.name: (len(one), one.watermark.is_behind) for t in tasks for one in t.inputs.topics
+            one.name: (len(one), one.progress.is_behind) for t in tasks for one in t.inputs.topics
         }
 
     with ExitStack() as stack:

@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
+from flowlog.streams.progress.marks import read_mark
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.testing import START_MS as NOW
 from flowlog.streams.topology.horizon import Horizon, TimeRules
-from flowlog.streams.topology.stream_time import read_mark
 
 HOUR = 3_600_000
 DAY = 24 * HOUR

@@ -4,6 +4,7 @@
 `Writers`: how far is each task that writes a repartition topic?
 `TaskProgress`: what may this task do now, what does it report, and what does it wait for?
 
-`Timing` has all durations, and `marks` all bytes. Names that end in `_s` are seconds on the monotonic
-clock. Names that end in `_ms` are event time, except in `idleness`.
+`Inputs` buffers a task's messages, and picks the next by what the first two say. `Timing` has the
+durations, and `marks` the bytes. Names that end in `_s` are seconds on the monotonic clock. Names that
+end in `_ms` are event time, except in `idleness`.
 """

@@ -1,8 +1,8 @@
 """What a task may do now, what it reports, and what it waits for.
 
 The worker tells it what the client has seen, and calls `check` and `tick` as time passes. It moves
-stream time, writes marks, and says when a commit is due. The task's buffers take their limits from
-its `InputProgress` and `TopicOrder`.
+stream time, writes marks, and says when a commit is due. Which input goes on, and how far, `Inputs`
+decides from each topic's `InputProgress` and `TopicOrder`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from .idleness import Idleness
-from .input_progress import AllInputs
+from .inputs import Inputs
 from .mark_writer import MarkWriter, Outbox
 from .marks import time_in
 from .plan import Plan, Saved, TaskName
@@ -26,14 +26,6 @@ from .waits import Alert, Reason, Wait
 _LONG_TRANSACTION: Final = (
     "results have waited %d s for %s: is a transaction open there? See flowlog txn list"
 )
-
-
-class Buffers(Protocol):
-    """See `Inputs`."""
-
-    progress: AllInputs
-    is_held: bool
-    is_settling: bool
 
 
 class Steps(Protocol):
@@ -52,7 +44,7 @@ class Conditions:
     """What the worker knows at a check.
 
     error_s: when a broker was last unreachable; it may have more input.
-    is_restoring: some writers may be waiting for their tables to be restored.
+    is_restoring: some writers may be waiting for a restore, or for async calls.
     may_idle: false while a rebuild limits the task's input.
     drain_request: if not 0, a rebuild asks the task to finish; see `TaskPosition.finished`.
     """
@@ -86,7 +78,7 @@ class TaskProgress:
         saved: Saved,
         upstream: Upstream,
         *,
-        buffers: Buffers,
+        buffers: Inputs,
         steps: Steps,
         outbox: Outbox,
         next_offsets: dict[str, int],
@@ -108,7 +100,7 @@ class TaskProgress:
         self._next_offsets = next_offsets
         self._recency = Recency()
         self._next_settle_s = self._finished_s = -inf
-        self.rewind()
+        self._expect_next_offsets()
 
     def waits_for(self) -> Wait | None:
         """What keeps the task's results from being current; None if nothing does."""
@@ -146,7 +138,11 @@ class TaskProgress:
         self._recency = Recency()
 
     def rewind(self) -> None:
-        """Input is fetched from the next offsets."""
+        """Drop the buffered input: it is fetched from the next offsets."""
+        self._buffers.clear()
+        self._expect_next_offsets()
+
+    def _expect_next_offsets(self) -> None:
         for topic, one in self.inputs.items():
             one.received_offset = self._next_offsets.get(topic, 0)
 
@@ -171,8 +167,9 @@ class TaskProgress:
 
     # What the client says
 
-    def note_messages(self, topic: str, messages: Sequence[Any], now_s: float) -> None:
-        """New messages have been buffered."""
+    def add(self, topic: str, messages: Sequence[Any], now_s: float) -> None:
+        """Buffer new messages."""
+        self._buffers.add(topic, messages)
         if not self.upstream.are_repeated_marks(topic, messages):
             self.marks.note_input(topic)
             self.idleness.note_input(now_s * 1000, topic)
@@ -189,8 +186,7 @@ class TaskProgress:
     def sample(
         self, topic: str, high_watermark: int, now_s: float, *, fetched_s: float, limit: int | None
     ) -> None:
-        """See `InputProgress.sample`. Open transactions in repartition topics have marks instead."""
-        limit = 0 if topic in self._plan.reads else limit
+        """See `InputProgress.sample`."""
         self.inputs[topic].sample(high_watermark, now_s, fetched_s=fetched_s, limit=limit)
         if self.inputs[topic].is_hiding:
             self.marks.note_hidden_input(topic)
@@ -310,6 +306,11 @@ class TaskProgress:
             "seen": lambda latest_ms: max(latest_ms, self._steps.stream_time_ms),
             "time_in": lambda headers, now_ms: (now_ms, time_in(headers, now_ms)[1]),
         }
+
+    def note_batch(self, topic: str) -> None:
+        """The task has processed a batch from this input."""
+        if self.marks.progress_topics:
+            self.marks.note_batch(self._buffers[topic].believed_last_ms)
 
     def advance_to(self, time_ms: int) -> None:
         """Move stream time without a record, unless it is there already."""

@@ -177,7 +177,7 @@ class Upstream:
 
         Args:
             is_held: the task's next message waits for an earlier one that is in flight.
-            is_restoring: some writers may be waiting for their tables to be restored.
+            is_restoring: some writers may be waiting for a restore, or for async calls.
         """
         has_read_all = inputs.is_idle and not is_restoring
         for writers in self._timed.values():
@@ -195,7 +195,9 @@ class Upstream:
                 order.has_overflowed = False
                 yield Alert(_OVERFLOW, (self._plan.task, topic))
 
-    def _check_stall(self, time: StreamTime, now_s: float, is_restoring: bool) -> Iterator[Alert]:
+    def _check_stall(
+        self, time: StreamTime, now_s: float, *, is_restoring: bool
+    ) -> Iterator[Alert]:
         """Warn if one writer keeps stream time from advancing; again each time the lag doubles."""
         if is_restoring or time.now_ms != self._stalled_at_ms or time.lag_ms <= 0:
             self._stalled_at_ms, self._stalled_since_s = time.now_ms, now_s

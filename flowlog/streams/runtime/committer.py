@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.errors import TableMovingError
+from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.kafka.positions import PositionEncoder
 from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
-from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.topology.topology import TaskId
@@ -42,7 +42,7 @@ class Committer:
     """Used by the task thread only."""
 
     def __init__(
-        self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner, freshness: Freshness
+        self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner, polls: Polls
     ) -> None:
         self.address = ""
         """Where this worker serves queries; its commits say so."""
@@ -54,7 +54,7 @@ class Committer:
         self._tasks = tasks
         self._intake = intake
         self._steps = steps
-        self._freshness = freshness
+        self._polls = polls
         self._check = CommitCheck(links)
         self._positions = PositionEncoder()
         self._next_store_flush_s = 0.0
@@ -124,7 +124,7 @@ class Committer:
         for task in tasks:
             task.written()
             if task.id not in released:
-                task.start_marks()
+                task.progress.start_marks()
         self.last_commit_s = links.clock.monotonic_s()
         if offsets:
             self.on_commit(started_s)
@@ -144,6 +144,8 @@ class Committer:
             return
         links.output.roll_back()
         self._tasks.roll_back()
+        for task in self._tasks.running.values():
+            task.progress.note_start(links.clock.monotonic_s())
         self._check.note_refusal()
         self.has_new_tasks = True  # They do not know which marks are stale.
         links.guard.forget(self._tasks.partitions())
@@ -185,7 +187,7 @@ class Committer:
     def _flush(self, task: Task, started_s: float, is_released: bool, end_s: float) -> bool:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
         if not task.pipeline.is_flushing:
-            task.marks.since_poll_s = started_s - self._freshness.polled_s(task)
+            task.progress.note_commit(self._polls, started_s)
         while True:
             with self._steps.calling(task):
                 task.calls.owes_commit = not task.flush()

@@ -6,9 +6,9 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
-from flowlog.streams.runtime.tasks.freshness import Freshness
-from flowlog.streams.runtime.tasks.idleness import Idleness
-from flowlog.streams.runtime.tasks.inputs import MANY_MESSAGES, SETTLE_S
+from flowlog.streams.progress.inputs import MANY_MESSAGES
+from flowlog.streams.progress.polls import Polls
+from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
@@ -25,16 +25,13 @@ STOCK_S: Final = 3.0
 class Intake:
     """Stands between a worker's consumer and its tasks."""
 
-    def __init__(
-        self, links: Links, tasks: TaskSet, freshness: Freshness, idleness: Idleness
-    ) -> None:
+    def __init__(self, links: Links, tasks: TaskSet, polls: Polls) -> None:
         self._reader = links.input
         self._guard = links.guard
         self._topics = links.topics
         self._matches = links.matches
         self._tasks = tasks
-        self._freshness = freshness
-        self._idleness = idleness
+        self._polls = polls
         self._full: set[TopicPart] = set()
         self._stocked: dict[TopicPart, int] = {}
         """Paused by `share_fetches`, with the number of messages that was enough."""
@@ -49,7 +46,7 @@ class Intake:
         """Buffer what the version guard admits. Messages without a task will be read again."""
         for part in {*polled.batches, *polled.ends} - self._paused:
             if task := self._task_of(part):
-                task.inputs[part[0]].is_paused = False
+                task.progress.inputs[part[0]].is_paused = False
         is_sample_due = now_s >= self._next_sample_s
         if is_sample_due:
             self._check_leaders(now_s)
@@ -57,30 +54,28 @@ class Intake:
         for part, messages in polled.batches.items():
             if (task := self._task_of(part)) is None:
                 continue
-            topic = part[0]
+            topic, progress = part[0], task.progress.inputs[part[0]]
             size_bytes = len(messages[-1].value() or b"-")
             self._stock_counts[part] = min(BATCH_RECORDS, 2 + STOCK_BYTES // size_bytes)
-            if task.has_received(topic, messages[0].offset()):
+            if messages[0].offset() < progress.received_offset:
                 self._topics.check()  # Offsets go back around a rebalance, or in a new topic.
                 self._matches.refresh()
-            if not task.inputs[topic].is_loading:
-                self._topics.check_gap(part, task.fetched_offset(topic), messages)
-            if task.add(topic, messages):
-                self._idleness.note_input(task.id, now_s * 1000, topic)
-            task.inputs[topic].note_arrival(task.received_offsets[topic], now_s)
-            if task.inputs[topic].is_loading:
+            if not progress.is_loading:
+                self._topics.check_gap(part, progress.fetched_offset, messages)
+            task.add(topic, messages, now_s)
+            if progress.is_loading:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
-            self._maybe_pause(task, part, task.inputs.ready_count(topic))
+            self._maybe_pause(task, part, task.inputs[topic].ready_count)
         for part, end_offset in polled.ends.items():
             if (task := self._task_of(part)) is None:
                 continue
             self._sample_ends(task, now_s)
             task.note_end(part[0], end_offset)
             if self._guard.will_admit_more(part):
-                task.inputs.note_more(part[0])
+                task.progress.inputs[part[0]].note_more()
             self._maybe_pause(task, part, self._guard.held_count(part))
         if is_sample_due or self._guard.role != self._role:
-            self._next_sample_s, self._role = now_s + SETTLE_S, self._guard.role
+            self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
             for task in self._tasks.running.values():
                 self._sample_ends(task, now_s)
 
@@ -99,8 +94,8 @@ class Intake:
                 if part not in self._paused and self._stock_of(part) >= enough:
                     self._stocked[part] = enough
                     self._reader.pause([part])
-                    topic.is_paused = True
-                    task.inputs.note_more(topic.name)  # The client reports the end again.
+                    topic.progress.is_paused = True
+                    topic.progress.note_more()  # The client reports the end again.
 
     @property
     def has_stock(self) -> bool:
@@ -154,7 +149,7 @@ class Intake:
         fetched = owners.keys() - self._paused
         cut_off = self._reader.find_cut_off(fetched, now_s)
         for part, task in owners.items():
-            task.note_cut_off(part[0], is_cut_off=part in cut_off)
+            task.progress.note_cut_off(part[0], is_cut_off=part in cut_off)
 
     def _sample_ends(self, task: Task, now_s: float) -> None:
         """Give a task the high watermarks that the client saw last.
@@ -162,14 +157,13 @@ class Intake:
         It does not wait for records beyond the version guard's limit, nor for open transactions in
         repartition topics: those have marks.
         """
-        as_of_s = self._freshness.fetched_s(task)
+        fetched_s, inputs = self._polls.fetched_s(task.id), task.progress.inputs
         parts = [(topic, task.partition) for topic in task.topics]
         # The guard may pause a partition for a whole rebuild, and its task must still finish.
-        parts = [p for p in parts if task.inputs[p[0]].is_fetched or self._guard.held_count(p)]
+        parts = [p for p in parts if inputs[p[0]].is_fetched or self._guard.held_count(p)]
         for part, end in self._reader.seen_ends(parts).items():
-            task.inputs[part[0]].write_times.sample(end, now_s)
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0
-            task.note_high_watermark(part[0], end, as_of_s, limit)
+            task.progress.sample(part[0], end, now_s, fetched_s=fetched_s, limit=limit)
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""
@@ -182,7 +176,7 @@ class Intake:
         if waiting_count > MANY_MESSAGES and part not in self._full:
             self._full.add(part)
             self._reader.pause([part])
-            task.inputs[part[0]].is_paused = True
+            task.progress.inputs[part[0]].is_paused = True
 
     def _stock_of(self, part: TopicPart) -> int:
         """How many messages can be processed without another fetch of their partition."""
@@ -196,4 +190,4 @@ class Intake:
     def _has_room(self, part: TopicPart) -> bool:
         if (task := self._task_of(part)) is None:
             return False
-        return task.inputs.ready_count(part[0]) + self._guard.held_count(part) < MANY_MESSAGES // 2
+        return task.inputs[part[0]].ready_count + self._guard.held_count(part) < MANY_MESSAGES // 2

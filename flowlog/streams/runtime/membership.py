@@ -8,9 +8,8 @@ from typing import Final
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import FlowlogError
+from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.kafka.positions import decode_position
-from flowlog.streams.runtime.tasks.freshness import Freshness
-from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.topology.topology import TaskId
 
@@ -31,15 +30,13 @@ class Membership:
         tasks: TaskSet,
         intake: Intake,
         committer: Committer,
-        freshness: Freshness,
-        idleness: Idleness,
+        polls: Polls,
     ) -> None:
         self._links = links
         self._tasks = tasks
         self._intake = intake
         self._committer = committer
-        self._freshness = freshness
-        self._idleness = idleness
+        self._polls = polls
         self._restart_reason: FlowlogError | None = None
         tasks.is_taken_over = self._has_commit
 
@@ -69,7 +66,8 @@ class Membership:
     def on_assigned(self, partitions: Sequence[Committed]) -> list[TopicPart]:
         self._note_rebalance()
         self._tasks.assign(partitions)
-        self._freshness.note_new_tasks()
+        for task in self._tasks.running.values():
+            task.progress.forget_recency()
         self._committer.has_new_tasks = True
         parts = [(one.topic, one.partition) for one in partitions]
         for task_id in self._task_ids(parts):
@@ -133,10 +131,11 @@ class Membership:
 
     def _note_start(self, task_id: TaskId) -> None:
         self._committer.has_new_tasks = True
-        self._idleness.note_input(task_id, self._links.clock.monotonic_s() * 1000)
+        if task := self._tasks.running.get(task_id):
+            task.progress.note_start(self._links.clock.monotonic_s())
 
     def _note_rebalance(self) -> None:
-        self._freshness.note_rebalance(self._tasks.running, self._links.clock.monotonic_s())
+        self._polls.note_rebalance(self._tasks.running, self._links.clock.monotonic_s())
 
     def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final
 
 from flowlog.streams.errors import RecordTooLargeError, StateError
@@ -22,9 +23,9 @@ from flowlog.streams.runtime.restoring.changelog import Restoring
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.tasks.backlogs import tasks_behind
 from flowlog.streams.runtime.tasks.copartitioning import PlacementCheck
-from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.runtime.timekeeper import log_alerts
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
@@ -63,7 +64,6 @@ class Sandbox:
         self._given: dict[tuple[str, int], int] = {}
         """How many records of each partition have been delivered to its task."""
         self._runner = SteppedCalls(Machine(VirtualClock()))
-        self._idleness = Idleness(topology)
         self._null_key_turn = 0
         self.is_running = False
         """True between `start` and `crash`."""
@@ -111,8 +111,11 @@ class Sandbox:
         """Tell these tasks, or all, which writers have a backlog, as a starting worker does."""
         behind = tasks_behind(self._topology, self._partition_counts(), self._has_more)
         for task in tasks or self._tasks.values():
-            ends = {topic: len(self._logs[topic][task.partition]) for topic in task.upstream.topics}
-            task.invalidate_marks(behind, ends)
+            ends = {
+                topic: len(self._logs[topic][task.partition])
+                for topic in task.progress.upstream.topics
+            }
+            task.progress.doubt(behind, ends)
 
     def _has_more(self, topic: str, partition: int) -> bool:
         committed = self._committed.offsets.get((topic, partition), 0)
@@ -132,12 +135,12 @@ class Sandbox:
             if not commit:
                 return
             for task in self._tasks.values():
-                task.note_idle()
+                task.progress.note_idle()
             if not self._is_dirty and self._fire_wall_timers():
                 continue
             if not self._is_dirty:
                 for task in 2 * list(self._tasks.values()):  # Time follows at the second call.
-                    task.settle_time()
+                    task.progress.settle()
             if not self._is_dirty:
                 return
             self.commit()
@@ -145,7 +148,7 @@ class Sandbox:
     def _fire_wall_timers(self) -> bool:
         """Return whether any was due."""
         for task in self._tasks.values():
-            task.wall_timers.advance(lag_s=0)
+            task.wall_timers.advance(lag_s=0 if task.progress.upstream.has_everything else inf)
             task.calls.look_ahead(task.inputs)
             if task.process():
                 task.outputs.drain(self)
@@ -207,14 +210,17 @@ class Sandbox:
 
     def next_idle_close_ms(self) -> float:
         """When an `idle_close` is next due; inf if none is."""
-        return self._idleness.next_due_ms(self._now_ms)
+        idle = (task.progress.idleness for task in self._tasks.values())
+        return min((one.next_due_ms(self._now_ms) for one in idle), default=inf)
 
     def advance(self, duration_ms: int) -> None:
         """Advance the wall clock; close the windows of tasks that have been idle long enough."""
         self._now_ms += duration_ms
-        for task, tables in self._idleness.idle_tables(self._tasks.values(), self._now_ms):
-            task.close_idle_windows(tables)
-            task.outputs.drain(self)
+        for task in self._tasks.values():
+            if tables := task.progress.idleness.due_tables(self._now_ms, task.progress.alerts):
+                task.close_idle_windows(tables)
+                task.outputs.drain(self)
+            log_alerts(task)
 
     def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> Message:
         """Append a record."""
@@ -326,7 +332,7 @@ class Sandbox:
             placement_check=self._placement_check,
             tasks=self._tasks.values(),
         )
-        self._idleness.note_input(task_id, self._now_ms)
+        self._tasks[task_id].progress.idleness.note_input(self._now_ms)
 
     def _partition_counts(self) -> dict[str, int]:
         return {name: len(logs) for name, logs in self._logs.items()}
@@ -349,7 +355,7 @@ class Sandbox:
                 if messages:
                     self._given[name, task.partition] = len(log)
                     task.add(name, list(map(copy, messages)))
-                    self._idleness.note_input(task.id, self._now_ms, name)
+                    task.progress.idleness.note_input(self._now_ms, name)
             task.inputs.note_end(name)
 
     def _process_once(self) -> bool:

@@ -8,11 +8,10 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Self
 
+from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
-from flowlog.streams.runtime.tasks.freshness import Freshness
-from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.runtime.versions.guard import VersionGuard
@@ -20,7 +19,6 @@ from flowlog.streams.state.budget import StateMemory
 
 from .commit_check import CommitsLostError
 from .committer import Committer
-from .idle_checks import IdleChecks
 from .intake import Intake
 from .links import Links
 from .membership import Membership
@@ -28,6 +26,7 @@ from .ports import Transport
 from .runnable import RunnableApp
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
+from .timekeeper import Timekeeper
 from .watchdog import Watchdog
 
 COMMIT_INTERVAL_MS: Final = 100
@@ -112,12 +111,11 @@ class Session:
         stack.callback(links.input.close)  # First: that may still revoke partitions.
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
-        freshness = Freshness(links.input.seen_ends, clock.monotonic_s())
-        idleness = Idleness(topology)
-        intake = Intake(links, tasks, freshness, idleness)
+        polls = Polls(links.input.seen_ends, clock.monotonic_s())
+        intake = Intake(links, tasks, polls)
         steps = StepRunner(links, self.watchdog, runner)
-        self.committer = Committer(links, tasks, intake, steps, freshness)
-        self.membership = Membership(links, tasks, intake, self.committer, freshness, idleness)
+        self.committer = Committer(links, tasks, intake, steps, polls)
+        self.membership = Membership(links, tasks, intake, self.committer, polls)
         self.loop = TaskLoop(
             links,
             tasks,
@@ -125,9 +123,8 @@ class Session:
             membership=self.membership,
             intake=intake,
             steps=steps,
-            idle_checks=IdleChecks(links, tasks, steps, freshness, idleness),
+            timekeeper=Timekeeper(links, tasks, steps, polls),
             committer=self.committer,
-            freshness=freshness,
             commit_interval_s=options.commit_interval_ms / 1000,
         )
         links.input.subscribe(self.membership)

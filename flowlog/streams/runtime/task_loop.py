@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import logging
-from math import inf
 from typing import Final
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.runtime.restoring.restorer import Restorer
-from flowlog.streams.runtime.tasks.freshness import Freshness
-from flowlog.streams.runtime.tasks.inputs import SETTLE_S
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
 from .committer import REDONE, Committer
-from .idle_checks import IdleChecks
 from .intake import Intake
 from .links import Links
 from .membership import Membership
 from .ports import BATCH_RECORDS, Polled
 from .step_runner import StepRunner
+from .timekeeper import Timekeeper
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -44,9 +41,8 @@ class TaskLoop:
         membership: Membership,
         intake: Intake,
         steps: StepRunner,
-        idle_checks: IdleChecks,
+        timekeeper: Timekeeper,
         committer: Committer,
-        freshness: Freshness,
         commit_interval_s: float,
     ) -> None:
         self._links = links
@@ -56,13 +52,11 @@ class TaskLoop:
         self._membership = membership
         self._intake = intake
         self._steps = steps
-        self._idle_checks = idle_checks
+        self._timekeeper = timekeeper
         self._committer = committer
-        self._freshness = freshness
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
-        self._last_tick_s = -inf
         self._next_turn: Task | None = None
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
@@ -83,7 +77,7 @@ class TaskLoop:
             self._intake.deliver(polled, self._clock.monotonic_s())
             self._work()
             self._intake.maybe_resume(is_busy=self._has_more_work)
-            self._idle_checks.maybe_check(self._clock.monotonic_s())
+            self._timekeeper.maybe_check(self._clock.monotonic_s())
             self._maybe_commit(is_behind=is_behind)
         except REDONE as error:
             self._roll_back(error)
@@ -106,13 +100,13 @@ class TaskLoop:
         polled = links.input.poll(0.0 if waiting else self._poll_wait_s(), limit=self._poll_records)
         count = waiting + sum(map(len, polled.batches.values()))
         is_behind = count >= BATCH_RECORDS or self._intake.has_stock
-        self._freshness.note_poll(self._clock.monotonic_s(), is_behind=is_behind)
+        self._timekeeper.polls.note_poll(self._clock.monotonic_s(), is_behind=is_behind)
         self._restorer.has_busy_tasks = is_behind
         return polled, is_behind
 
     def _poll_wait_s(self) -> float:
         tasks = self._tasks.running.values()
-        wait_s = SETTLE_S if any(task.inputs.is_settling for task in tasks) else IDLE_POLL_S
+        wait_s = min(self._timekeeper.wait_s, IDLE_POLL_S)
         if any(task.calls.is_waiting or task.calls.is_ahead for task in tasks):
             wait_s = min(wait_s, self._steps.check_wait_s())
         if any(task.is_dirty and not task.calls.is_waiting for task in tasks):
@@ -149,23 +143,18 @@ class TaskLoop:
         """The running tasks, except those that must wait for others.
 
         A step that queries a local table that is still loading would deadlock, because loading
-        needs this thread. Writers of repartition topics should not get too far ahead of each other,
-        and one that was idle first commits a mark.
+        needs this thread.
         """
-        tasks = list(self._tasks.running.values())
-        writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
-        if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
+        tasks, running = self._timekeeper.free_tasks(), self._tasks.running.values()
+        if self._tasks.restoring_jobs() or not all(task.is_loaded for task in running):
             tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
-        return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
+        return tasks
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
         interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
         now_s = self._clock.monotonic_s()
-        if now_s >= self._last_tick_s + interval_s:
-            self._last_tick_s = now_s
-            for task in tasks:
-                task.upstream.tick(now_s, is_draining=bool(self._links.guard.drain_request))
+        self._timekeeper.maybe_tick(now_s, interval_s)
         is_due = now_s >= self._committer.last_commit_s + interval_s
         is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
         dirty_count = sum(
@@ -176,7 +165,7 @@ class TaskLoop:
 
     def _commit(self) -> None:
         tasks = self._tasks.running.values()
-        self._has_more_work |= any(task.marks.is_waking for task in tasks)
+        self._has_more_work |= self._timekeeper.has_waking_task
         self._has_more_work |= any(t.calls.owes_commit and t.calls.may_go_on for t in tasks)
         self._committer.commit()
 

@@ -71,10 +71,11 @@ class Timekeeper:
             return
         self._next_check_s = now_s + TIMING.check_s
         guard, running = self._links.guard, self._tasks.running
-        is_restoring = bool(self._tasks.restoring_jobs())
+        tasks = [task for task in running.values() if not task.calls.is_waiting]
+        is_restoring = bool(self._tasks.restoring_jobs()) or len(tasks) < len(running)
         if not guard.drain_request:  # Then idle tasks leave their input unread.
             self._idle_writers.maybe_check(running, now_s)
-        for task in running.values():
+        for task in tasks:
             conditions = Conditions(
                 self.polls,
                 error_s=self._links.input.last_error_s,
@@ -83,7 +84,7 @@ class Timekeeper:
                 drain_request=guard.drain_request,
             )
             self._check(task, now_s, conditions)
-            if guard.drain_request:
+            if guard.drain_request and not task.calls.is_waiting:
                 task.progress.finish(guard.drain_request, now_s)
 
     def _check(self, task: Task, now_s: float, conditions: Conditions) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Final
 from flowlog.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.rows import RIGHT
+from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
@@ -57,7 +58,6 @@ from .nodes import (
 )
 from .rekeying import changes_key, grace_behind_ms, leads_to_state
 from .segment import Gate, Segment
-from .stream_time import with_time
 from .table_rows import regrouper, subscriber
 from .topics import Topic
 

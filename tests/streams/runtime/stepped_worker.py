@@ -2,6 +2,9 @@
 
 from math import inf
 
+from flowlog.streams.progress import polls
+from flowlog.streams.progress.marks import read_mark
+from flowlog.streams.progress.timing import Timing
 from flowlog.streams.runtime.kafka.positions import decode_position, encode_position
 from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.disk import Disk
@@ -10,9 +13,7 @@ from flowlog.streams.runtime.memory.views import create_topics
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.ports import CommitRefusedError, Committed
 from flowlog.streams.runtime.readiness import unready_reason
-from flowlog.streams.runtime.tasks import freshness
 from flowlog.streams.runtime.versions.log import Versions
-from flowlog.streams.topology.stream_time import read_mark
 from flowlog.streams.topology.topology import TaskId
 
 ROW = b"k", b"1", 5, None, None
@@ -22,7 +23,8 @@ class SteppedWorker:
     """All topics have two partitions. Time stands still unless a test moves `now_s`."""
 
     def __init__(self, patch, app, *, is_incremental=True, versions=None, **options):
-        patch.setattr(freshness, "GAP_S", inf)  # A jump in time stands for polls without messages.
+        # A jump in time stands for polls without messages.
+        patch.setattr(polls, "TIMING", Timing(gap_s=inf))
         self.cluster = MemoryCluster(is_incremental=is_incremental)
         self.topology = app.topology()
         create_topics(self.cluster, self.topology, 2)
@@ -130,7 +132,7 @@ class SteppedWorker:
 
     def marks(self):
         """The states in the committed marks of the task that reads partition 0."""
-        [topic] = self.task.marks.sent
+        [topic] = self.task.progress.marks.sent
         messages, _ = self.cluster.log(topic, 0).read()
         marks = [read_mark(one.value()) for one in messages if one.key() is None]
         return [state for writer, _, state in marks if writer == 0]

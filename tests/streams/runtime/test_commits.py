@@ -5,11 +5,11 @@ import pytest
 import flowlog as fl
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError, TableMovingError
+from flowlog.streams.progress.marks import IDLE, pack_mark
 from flowlog.streams.runtime import committer, step_runner, task_loop
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.ports import BATCH_RECORDS, Committed
 from flowlog.streams.runtime.readiness import is_stuck
-from flowlog.streams.topology.stream_time import IDLE, pack_mark
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.small_apps import FIRST, SECOND, counting, rekeying
 from tests.streams.runtime.stepped_worker import refusal
@@ -157,11 +157,11 @@ def test_backlogs_are_checked_again_after_a_rollback(start):
     for writer in 0, 1:
         run.write(part, row=(None, pack_mark(writer, 5, IDLE), 5, None, None))
     run.step(after_s=0.15)
-    assert run.tasks[TaskId(1, 0)].upstream.are_writers_idle
+    assert run.tasks[TaskId(1, 0)].progress.upstream.are_writers_idle
     run.write(FIRST)
     run.session.committer.roll_back()
     run.step()
-    assert not run.tasks[TaskId(1, 0)].upstream.are_writers_idle
+    assert not run.tasks[TaskId(1, 0)].progress.upstream.are_writers_idle
 
 
 def test_a_worker_waits_two_minutes_for_a_moving_table(start):

@@ -66,13 +66,13 @@ def test_a_paused_task_trusts_neither_its_last_record_nor_its_last_end_offset(sl
     paused_s, inputs = run.now_s, run.task.inputs
     for _ in range(15):
         run.step(after_s=0.2)
-        assert not run.session.loop._freshness.is_recent(run.task, run.now_s)
+        assert not run.task.progress._keeps_up(run.session.loop._timekeeper.polls, run.now_s)
     assert (len(run.sent), inputs.is_idle) == (11, False)
-    assert inputs["in"].watermark.time_s < paused_s
+    assert inputs["in"].progress.complete_s < paused_s
     resume([FIRST])
     for _ in range(2):
         run.step(after_s=0.2)
-    assert (inputs.is_idle, inputs["in"].watermark.time_s > paused_s) == (True, True)
+    assert (inputs.is_idle, inputs["in"].progress.complete_s > paused_s) == (True, True)
 
 
 @pytest.mark.parametrize(("count", "is_paused"), [(300, False), (400, True)])

@@ -7,12 +7,12 @@ from unittest.mock import ANY, Mock, call
 import pytest
 
 import flowlog as fl
+from flowlog.streams.progress import polls
+from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
+from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime import intake, step_runner
 from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.tasks import freshness
-from flowlog.streams.runtime.tasks.mark_writer import QUIET_S
 from flowlog.streams.runtime.versions.log import Versions
-from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 
 STOPPING = Versions(number=7, next=2, step="stopping")
@@ -51,10 +51,10 @@ def test_idle_time_counts_from_when_a_task_can_run(start, has_state):
 
 def test_tasks_are_told_the_time_five_times_a_second(start):
     run = start(counting(), FIRST)
-    note_held = run.task.note_held = Mock()
+    note_time = run.task.progress.note_time = Mock()
     for _ in range(3):
         run.step(after_s=0.125)
-    assert note_held.mock_calls == [call(pytest.approx(run.now_s - 0.125), is_restoring=False)]
+    assert note_time.mock_calls == [call(pytest.approx(run.now_s - 0.125), is_restoring=False)]
 
 
 def test_windows_close_when_their_task_has_been_idle(start):
@@ -84,7 +84,7 @@ def test_updates_of_a_joined_table_do_not_keep_windows_open(start, table):
     if table == "behind":
         run.hide(OTHER)
     elif table == "busy":  # It never reports its end.
-        run.task.inputs.note_end = Mock()
+        run.task.note_end = Mock()
     for second in range(8):
         assert run.sent == [] or second >= 4
         run.step({OTHER: 1}, after_s=1)
@@ -115,7 +115,7 @@ def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(start, obstacl
     elif obstacle == "rebalance":
         run.assign(SECOND)
     elif obstacle == "freeze":
-        monkeypatch.setattr(freshness, "GAP_S", 1.0)
+        monkeypatch.setattr(polls, "TIMING", TIMING)
         run.step(after_s=3)
     for _ in range(2):
         run.step(after_s=0.22)
@@ -163,7 +163,7 @@ def test_a_writer_is_recent_if_it_reaches_the_last_known_end(start, state):
     for _ in range(6):
         run.step(after_s=0.25)
     [task] = run.tasks.values()
-    assert task.marks.is_recent == (state == "at the end")
+    assert task.progress.marks.is_recent == (state == "at the end")
 
 
 @pytest.mark.parametrize(
@@ -184,7 +184,7 @@ def test_an_idle_writer_reports_new_input_before_it_starts_on_it(start, step_s, 
     run = start(app, FIRST)
     run.step(after_s=2)
     assert run.marks()[-1] == IDLE
-    run.step({FIRST: 1}, after_s=QUIET_S)
+    run.step({FIRST: 1}, after_s=TIMING.quiet_s)
     assert (run.sent, run.marks()[-1] == IDLE) == ([], False)
     run.step(after_s=0.2)
     assert (len(run.sent), run.marks()[-1]) == (1, state)
@@ -220,7 +220,7 @@ def test_a_writer_that_gets_only_the_rows_of_a_table_counts_as_idle(start, busy)
 
     nothing.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
     run = start(app, FIRST, OTHER)
-    for _ in range(4 * int(QUIET_S) + 4):
+    for _ in range(4 * int(TIMING.quiet_s) + 4):
         run.step({busy: 1}, after_s=0.125)
         run.step(after_s=0.125)
     assert (run.marks()[-1] == IDLE) == (busy == OTHER)
@@ -255,7 +255,7 @@ def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(start, part):
 
     add.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
     run = start(app, FIRST, OTHER)
-    for _ in range(4 * int(QUIET_S) + 4):
+    for _ in range(4 * int(TIMING.quiet_s) + 4):
         run.step(after_s=0.25)
     run.step({part: 1}, after_s=0.25)
     assert (run.marks()[-1] == IDLE) == (part == OTHER)
@@ -265,7 +265,7 @@ def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(start, part):
 def test_a_writer_never_claims_the_end_while_transactions_hide_records(start, topic_count, caplog):
     run = start(rekeying(topic_count), *[FIRST, OTHER][:topic_count])
     for _ in range(2):
-        run.step(after_s=QUIET_S)
+        run.step(after_s=TIMING.quiet_s)
     assert run.marks()[-1] == IDLE
     commits = [run.hide(FIRST) for _ in range(5)]
     for _ in range(2):
@@ -304,7 +304,7 @@ def test_a_task_keeps_up_with_a_partition_that_gets_only_aborted_transactions(st
         abort = run.hide(FIRST)
         run.step(after_s=0.21)
         abort(is_aborted=True)
-    assert run.task.marks.is_recent
+    assert run.task.progress.marks.is_recent
 
 
 # Joins
@@ -353,7 +353,7 @@ def test_a_topic_that_was_not_fetched_yet_has_no_watermark(start):
     run.assign(FIRST, OTHER)
     run.input._reader.unassign(OTHER)
     run.step(after_s=1)
-    assert [one.watermark.time_s for one in run.task.inputs.topics] == [-inf, run.now_s]
+    assert [one.progress.complete_s for one in run.task.inputs.topics] == [-inf, run.now_s]
 
 
 def test_a_backlog_does_not_wait_for_transactions_that_began_after_it_was_written(start):

@@ -2,9 +2,9 @@
 
 import pytest
 
+from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.runtime.committer import Committer
 from flowlog.streams.runtime.restoring.changelog import Restoring
-from flowlog.streams.runtime.tasks.mark_reader import MarkReader
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from tests.streams.simulation.runs import problem, run
 
@@ -40,7 +40,7 @@ PLANTED = {
     "stores are written before the commit": (Committer, "_flush", write_stores_first),
     "a rollback keeps the tasks": (TaskSet, "roll_back", lambda _: lambda self: None),
     "a restore skips rows": (Restoring, "apply", skip_rows),
-    "stale marks are trusted": (MarkReader, "invalidate", lambda _: lambda *_: None),
+    "stale marks are trusted": (Upstream, "doubt", lambda _: lambda *_: None),
 }
 
 

@@ -1,6 +1,6 @@
 """Finds tasks with a backlog that their progress marks do not show.
 
-Marks in a repartition topic report its writers' progress; see `progress`. A worker that died, or
+Marks in a repartition topic report its writers' progress; see `Writers`. A worker that died, or
 was down overnight, could not retract its last mark, which said it had no more input. So a starting
 task checks the other tasks' offsets, and distrusts the marks of any task with a backlog until that
 task writes new ones. A running task does the same for idle writers; see `IdleWriters`.
@@ -16,6 +16,8 @@ from typing import Final
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.logs import RARELY
+from flowlog.streams.progress.plan import TaskName
+from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.kafka.positions import decode_position
 from flowlog.streams.runtime.ports import ClusterView
 from flowlog.streams.topology.topology import TaskId, Topology
@@ -24,8 +26,6 @@ from .task import Task
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
-CHECK_S: Final = 0.3
-"""Less than `SETTLE_S`, for which time waits before it passes an idle writer."""
 RETRY_S: Final = 10.0
 
 HasMore = Callable[[str, int], bool]
@@ -38,11 +38,13 @@ def detect_backlogs(
     running: Mapping[TaskId, Task],
 ) -> None:
     """Tell starting tasks which writers have a backlog that their marks do not show."""
-    tasks = [task for task in running.values() if task.upstream.topics]
+    tasks = [task for task in running.values() if task.progress.upstream.topics]
     if not tasks:
         return
     repartitions = [
-        Partition(topic, task.partition) for task in tasks for topic in task.upstream.topics
+        Partition(topic, task.partition)
+        for task in tasks
+        for topic in task.progress.upstream.topics
     ]
     read = [
         Partition(topic, partition)
@@ -71,7 +73,7 @@ def detect_backlogs(
             for part, end in repartition_ends.items()
             if part.number == task.partition
         }
-        task.invalidate_marks(behind, own)
+        task.progress.doubt(behind, own)
 
 
 def tasks_behind(
@@ -117,11 +119,11 @@ class IdleWriters:
         """Called periodically: have the tasks wait for the idle writers that have input."""
         if now_s < self._next_check_s:
             return
-        idle = {task: task.upstream.idle_writers_in_the_way() for task in running.values()}
+        idle = {task: task.progress.upstream.idle_writers_in_the_way() for task in running.values()}
         remote = {writer for writers in idle.values() for writer in writers} - running.keys()
         if not remote:
             return
-        self._next_check_s = now_s + CHECK_S
+        self._next_check_s = now_s + TIMING.idle_writer_check_s
         try:
             behind = self._with_input(remote)
         except ClientError as error:
@@ -130,9 +132,10 @@ class IdleWriters:
             return
         for task, writers in idle.items():
             if writers & behind:
-                task.invalidate_marks(writers & behind, task.received_offsets)
+                ends = {topic: one.received_offset for topic, one in task.progress.inputs.items()}
+                task.progress.doubt(writers & behind, ends)
 
-    def _with_input(self, task_ids: Collection[TaskId]) -> set[TaskId]:
+    def _with_input(self, task_ids: Collection[TaskName]) -> set[TaskName]:
         """The tasks whose last commit says that they are idle, but that have records to read."""
         owners = {
             Partition(topic, task_id.partition): task_id

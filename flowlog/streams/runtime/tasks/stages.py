@@ -10,11 +10,11 @@ from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.rows import RIGHT, Row
 from flowlog.streams.operators.timers import StreamTimers, WallClockTimers
 from flowlog.streams.operators.window_rows import ExpiredRows
+from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory, row_bytes
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.topology.nodes import Node, UserStateNode
-from flowlog.streams.topology.progress import EVERYTHING
 from flowlog.streams.topology.table_rows import NO_FOREIGN_KEY
 
 Continue = Callable[[Sequence[Any]], None]

@@ -1,4 +1,4 @@
-"""A task: one partition of one sub-topology. It owns its stores, its stream time and its order.
+"""A task: one partition of one sub-topology. It owns its stores, its buffers and its progress.
 
 It knows nothing of Kafka: messages go in and rows for topics come out. The shell drives a commit in
 three steps: `flush` produces output and changelog rows, the shell commits them with the offsets,
@@ -8,48 +8,33 @@ recreated from them can redo the work.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
-from math import inf
 from typing import Any, Final
 
-from flowlog.logs import RARELY
+from flowlog.streams.progress.inputs import Inputs, InputTopic, TimeOf
+from flowlog.streams.progress.merged_input import MergedInput
+from flowlog.streams.progress.table_input import FoldedInput, TableInput
+from flowlog.streams.progress.task_progress import TaskProgress
+from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import (
-    TableSourceNode,
-)
+from flowlog.streams.topology.nodes import TableSourceNode
+from flowlog.streams.topology.progress import plan_progress
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.stream_time import SETTLE_S, time_in
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 
 from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
-from .inputs import Inputs, InputTopic, TimeOf
-from .mark_reader import MarkReader
-from .mark_writer import MarkWriter
 from .pipeline import Pipeline
 from .pulse import Pulse
-from .table_input import FoldedInput, TableInput
 from .task_calls import may_query
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
 
-log: Final = logging.getLogger("flowlog.streams.tasks")
-
 ALL: Final = 2**31
-LONG_TRANSACTION_S: Final = 30.0
-_LONG_TRANSACTION: Final = (
-    "results have waited %d s for the records of %s-%d from offset %d: is a transaction open there?"
-    " See flowlog txn list"
-)
-REPEAT_MARKS_S: Final = 3.0
-"""A finished task repeats its marks, for readers that have moved and distrust the old ones. It does
-so rarely, because a rebuild switches only while nothing is in flight."""
 
 
 class Task:
@@ -105,7 +90,6 @@ class Task:
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
         self.committed_offsets = dict(offsets)
-        self._next_input = dict(offsets)
         self._placement_check = placement_check
         for node in sub_topology.stores:
             if isinstance(node, TableSourceNode):
@@ -115,25 +99,22 @@ class Task:
         self.record_count = 0
         self._topology = topology
         self._topic_ids = topic_ids or {}
-        self.upstream = MarkReader(topology, self.id, partition_counts, position)
-        self.inputs = Inputs(
-            [self._input(s, position) for s in sub_topology.sources if s.topic.name in topics]
+        plan = plan_progress(topology, self.id, topics, partition_counts)
+        upstream = Upstream(plan, position)
+        sources = [source for source in sub_topology.sources if source.topic.name in topics]
+        self.inputs = Inputs([self._input(source, upstream, position) for source in sources])
+        self._merged = {one.name: one for one in self.inputs.topics if isinstance(one, MergedInput)}
+        self.progress = TaskProgress(
+            plan,
+            position,
+            upstream,
+            buffers=self.inputs,
+            steps=self.pipeline,
+            outbox=self.outputs,
+            next_offsets=self.next_offsets,
         )
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
-        self.marks = MarkWriter(
-            topology,
-            self.id,
-            partition_counts,
-            position,
-            upstream=self.upstream,
-            inputs=self.inputs,
-            outputs=self.outputs,
-        )
-        self._next_settle_s = -inf
-        self._finished, self._finished_s = 0, -inf
-        self._end_offsets: dict[str, int] = {}
-        own_topics = [s.topic.name for s in sub_topology.sources if s.is_repartition]
-        self.external_topics = [topic for topic in topics if topic not in own_topics]
+        self.external_topics = [topic for topic in topics if topic not in plan.reads]
         """Its inputs, except repartition topics."""
         for topic in self.external_topics:
             self.inputs[topic].time_limit = self.times.input
@@ -141,10 +122,10 @@ class Task:
             topology, sub_topology, position, topic_ids=self._topic_ids, now_ms=wall_clock()
         )
         self._stream_topics = topology.stream_topics()
-        self._is_dirty = self._defers_marks = False
+        self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
         self.wall_timers = WallTimers(
-            (self.app, str(self.id)), self.pipeline, self.upstream, wall_clock
+            (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
         )
         self.is_loaded = not self.inputs.is_loading
         """Whether its tables can be queried: their initial contents are read and committed."""
@@ -161,85 +142,21 @@ class Task:
 
     # Work
 
-    def add(self, topic: str, messages: Sequence[Any]) -> bool:
-        """Buffer fetched messages; return whether they end the task's idleness.
-
-        Duplicates are skipped: around a rebalance the client may deliver messages and then fetch
-        them again.
-        """
-        expected = self._next_input.get(topic, 0)
-        if messages[0].offset() < expected:
-            messages = [message for message in messages if message.offset() >= expected]
-            if not messages:
-                return False
-        self._next_input[topic] = messages[-1].offset() + 1
-        self._placement_check.sample(topic, self.partition, messages)
-        is_input = not self.upstream.are_repeated_marks(topic, messages)
-        if is_input:
-            self.marks.note_input(topic)
-        self._is_dirty |= self.marks.is_waking
-        self._finished = 0
-        self.inputs.add(topic, messages)
-        self.inputs[topic].watermark.receive(self._next_input[topic])
-        return is_input
-
-    def has_received(self, topic: str, offset: int) -> bool:
-        """Whether the message at this offset, or a later one, was already received."""
-        return offset < self._next_input.get(topic, 0)
-
-    @property
-    def received_offsets(self) -> Mapping[str, int]:
-        """By topic, the offset after the last message that was received."""
-        return self._next_input
-
-    def fetched_offset(self, topic: str) -> int:
-        """The offset below which a topic was received, transaction markers included."""
-        return max(self._next_input.get(topic, 0), self._end_offsets.get(topic, 0))
-
-    def processed_offset(self, topic: str) -> int:
-        """The offset below which a topic is processed, transaction markers included."""
-        end_offset = 0 if self.inputs.waiting(topic) else self._end_offsets.get(topic, 0)
-        return max(self.next_offsets.get(topic, 0), end_offset)
-
-    def forget_input(self) -> None:
-        """Drop buffered input; it will be fetched again from the next offset."""
-        self._next_input = dict(self.next_offsets)
-        self.inputs.clear()
-        self.calls.cancel()
+    def add(self, topic: str, messages: Sequence[Any], now_s: float = 0.0) -> None:
+        """Buffer fetched messages, except those that it has received before."""
+        if messages := self.progress.inputs[topic].only_new(messages):
+            self._placement_check.sample(topic, self.partition, messages)
+            self.progress.add(topic, messages, now_s)
 
     def note_end(self, topic: str, end_offset: int) -> None:
         """Record that a topic is fetched to its current end offset, markers included."""
-        found = self.inputs[topic]
-        found.watermark.receive(end_offset)
-        self._end_offsets[topic] = end_offset
-        if found.is_loading and found.watermark.is_behind and found.watermark.time_s == -inf:
-            return  # A transaction hides some of the table's first rows.
-        self.inputs.note_end(topic)
-        self._is_dirty = self._is_dirty or not self.is_loaded
-        self._is_dirty = self._is_dirty or self.marks.has_unreported_end
+        if self.progress.note_end(topic, end_offset) and not self.is_loaded:
+            self._is_dirty = True
 
-    def note_high_watermark(self, topic: str, offset: int, now_s: float, limit: int | None) -> None:
-        """Called periodically; see `Watermark.sample`."""
-        found = self.inputs[topic]
-        found.watermark.sample(offset, now_s, limit)
-        if found.is_hiding:
-            self.marks.note_hidden_input(topic)
-            self._is_dirty |= self.marks.is_waking
-
-    def note_cut_off(self, topic: str, *, is_cut_off: bool) -> None:
-        """Called periodically; see `InputTopic.is_cut_off`."""
-        found = self.inputs[topic]
-        if is_cut_off and not found.is_cut_off:
-            self.marks.note_hidden_input(topic)
-            self.marks.is_recent = False
-            self._is_dirty |= bool(self.marks.sent)  # Its readers have to wait.
-        found.is_cut_off = is_cut_off
-
-    def _warn_of_long_transactions(self) -> None:
-        for topic in self.inputs.topics:
-            lag_s, at = topic.watermark.lag_s, self._end_offsets.get(topic.name, -1)
-            if lag_s > LONG_TRANSACTION_S and not self.has_received(topic.name, at):
-                log.warning(_LONG_TRANSACTION, lag_s, topic.name, self.partition, at, extra=RARELY)
+    def forget_input(self) -> None:
+        """Drop buffered input; it will be fetched again from the next offset."""
+        self.progress.rewind()
+        self.calls.cancel()
 
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
@@ -266,63 +183,23 @@ class Task:
             return 0
         topic, messages = taken
         self._is_dirty = True
-        if topic not in self.upstream.merged:  # offsets of merged inputs are computed at commit
+        if topic not in self._merged:  # offsets of merged inputs are computed at commit
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
         before_ms = self.stream_time_ms
         self.pipeline.run(topic, messages)
-        self.marks.note_batch(topic)
+        self.progress.note_batch(topic)
         if self.stream_time_ms - before_ms > self.times.ahead_ms:
             self.times.note_jump(topic, messages)
         return len(messages)
-
-    def note_idle(self) -> None:
-        """Tell downstream tasks that this one has been idle for a while."""
-        self._skip_markers()
-        self._is_dirty |= self.marks.note_idle()
-
-    def heartbeat(self) -> None:
-        """See `MarkWriter.heartbeat`."""
-        self._is_dirty |= self.marks.heartbeat()
-
-    def finish(self, drain_request: int, now_s: float) -> None:
-        """Called periodically: if all input is processed, report that in the next commit.
-
-        `drain_request`: the value to report; see `TaskPosition.finished`.
-        """
-        if not self.inputs.is_idle:
-            return
-        self._skip_markers()
-        if self._finished != drain_request:
-            self._finished, self._finished_s, self._is_dirty = drain_request, now_s, True
-        elif now_s - self._finished_s >= REPEAT_MARKS_S:
-            self._finished_s = now_s
-            self._is_dirty |= self.marks.repeat()
-
-    def _skip_markers(self) -> None:
-        """Count the transaction markers at the end of a topic as consumed.
-
-        Otherwise the task would appear to lag.
-        """
-        for topic, end_offset in self._end_offsets.items():
-            if end_offset > self.next_offsets.get(topic, 0) and not self.inputs.waiting(topic):
-                self.next_offsets[topic] = end_offset
-                self._is_dirty = True
-                if self.marks.is_idle:  # A reader may have taken the markers for new input.
-                    self.marks.repeat()
 
     def close_idle_windows(self, tables: Sequence[str]) -> None:
         """Move stream time to where the open windows of these tables are closed."""
         for step in self.sub_topology.stages:
             if step.node.name in tables:
-                time_ms, delay_ms = self.pipeline.held_until_ms(step.node), step.delay_ms or 0
-                if time_ms is None or not self.times.may_close(step.node, time_ms):
-                    continue
-                if time_ms + delay_ms > self.stream_time_ms:
-                    self.pipeline.stream_time_ms = time_ms + delay_ms
-                    if self.upstream.time is not None:
-                        self.upstream.time.now_ms = self.stream_time_ms
-                    self._is_dirty = True
+                time_ms = self.pipeline.held_until_ms(step.node)
+                if time_ms is not None and self.times.may_close(step.node, time_ms):
+                    self.progress.advance_to(time_ms + (step.delay_ms or 0))
         self.pipeline.process_stages()
 
     # Commit
@@ -330,20 +207,19 @@ class Task:
     @property
     def is_dirty(self) -> bool:
         """Whether there is anything to commit."""
-        return self._is_dirty
+        return self._is_dirty or self.progress.needs_commit
 
     def flush(self) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
 
         Returns False if it has to wait for async calls. Commit the task at once if it returns True.
         """
-        for name, merged in self.upstream.merged.items():
+        for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
         if not self.pipeline.flush(self._inputs_read()):
             return False
-        if not self._defers_marks:
-            self.marks.write(self.stream_time_ms, self.pipeline.is_holding)
+        self.progress.write_marks()
         return True
 
     def _inputs_read(self) -> dict[str, tuple[str, int]]:
@@ -353,19 +229,20 @@ class Task:
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
         """The position to store in the commit metadata."""
         written = {*self.outputs.topics, *self.committed_position.own_inputs}
+        progress = self.progress
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
-            writers={} if self.upstream.time is None else self.upstream.time.pack(),
-            progress={topic: progress.pack() for topic, progress in self.upstream.progress.items()},
-            done={name: one.pack_done() for name, one in self.upstream.merged.items()},
+            writers=progress.upstream.pack_times(),
+            progress=progress.upstream.pack_finished(),
+            done={name: one.pack_done() for name, one in self._merged.items()},
             own_inputs=tuple(sorted(self._stream_topics & written)),
             loading=self.inputs.loading,
-            sent={topic: sent.time_ms for topic, sent in self.marks.sent.items()},
+            sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
             first_times=self.times.first_times(),
             owner=owner,
             producer=producer,
-            finished=self._finished,
-            is_idle=self.committed_position.is_idle if self._defers_marks else self.marks.is_idle,
+            finished=progress.finished,
+            is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,
             member=member,
         )
         return self._stamp.apply(position)
@@ -376,21 +253,13 @@ class Task:
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = self.position()
         self._stamp.number += 1
-        self._is_dirty = False
+        self._is_dirty = self.progress.needs_commit = False
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
-        """Force a commit even without input, to publish the task's owner and producer.
-
-        It writes no marks until `start_marks`. If the worker died before that commit, nobody could
-        end a transaction with marks, and it would hold up all their readers.
-        """
-        self._is_dirty, self._defers_marks = True, bool(self.marks.sent)
-
-    def start_marks(self) -> None:
-        """A commit has named the task's producer."""
-        self._is_dirty |= self._defers_marks
-        self._defers_marks = False
+        """Force a commit even without input, to publish the task's owner and producer."""
+        self._is_dirty = True
+        self.progress.defer_marks()
 
     def close(self) -> None:
         """Cancel its async calls, and close the stores."""
@@ -398,68 +267,31 @@ class Task:
         for store in self.stores.values():
             store.close()
 
-    # Waiting for other tasks
-
-    def invalidate_marks(self, behind: Collection[TaskId], end_offsets: Mapping[str, int]) -> None:
-        """Distrust the marks below `end_offsets` from the `behind` tasks: they have a backlog."""
-        if self.id in behind:
-            self.marks.reset()
-        self.upstream.invalidate(behind, end_offsets)
-
-    def note_held(self, now_s: float, *, is_restoring: bool) -> None:
-        """Called periodically: advance time, and time out silent repartition writers.
-
-        `is_restoring`: some writers may be waiting for their tables to be restored.
-        """
-        self.marks.note_time(now_s)
-        self._warn_of_long_transactions()
-        if any(topic.is_hiding for topic in self.inputs.topics):
-            self.heartbeat()
-        self.upstream.check_writers(self.inputs, now_s, is_restoring=is_restoring)
-        if now_s >= self._next_settle_s:
-            self._next_settle_s = now_s + SETTLE_S
-            self.settle_time()
-
-    def settle_time(self) -> None:
-        """See `StreamTime.settle`."""
-        if self.upstream.time is not None:
-            self._is_dirty |= self.marks.settle()
-            self._is_dirty |= self.upstream.time.settle() > self.stream_time_ms
-            self.pipeline.stream_time_ms = self.upstream.time.now_ms
-
     def expects_records(self) -> bool:
         """Whether in-flight records may still need the current rows of this task's tables."""
-        return self.is_loaded and not self.upstream.are_writers_idle
+        return self.is_loaded and not self.progress.upstream.are_writers_idle
 
     # Wiring
 
     def _time_arguments(self, segment: Segment, topic: str) -> dict[str, Any]:
         """See `TimeArguments`."""
-        arguments: dict[str, Any] = {}
+        arguments: dict[str, Any] = self.progress.time_functions(topic)
         arguments["set_aside"] = self.times.set_aside
         arguments["version"] = lambda: (self.stream_time_ms, self._stamp.number)
-        arguments["leads"] = self.upstream.time is None
-        arguments["moved"] = partial(self.upstream.apply, topic)
-        arguments["seen"] = lambda latest_ms: max(latest_ms, self.stream_time_ms)
-        arguments["time_in"] = lambda headers, now_ms: (now_ms, time_in(headers, now_ms)[1])
-        if self.upstream.time is not None:
-            time = self.upstream.time
-            arguments["seen"] = time.seen
-            arguments["time_in"] = time_in
         for parameter, written in segment.clocks.items():
-            arguments[parameter] = self.marks.sent[written.name]
+            arguments[parameter] = self.progress.marks.sent[written.name]
         for parameter, owner in segment.aheads.items():
             arguments[parameter] = self.times.ahead_check(owner)
         for parameter, step in segment.units.items():
             arguments[parameter] = self.times.unit_check(step)
         return arguments
 
-    def _input(self, source: Source, position: TaskPosition) -> InputTopic:
+    def _input(self, source: Source, upstream: Upstream, position: TaskPosition) -> InputTopic:
         name, is_source_table = source.topic.name, isinstance(source.node, TableSourceNode)
         is_table = is_source_table or source.is_looked_up
-        if source.is_repartition and self._topology.is_merged_by_time(name):
+        if order := upstream.orders.get(name):
             offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
-            return self.upstream.add_merged_input(name, is_table=is_table, offset=offset, done=done)
+            return MergedInput(name, order, is_table=is_table, offset=offset, done=done)
         is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
         is_loading = is_source_table and (is_new or name in position.loading or self._is_awaited())
         if is_source_table and not source.moves_time:

@@ -19,7 +19,8 @@ from .look_ahead import LookAhead
 from .pulse import Pulse
 
 if TYPE_CHECKING:
-    from .inputs import Inputs
+    from flowlog.streams.progress.inputs import Inputs
+
     from .stages import TaskStage
 
 

@@ -189,7 +189,9 @@ class TimeChecks:
         def clock() -> int:
             if name is None:
                 return task.stream_time_ms
-            return task.marks.sent[name].time_ms if name in task.marks.sent else -1
+            return (
+                task.progress.marks.sent[name].time_ms if name in task.progress.marks.sent else -1
+            )
 
         if key not in self.checks:
             self.checks[key] = AheadCheck(task, key, self._rules, clock)
@@ -207,7 +209,7 @@ class TimeChecks:
 
     def is_reported(self, name: str) -> bool:
         """Whether to log a start in the future: if a step depends on time, and not for a step."""
-        is_clock = not name or name in self._task.marks.sent
+        is_clock = not name or name in self._task.progress.marks.sent
         return is_clock and self._is_needed and not self._rules.expects_future
 
     def may_close(self, step: Node, time_ms: int) -> bool:

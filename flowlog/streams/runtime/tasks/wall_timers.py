@@ -8,14 +8,14 @@ from math import inf
 from typing import Final
 
 from flowlog.logs import RARELY
+from flowlog.streams.progress.waits import Wait
 
-from .mark_reader import MarkReader
 from .pipeline import Pipeline
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 LATE_MS: Final = 30_000
-_LATE: Final = "%s: the wall-clock timers of task %s are %d s late: they wait for a backlog"
+_LATE: Final = "%s: the wall-clock timers of task %s are %d s late: they wait for %s"
 
 
 class WallTimers:
@@ -25,14 +25,14 @@ class WallTimers:
         self,
         names: tuple[str, str],
         pipeline: Pipeline,
-        upstream: MarkReader,
+        waits_for: Callable[[], Wait | None],
         wall_clock: Callable[[], int],
     ) -> None:
         """`names`: of the app and the task, for the log."""
         self._names = names
         self._pipeline = pipeline
         self._has_timers = pipeline.has_wall_timers
-        self._upstream = upstream
+        self._waits_for = waits_for
         self._wall_clock = wall_clock
         self._reached_ms = wall_clock()
         self._may_be_due = False
@@ -45,10 +45,12 @@ class WallTimers:
         if not self._has_timers:
             return
         now_ms = self._wall_clock()
-        if lag_s < inf and self._upstream.has_everything and not self._upstream.has_silent_writer:
+        if lag_s < inf:
             self._reached_ms, self._may_be_due = now_ms - round(lag_s * 1000), True
         if (late_ms := now_ms - self._reached_ms) > LATE_MS:
-            log.warning(_LATE, *self._names, late_ms // 1000, extra=RARELY)
+            log.warning(
+                _LATE, *self._names, late_ms // 1000, self._waits_for() or "a backlog", extra=RARELY
+            )
 
     def fire(self, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""

@@ -13,11 +13,11 @@ import pytest
 import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
+from flowlog.streams.progress import inputs
+from flowlog.streams.progress.polls import Recency
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
 from flowlog.streams.runtime.sandbox import Sandbox
-from flowlog.streams.runtime.tasks import mark_reader
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs, tasks_behind
-from flowlog.streams.runtime.tasks.freshness import Recency
 from flowlog.streams.topology.topology import TaskId
 
 COUNTS = {"orders": 2, "customers": 2, "app-by-customer-repartition": 2}
@@ -96,7 +96,7 @@ def test_a_task_is_recent_while_it_gets_to_where_its_topics_ended_a_moment_ago()
 def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(mark_reader, "MANY_MESSAGES", 10)
+    monkeypatch.setattr(inputs, "MANY_MESSAGES", 10)
     sandbox = Sandbox(joined().topology(), partitions=2, now_ms=0)
     for number in range(20):
         sandbox.write("orders", (None, b'"a"', 1_000 + number, None, None), partition=0)
@@ -105,7 +105,9 @@ def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(
 
     def hasty() -> list[set[TaskId]]:
         return [
-            found for one in sandbox.running().values() if (found := one.upstream.writers_ahead())
+            one.progress.upstream.writers_ahead(topic)
+            for one in sandbox.running().values()
+            for topic in one.inputs.crowded()
         ]
 
     sandbox.work(12)
@@ -125,23 +127,23 @@ def test_an_idle_task_commits_once_what_ends_its_topics() -> None:
     sandbox.start()
     sandbox.run()
     [reader] = [
-        one for one in sandbox.running().values() if one.upstream.topics and not one.partition
+        one
+        for one in sandbox.running().values()
+        if one.progress.upstream.topics and not one.partition
     ]
-    [topic] = reader.upstream.topics
+    [topic] = reader.progress.upstream.topics
     end_offset = reader.next_offsets[topic] + 1
     reader.note_end(topic, end_offset)
-    reader.note_idle()
+    reader.progress.note_idle()
     assert reader.is_dirty
     sandbox.commit()
     assert reader.committed_offsets[topic] == end_offset
-    reader.note_idle()
+    reader.progress.note_idle()
     assert not reader.is_dirty
     sandbox.close()
 
 
-def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns() -> None:
     sandbox = Sandbox(joined().topology(), partitions=2, now_ms=0)
     sandbox.start()
     sandbox.run()
@@ -149,15 +151,15 @@ def test_a_task_goes_on_without_a_writer_that_says_nothing_and_warns(
     reader = sandbox.topology.sub_topology_of("customers").number
     writer = sandbox.topology.sub_topology_of("orders").number
     held = sandbox.running()[TaskId(reader, 1)]
-    held.invalidate_marks({TaskId(writer, 0)}, dict.fromkeys(held.upstream.topics, 10**6))
+    held.progress.doubt({TaskId(writer, 0)}, dict.fromkeys(held.progress.upstream.topics, 10**6))
     sandbox.run(commit=False)
     assert held.inputs.is_held
     for now_s, is_restoring in [(0.0, False), (31.0, True), (32.0, False), (61.0, False)]:
-        held.note_held(now_s, is_restoring=is_restoring)
-    assert caplog.messages == [], "its tables may have to be restored first"
-    held.note_held(62.0, is_restoring=False)
-    [said] = caplog.messages
-    assert f"stops waiting for {writer}_0, " in said
+        held.progress.note_time(now_s, is_restoring=is_restoring)
+    assert held.progress.alerts == [], "its tables may have to be restored first"
+    held.progress.note_time(62.0, is_restoring=False)
+    [said] = map(str, held.progress.alerts)
+    assert f"stops waiting for task {writer}_0, " in said
     sandbox.run()
     assert not held.inputs.waiting("customers")
     sandbox.close()
@@ -191,5 +193,5 @@ def test_time_does_not_pass_an_idle_writer_that_has_input(
         sandbox.process(reader, limit=100)
         IdleWriters(view, sandbox.topology).maybe_check(here, 0.0)
         for _ in range(2):
-            reader.settle_time()
+            reader.progress.settle()
         assert reader.stream_time_ms == (-1 if waits else 500)

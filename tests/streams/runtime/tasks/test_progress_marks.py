@@ -7,10 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.sandbox import Sandbox
-from flowlog.streams.runtime.tasks.merged_input import DELAY_COMMITS, HOP_COMMITS
-from flowlog.streams.runtime.tasks.task import REPEAT_MARKS_S, Task, TaskId
-from flowlog.streams.topology.stream_time import (
+from flowlog.streams.progress.marks import (
     AT_END,
     BEHIND,
     IDLE,
@@ -18,6 +15,9 @@ from flowlog.streams.topology.stream_time import (
     pack_mark,
     read_mark,
 )
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.runtime.sandbox import Sandbox
+from flowlog.streams.runtime.tasks.task import Task, TaskId
 
 
 def start(*, joins: bool) -> tuple[Sandbox, Task, Task]:
@@ -64,11 +64,11 @@ def test_a_mark_is_written_when_it_says_something_new(joins: bool) -> None:
         task.note_end("in", 3)
         assert (task.is_dirty, commit(task)) == (is_new, [(9, AT_END, 9)] * is_new)
     for behind, is_new in ([], True), ([], False), ([task.id], True):
-        task.invalidate_marks(behind, {})
-        task.note_idle()
+        task.progress.doubt(behind, {})
+        task.progress.note_idle()
         assert (task.is_dirty, commit(task)) == (is_new, [(9, IDLE, 9)] * is_new)
     task.add("in", [sandbox.write("in", (b"k", b"1", 20, None, None), 1)])
-    task.marks.is_recent = True
+    task.progress.marks.is_recent = True
     task.process()
     assert commit(task) == [(20, NEAR_END if joins else BEHIND, 20)]
 
@@ -81,20 +81,20 @@ def test_an_idle_reader_waits_thirty_seconds_for_a_writer_with_a_backlog(
 ) -> None:
     sandbox, writer, task = start(joins=False)
     [topic] = task.topics
-    task.invalidate_marks([writer.id], {topic: 2})
+    task.progress.doubt([writer.id], {topic: 2})
     marks = pack_mark(0, 500, IDLE), pack_mark(1, 5, IDLE)
     task.add(topic, [sandbox.write(topic, (None, mark, 0, None, None), 1) for mark in marks])
     task.process()
     for _ in range(2):
-        task.settle_time()
+        task.progress.settle()
     task.written()
     if is_at_end:
         task.note_end(topic, 2)
-    for now_s in 100, 130, 130.25:  # The last is too soon for time to move.
-        task.note_idle()
-        task.note_held(now_s, is_restoring=is_restoring)
+    for now_s in 100, 129.9, 130.25:  # The last is too soon for time to move.
+        task.progress.note_idle()
+        task.progress.note_time(now_s, is_restoring=is_restoring)
         assert (task.stream_time_ms, task.is_dirty) == (5, False)
-    task.note_held(130.5, is_restoring=is_restoring)
+    task.progress.note_time(130.5, is_restoring=is_restoring)
     expected = (500, True) if is_at_end and not is_restoring else (5, False)
     assert (task.stream_time_ms, task.is_dirty) == expected
     assert task.expects_records() != task.is_dirty
@@ -117,10 +117,10 @@ def test_the_shorter_of_two_branches_waits_for_the_hop_that_it_lacks() -> None:
     mark = pack_mark(0, 5, IDLE)
     rows = (b"k", b"1", 5, None, None), (None, mark, 5, None, None)
     reader.add(topic, [sandbox.write(topic, row, 0) for row in rows])
-    short = reader.upstream.merged[topic]
-    for _ in range(DELAY_COMMITS + HOP_COMMITS + 1):
+    short = reader.inputs[topic]
+    for _ in range(TIMING.delay_commits + TIMING.hop_commits + 1):
         assert short.undelayed_count == 0
-        short.tick(0.0)
+        reader.progress.tick(0.0, is_draining=False)
     assert short.undelayed_count == 2
 
 
@@ -128,9 +128,9 @@ def test_a_task_that_has_finished_for_a_rebuild_repeats_its_marks() -> None:
     """Else a reader that moves during the switch waits for it until the switch times out."""
     _, task, _ = start(joins=True)
     task.note_end("in", 0)
-    task.finish(7, 100.0)
+    task.progress.finish(7, 100.0)
     [mark] = commit(task)
-    task.finish(7, 99.9 + REPEAT_MARKS_S)
+    task.progress.finish(7, 99.9 + TIMING.repeat_s)
     assert not task.is_dirty
-    task.finish(7, 100.0 + REPEAT_MARKS_S)
+    task.progress.finish(7, 100.0 + TIMING.repeat_s)
     assert (task.is_dirty, commit(task)) == (True, [mark])

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import flowlog as fl
+from flowlog.streams.progress.marks import BEHIND, IDLE, pack_mark
 from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.topology.stream_time import BEHIND, IDLE, pack_mark
 
 
 def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> None:
@@ -17,9 +17,9 @@ def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> 
     messages = [sandbox.write("lines", (b"k", b'"a"', n, None, None)) for n in range(3)]
     task.add("lines", messages)
     task.process(limit=1)
-    assert task.has_received("lines", 2)
+    assert task.progress.inputs["lines"].received_offset == 3
     task.forget_input()
-    assert not task.has_received("lines", 1)
+    assert task.progress.inputs["lines"].received_offset == 1
     task.add("lines", messages)
     while task.process():
         pass
@@ -34,12 +34,12 @@ def test_a_task_with_input_left_is_not_idle() -> None:
     sandbox.start()
     [task] = sandbox.running().values()
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
-    task.note_idle()
+    task.progress.note_idle()
     assert not task.is_dirty, "it has nothing to tell yet"
     task.process()
     task.written()
     task.note_end("lines", 1)
-    task.note_idle()
+    task.progress.note_idle()
     assert task.is_dirty
     sandbox.close()
 
@@ -49,14 +49,14 @@ def test_a_task_says_that_it_has_finished_until_more_comes() -> None:
     sandbox, task = counting()
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
     task.note_end("lines", 1)
-    task.finish(7, 0.0)
+    task.progress.finish(7, 0.0)
     assert task.position().finished == 0, "there is input left"
     while task.process():
         pass
     task.written()
     task.note_end("lines", 3)
     for asked, has_changed in ((7, True), (7, False), (8, True)):
-        task.finish(asked, 0.0)
+        task.progress.finish(asked, 0.0)
         assert (task.position().finished, task.is_dirty) == (asked, has_changed)
         task.written()
     assert task.committed_offsets == {"lines": 3}, "what ends the topic are markers"
@@ -126,7 +126,7 @@ def test_time_moves_past_an_idle_writer_while_the_task_has_work_to_commit() -> N
     task.process()
     assert task.is_dirty
     for now_s in (1.0, 2.0):
-        task.note_held(now_s, is_restoring=False)
+        task.progress.note_time(now_s, is_restoring=False)
     assert task.stream_time_ms == 500
     sandbox.close()
 

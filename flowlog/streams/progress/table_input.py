@@ -52,13 +52,13 @@ class TableInput(InputTopic):
         return self._times[self._at - 1] if self._at <= len(self._times) else super().last_ms
 
     def note_passed(self, other: InputTopic) -> None:
-        if len(self) >= LOOK_AHEAD and self.watermark.is_behind:
+        if len(self) >= LOOK_AHEAD and self.progress.is_behind:
             self._passed_ms = max(self._passed_ms, other.last_ms)
 
-    def before_add(self) -> None:
-        super().before_add()
-        if self.is_at_end or not self.watermark.is_behind:  # The backlog is over.
+    def add(self, messages: Sequence[Any]) -> None:
+        if self.progress.is_at_end or not self.progress.is_behind:  # The backlog is over.
             self._passed_ms = -1
+        super().add(messages)
 
     def _next_times(self, limit: int) -> Sequence[int]:
         times = self._times
@@ -86,10 +86,10 @@ class FoldedInput(InputTopic):
         if self:
             self._passed_ms = max(self._passed_ms, other.last_ms)
 
-    def before_add(self) -> None:
-        super().before_add()
-        if self.is_at_end and not self:  # The backlog is over.
+    def add(self, messages: Sequence[Any]) -> None:
+        if self.progress.is_at_end and not self:  # The backlog is over.
             self._passed_ms = -1
+        super().add(messages)
 
     def take(self, limit: int) -> Sequence[Any]:
         if self._passed_ms >= 0 and min(self._next_times(limit)) <= self._passed_ms:

@@ -10,19 +10,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.runtime.sandbox import Message
-from flowlog.streams.runtime.tasks import merged_input
-from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
-from flowlog.streams.runtime.tasks.merged_input import (
-    DELAY_COMMITS,
-    NEAR_END_S,
-    PATIENCE_S,
-    STALL_S,
-    MergedInput,
-    ReorderDelay,
+from flowlog.streams.progress import merged_input
+from flowlog.streams.progress.inputs import Inputs, InputTopic
+from flowlog.streams.progress.marks import (
+    AT_END,
+    BEHIND,
+    EVERYTHING,
+    IDLE,
+    NEAR_END,
+    pack_mark,
+    signature,
 )
-from flowlog.streams.topology.progress import EVERYTHING, Progress, signature
-from flowlog.streams.topology.stream_time import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
+from flowlog.streams.progress.merged_input import MergedInput
+from flowlog.streams.progress.order import ReorderDelay, TopicOrder
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.writers import Writers
+from flowlog.streams.runtime.sandbox import Message
 
 TOPIC = "orders-by-customer"
 
@@ -48,12 +51,17 @@ class Log:
         return [Message(TOPIC, 0, m.offset(), m._row) for m in self.messages[offset:]]
 
 
-def merged(writer_count: int, *, offset: int = 0, done: str = "", worked: str = "") -> MergedInput:
-    progress = Progress(writer_count)
-    progress.restore(worked)
-    return MergedInput(
-        TOPIC, progress, is_table=False, writer_count=writer_count, offset=offset, done=done
-    )
+def merged(writer_count: int, *, offset: int = 0, done: str = "") -> MergedInput:
+    order = TopicOrder(Writers(writer_count))
+    return MergedInput(TOPIC, order, is_table=False, offset=offset, done=done)
+
+
+def tick(topic: MergedInput, now_s: float) -> None:
+    topic.order.tick(now_s, topic.progress)
+
+
+def given_up(topic: MergedInput, now_s: float, *, is_held: bool = False) -> list[int]:
+    return topic.order.give_up_silent(now_s, topic.progress, is_held=is_held)
 
 
 def records(messages: Sequence[Message]) -> list[str]:
@@ -115,14 +123,14 @@ def test_a_time_far_ahead_holds_up_only_what_waits_behind_it() -> None:
 
 
 def test_old_marks_of_a_writer_that_has_more_to_read_by_now_are_not_trusted() -> None:
-    log, progress = Log(), Progress(1)
+    log, progress = Log(), Writers(1)
     log.mark(0, 7, AT_END)
-    progress.invalidate(0, end_offset=1)
+    progress.doubt(0, end_offset=1)
     progress.note(log.read()[0])
-    assert progress.time_ms == 7, "it has come that far, though"
+    assert progress.until_ms == 7, "it has come that far, though"
     log.mark(0, 9, AT_END)
     progress.note(log.read()[1])
-    assert progress.last_writers() == []
+    assert progress.slowest() == []
 
 
 def test_a_writer_that_says_nothing_is_not_waited_for_for_ever() -> None:
@@ -130,13 +138,13 @@ def test_a_writer_that_says_nothing_is_not_waited_for_for_ever() -> None:
     log.mark(1, 7)
     log.mark(2, 7, AT_END)
     found.add(log.read())
-    assert found.note_held(100.0, is_held=True) == []
-    assert found.note_held(99.0 + PATIENCE_S, is_held=True) == []
-    assert found.note_held(100.0 + PATIENCE_S, is_held=True) == [0]
+    assert given_up(found, 100.0, is_held=True) == []
+    assert given_up(found, 99.0 + TIMING.patience_s, is_held=True) == []
+    assert given_up(found, 100.0 + TIMING.patience_s, is_held=True) == [0]
     assert found.until_ms == 7
-    assert found.note_held(101.0 + PATIENCE_S, is_held=True) == []
-    assert found.note_held(300.0, is_held=False) == [], "nothing waits"
-    assert found.note_held(301.0, is_held=True) == []
+    assert given_up(found, 101.0 + TIMING.patience_s, is_held=True) == []
+    assert given_up(found, 300.0, is_held=False) == [], "nothing waits"
+    assert given_up(found, 301.0, is_held=True) == []
     log.mark(0, 3)
     found.add(log.read(2))
     assert found.until_ms == 3, "it is back"
@@ -198,7 +206,7 @@ def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
     for time_ms in range(9):
         log.record(0, time_ms)
     log.mark(0, 6)
-    topic.is_at_end = True
+    topic.progress.is_at_end = True
     topic.add(log.read())
     for end_ms, limit, last_ms in (0, 9, 0), (3, 9, 2), (9, 2, 4):
         topic.take_until(end_ms, limit)
@@ -207,7 +215,11 @@ def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
             last_ms + 1,
             6 - last_ms,
         )
-        assert (topic.next_offset, topic.pack_done(), topic.is_at_end) == (last_ms + 1, "", False)
+        assert (topic.next_offset, topic.pack_done(), topic.progress.is_at_end) == (
+            last_ms + 1,
+            "",
+            False,
+        )
     assert topic.take(9)[-1].key() is None, "a mark follows the records of its writer"
 
 
@@ -216,15 +228,15 @@ def test_each_mark_of_the_slowest_writer_renews_the_wait() -> None:
     for offset in range(3):
         log.mark(0, offset)
         topic.add(log.read(offset))
-        assert topic.note_held(offset * PATIENCE_S, is_held=True) == []
-    assert topic.note_held(3 * PATIENCE_S, is_held=True) == [0]
-    assert topic.worked.last_writers() == []
+        assert given_up(topic, offset * TIMING.patience_s, is_held=True) == []
+    assert given_up(topic, 3 * TIMING.patience_s, is_held=True) == [0]
+    assert topic.order.processed.slowest() == []
 
 
 def delayed(other_state: int) -> tuple[Log, MergedInput, Inputs]:
     """Writer 0 has sent a record, after the last mark of writer 1."""
     log, topic = Log(), merged(2)
-    topic.delay = ReorderDelay()
+    topic.order.delay = ReorderDelay(topic.order.received)
     inputs = Inputs([topic])
     inputs.waits_to_settle = True
     log.mark(1, 1, other_state)
@@ -235,38 +247,46 @@ def delayed(other_state: int) -> tuple[Log, MergedInput, Inputs]:
 
 
 @pytest.mark.parametrize(
-    ("state", "tick_count"), [(IDLE, DELAY_COMMITS), (AT_END, 50)], ids=["idle", "dead"]
+    ("state", "tick_count"), [(IDLE, TIMING.delay_commits), (AT_END, 50)], ids=["idle", "dead"]
 )
 def test_a_live_record_waits_for_an_earlier_one_of_another_writer(
     state: int, tick_count: int
 ) -> None:
     log, topic, inputs = delayed(state)
     for _ in range(tick_count):
-        topic.tick(0.0)
+        tick(topic, 0.0)
         assert records(take_all(inputs)) == []
     log.record(1, 5)
     log.mark(1, 5, AT_END)
     inputs.add(TOPIC, log.read(3))
-    topic.tick(0.0)
+    tick(topic, 0.0)
     assert records(take_all(inputs)) == ["1:3", "0:1"]
 
 
 def test_a_live_record_does_not_wait_for_ever_for_a_dead_writer() -> None:
     _, topic, inputs = delayed(AT_END)
-    for _ in range(DELAY_COMMITS):
-        topic.tick(0.0)
-    assert topic.tick(PATIENCE_S) == [1]
+    for _ in range(TIMING.delay_commits + 1):
+        tick(topic, 0.0)
+    assert [given_up(topic, now_s) for now_s in (0, TIMING.patience_s - 1, TIMING.patience_s)] == [
+        [],
+        [],
+        [1],
+    ]
+    tick(topic, TIMING.patience_s)
     assert records(take_all(inputs)) == ["0:1"]
 
 
 def test_writers_are_not_silent_while_their_topic_is_paused() -> None:
     _, topic, _ = delayed(AT_END)
-    topic.is_paused = True
-    for now_s in range(0, 4 * int(PATIENCE_S), 10):
-        assert topic.tick(now_s) == topic.note_held(now_s, is_held=True) == []
-    topic.is_paused = False
-    assert topic.tick(now_s + 1) == topic.tick(now_s + 2) == []
-    assert topic.tick(now_s + PATIENCE_S) == [1]
+    topic.progress.is_paused = True
+    for now_s in range(0, 4 * int(TIMING.patience_s), 10):
+        tick(topic, now_s)
+        assert given_up(topic, now_s, is_held=True) == []
+    topic.progress.is_paused = False
+    for later_s in 1, 2:
+        tick(topic, now_s + later_s)
+        assert given_up(topic, now_s + later_s) == []
+    assert given_up(topic, now_s + 2 + TIMING.patience_s) == [1]
 
 
 def test_a_live_record_waits_for_a_writer_that_still_has_earlier_input() -> None:
@@ -274,7 +294,7 @@ def test_a_live_record_waits_for_a_writer_that_still_has_earlier_input() -> None
     log.mark(1, 2, NEAR_END)
     inputs.add(TOPIC, log.read(3))
     for _ in range(10):
-        topic.tick(0.0)
+        tick(topic, 0.0)
     assert records(take_all(inputs)) == []
     log.record(1, 5)
     log.mark(1, 9, NEAR_END)
@@ -284,9 +304,9 @@ def test_a_live_record_waits_for_a_writer_that_still_has_earlier_input() -> None
 
 def test_a_writer_whose_times_stay_behind_delays_the_others_only_briefly() -> None:
     log, topic, inputs = delayed(AT_END)
-    for now_s in (0.0, 0.1, 0.2, NEAR_END_S):
+    for now_s in (0.0, 0.1, 0.2, TIMING.near_end_s):
         assert records(take_all(inputs)) == []
-        topic.tick(now_s)
+        tick(topic, now_s)
         log.mark(1, 2, NEAR_END)
         inputs.add(TOPIC, log.read()[-1:])
     assert records(take_all(inputs)) == ["0:1"]
@@ -294,30 +314,30 @@ def test_a_writer_whose_times_stay_behind_delays_the_others_only_briefly() -> No
 
 def test_a_task_that_has_just_started_waits_for_the_writers_that_were_busy() -> None:
     log, topic = Log(), merged(2)
-    topic.delay = ReorderDelay(busy_writers=[1])
-    topic.progress.forget(1)
+    topic.order.received.give_up(1)
+    topic.order.delay = ReorderDelay(topic.order.received, busy=[1])
     log.record(0, 9)
     log.mark(0, 9, AT_END)
     topic.add(log.read())
     for _ in range(10):
-        topic.tick(0.0)
+        tick(topic, 0.0)
     assert topic.undelayed_count == 0
 
 
 @pytest.mark.parametrize("end", ["mark", "drain"])
 def test_other_topics_wait_for_a_writer_that_kept_up_and_is_silent(end: str) -> None:
     log, topic = Log(), merged(2)
-    topic.tick(0.0)
+    tick(topic, 0.0)
     log.mark(0, 3, IDLE)
     log.mark(1, 5, NEAR_END)
     topic.add(log.read())
-    topic.tick(STALL_S)
-    assert (topic.until_ms, topic.has_stalled_writer) == (EVERYTHING, False)
-    topic.tick(STALL_S + 0.1)
-    assert (topic.until_ms, topic.has_stalled_writer) == (5, True)
+    tick(topic, TIMING.stall_s)
+    assert (topic.until_ms, topic.order.received.rows[1].is_stalled) == (EVERYTHING, False)
+    tick(topic, TIMING.stall_s + 0.1)
+    assert (topic.until_ms, topic.order.received.rows[1].is_stalled) == (5, True)
     if end == "mark":
         log.mark(1, 9, AT_END)
         topic.add(log.read(2))
     else:
-        topic.forget_writers()
+        topic.order.received.expect_no_marks()
     assert topic.until_ms == EVERYTHING

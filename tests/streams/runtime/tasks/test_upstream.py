@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 import flowlog as fl
+from flowlog.streams.progress.marks import BEHIND, HOLDING, IDLE, pack_mark
 from flowlog.streams.runtime.sandbox import Sandbox
-from flowlog.streams.topology.stream_time import BEHIND, HOLDING, IDLE, pack_mark
+from flowlog.streams.runtime.timekeeper import log_alerts
 
 
 @pytest.mark.parametrize(
@@ -33,7 +34,8 @@ def test_a_writer_that_stalls_windows_is_named(
             for mark in pack_mark(0, ahead_ms, BEHIND), pack_mark(1, time_ms, state):
                 sandbox.write(task.topics[0], (None, mark, 0, None, None))
             sandbox.process(task, limit=2)
-            task.note_held(now_s, is_restoring=False)
+            task.progress.note_time(now_s, is_restoring=False)
+            log_alerts(task)
             found.append(len(caplog.messages))
     assert found == counts
     assert all("wait for task 0_1" in line and hint in line for line in caplog.messages)
@@ -53,7 +55,7 @@ def work_without_idling(sandbox: Sandbox, now_s: float) -> None:
     for _ in range(2):
         sandbox.run(commit=False)
         for task in sandbox.running().values():
-            task.note_held(now_s, is_restoring=False)
+            task.progress.note_time(now_s, is_restoring=False)
         sandbox.commit()
 
 
@@ -67,7 +69,7 @@ def test_windows_do_not_wait_for_a_busy_partition_that_sends_nothing(
 ) -> None:
     with closing(error_counts()) as sandbox:
         for task in sandbox.running().values():
-            task.marks.is_recent = keeps_up
+            task.progress.marks.is_recent = keeps_up
         for now_s in range(15):
             sandbox.write("lines", (None, b"error", 1_000 * now_s, None, None), 0)
             sandbox.write("lines", (None, line, 1, None, None), 1)

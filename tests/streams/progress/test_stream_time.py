@@ -6,43 +6,53 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import flowlog as fl
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.topology.stream_time import (
-    BEHIND,
-    HEADER,
-    HOLDING,
-    IDLE,
-    WRITERS_MAX,
-    StreamTime,
-    WriterTimes,
-    pack_mark,
-    time_in,
-    with_time,
-)
+from flowlog.streams.progress.input_progress import AllInputs
+from flowlog.streams.progress.marks import HEADER, IDLE, pack_mark, time_in, with_time
+from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.upstream import Upstream
+from flowlog.streams.progress.writers import WRITERS_MAX
+from flowlog.streams.runtime.kafka.positions import TaskPosition
+from flowlog.streams.runtime.memory.log import Message
+from flowlog.streams.topology.progress import plan_progress
+from flowlog.streams.topology.topology import TaskId
 
 TOPIC = "clicks-by-page"
 
 
-def time_of(writer_count: int, now_ms: int = -1) -> StreamTime:
-    return StreamTime(now_ms, {TOPIC: WriterTimes(TOPIC, writer_count)})
+class Reader(Upstream):
+    """A task behind repartition topics, each written by tasks 0_0, 0_1 and so on."""
+
+    def __init__(self, writer_count, now_ms=-1, *, topics=(TOPIC,), loops=None, times=None):
+        writers = [TaskId(0, number) for number in range(writer_count)]
+        reads = {t: ReadTopic(t, writers, (), False, False, None, True, False) for t in topics}
+        no_close = IdleClose({}, frozenset(), {}, 0)
+        plan = Plan(TaskId(1, 0), reads, (), {}, True, True, loops or {}, (), (), no_close)
+        super().__init__(plan, TaskPosition(now_ms, writers=times or {}))
+        self.seen, self.settle = self.time.seen, self.time.settle
+
+    def marked(self, topic, mark, offset=0):
+        return self.apply(topic, Message(topic, 0, offset, (None, mark, 0, None, None)), -1)
 
 
 def test_time_is_that_of_the_writer_furthest_behind() -> None:
-    time = time_of(3)
+    time = Reader(3)
     assert time.marked(TOPIC, pack_mark(0, 100, False)) == -1, "two have not said anything"
     assert time.marked(TOPIC, pack_mark(1, 50, False)) == -1
     assert time.marked(TOPIC, pack_mark(2, 70, False)) == 50
     assert time.marked(TOPIC, pack_mark(1, 90, False)) == 70
 
 
-def settled(time: StreamTime) -> int:
+def settled(time) -> int:
     """The time once idle writers have had time to say that they have more."""
     time.settle()
     return time.settle()
 
 
 def test_an_idle_writer_is_not_waited_for_until_it_has_more() -> None:
-    time = time_of(2)
+    time = Reader(2)
     time.marked(TOPIC, pack_mark(0, 100, False))
     time.marked(TOPIC, pack_mark(1, -1, True))
     assert settled(time) == 100
@@ -54,7 +64,7 @@ def test_an_idle_writer_is_not_waited_for_until_it_has_more() -> None:
 
 
 def test_of_those_that_are_not_idle_the_one_furthest_behind_counts() -> None:
-    time = time_of(3)
+    time = Reader(3)
     time.marked(TOPIC, pack_mark(0, -1, True))
     time.marked(TOPIC, pack_mark(1, 100, False))
     time.marked(TOPIC, pack_mark(2, 50, False))
@@ -63,7 +73,7 @@ def test_of_those_that_are_not_idle_the_one_furthest_behind_counts() -> None:
 
 def test_an_idle_writer_that_gets_records_at_the_same_time_can_say_so_first() -> None:
     """An hour of records is written to all partitions at once: none of them is late."""
-    time = time_of(2)
+    time = Reader(2)
     time.marked(TOPIC, pack_mark(0, 100, True))
     assert time.marked(TOPIC, pack_mark(1, 100, True)) == 100
     assert time.marked(TOPIC, pack_mark(0, 3_600_100, False)) == 100
@@ -73,7 +83,7 @@ def test_an_idle_writer_that_gets_records_at_the_same_time_can_say_so_first() ->
 
 
 def test_one_busy_writer_moves_time_a_moment_later() -> None:
-    time = time_of(2)
+    time = Reader(2)
     time.marked(TOPIC, pack_mark(1, -1, True))
     before_ms = -1
     for now_ms in range(1_000, 5_000, 1_000):
@@ -84,14 +94,14 @@ def test_one_busy_writer_moves_time_a_moment_later() -> None:
 
 def test_a_writer_that_is_new_is_waited_for() -> None:
     """The topic that it reads has got one more partition since this worker started."""
-    time = time_of(1)
+    time = Reader(1)
     assert time.marked(TOPIC, pack_mark(0, 100, False)) == 100
     time.marked(TOPIC, pack_mark(1, 110, False))
     assert time.marked(TOPIC, pack_mark(0, 500, False)) == 110
 
 
 def test_other_inputs_move_time_only_when_nothing_is_on_its_way() -> None:
-    time = time_of(1)
+    time = Reader(1)
     assert time.seen(500) == -1
     assert time.marked(TOPIC, pack_mark(0, 100, False)) == 100
     assert time.marked(TOPIC, pack_mark(0, 100, True)) == 100
@@ -99,7 +109,7 @@ def test_other_inputs_move_time_only_when_nothing_is_on_its_way() -> None:
 
 
 def test_of_several_topics_that_are_idle_the_latest_counts() -> None:
-    time = StreamTime(-1, {name: WriterTimes(name, 1) for name in "ab"})
+    time = Reader(1, topics="ab")
     time.marked("a", pack_mark(0, 300, True))
     assert time.marked("b", pack_mark(0, 200, True)) == 300
 
@@ -111,11 +121,10 @@ def test_of_several_topics_that_are_idle_the_latest_counts() -> None:
 def test_what_a_commit_keeps_is_never_ahead(
     writer_count: int, marks: list[tuple[int, int, bool]]
 ) -> None:
-    before = time_of(writer_count)
+    before = Reader(writer_count)
     for writer, time_ms, is_idle in marks:
         before.marked(TOPIC, pack_mark(writer % writer_count, time_ms, is_idle))
-    after = time_of(writer_count, before.now_ms)
-    after.restore(before.pack())
+    after = Reader(writer_count, before.time.now_ms, times=before.pack_times())
     assert after.are_writers_idle == before.are_writers_idle
     for writer in range(writer_count):
         mark = pack_mark(writer, 10**13, False)
@@ -124,10 +133,10 @@ def test_what_a_commit_keeps_is_never_ahead(
 
 def test_a_writer_with_more_to_read_is_waited_for_whatever_it_said_before() -> None:
     """Its worker was killed after it had said that there is nothing more."""
-    time = StreamTime(-1, {TOPIC: WriterTimes(TOPIC, 2)})
+    time = Reader(2)
     time.marked(TOPIC, pack_mark(0, 100, True), 1)
     assert time.marked(TOPIC, pack_mark(1, 100, True), 2) == 100
-    time.invalidate(TOPIC, 1, 50)
+    time.doubt([TaskId(0, 1)], {TOPIC: 50})
     assert time.marked(TOPIC, pack_mark(1, 100, True), 49) == 100, "an old mark"
     assert time.marked(TOPIC, pack_mark(0, 900, False), 60) == 100
     assert time.marked(TOPIC, pack_mark(1, 300, False), 61) == 300
@@ -136,18 +145,22 @@ def test_a_writer_with_more_to_read_is_waited_for_whatever_it_said_before() -> N
 
 
 def test_a_writer_of_which_nothing_comes_is_not_waited_for_for_ever() -> None:
-    time = StreamTime(-1, {TOPIC: WriterTimes(TOPIC, 2)})
-    time.invalidate(TOPIC, 1, 50)
+    time = Reader(2)
+    time.doubt([TaskId(0, 1)], {TOPIC: 50})
     assert time.marked(TOPIC, pack_mark(0, 900, False), 60) == -1
-    time.restore_idle()
+    for now_s in 0, TIMING.patience_s:
+        list(time.check(now_s, AllInputs(), is_held=False, is_restoring=False))
     time.marked(TOPIC, pack_mark(0, 901, False), 61)
     assert settled(time) == 901
 
 
 def test_more_writers_than_fit_in_a_commit_are_rejected() -> None:
-    WriterTimes("t", WRITERS_MAX)
-    with pytest.raises(TopologyError):
-        WriterTimes("t", WRITERS_MAX + 1)
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="keyed").count(name="seen")
+    topic = "app-keyed-repartition"
+    plan_progress(app.topology(), TaskId(1, 0), [topic], {"in": WRITERS_MAX, topic: 1})
+    with pytest.raises(TopologyError, match="the maximum is"):
+        plan_progress(app.topology(), TaskId(1, 0), [topic], {"in": WRITERS_MAX + 1, topic: 1})
 
 
 def test_the_time_header_is_removed_and_the_users_headers_are_kept() -> None:
@@ -158,41 +171,14 @@ def test_the_time_header_is_removed_and_the_users_headers_are_kept() -> None:
     assert time_in([(HEADER, None)], 5) == (5, [(HEADER, None)])
 
 
-@pytest.mark.parametrize("state", [BEHIND, HOLDING])
-@pytest.mark.parametrize(("time_ms", "restored_ms"), [(0, 100), (101, 101), (107, 104), (108, 108)])
-def test_a_commit_rounds_a_writers_lead_down_to_a_power_of_two(
-    state: int, time_ms: int, restored_ms: int
-) -> None:
-    before, after = WriterTimes(TOPIC, 1), WriterTimes(TOPIC, 1)
-    before.note(pack_mark(0, time_ms, state))
-    after.restore(before.pack(100), 100)
-    assert (after.time_ms, after.are_holding) == (restored_ms, state == HOLDING)
-
-
-@pytest.mark.parametrize("state", [IDLE, HOLDING])
-def test_a_doubt_ends_with_the_first_newer_mark(state: int) -> None:
-    writers = WriterTimes(TOPIC, 1)
-    writers.note(pack_mark(0, 5, state))
-    writers.invalidate(0, 3)
-    for offset in 2, 3:
-        assert not writers.are_idle
-        writers.note(pack_mark(0, 5, state), offset)
-    assert writers.are_idle
-    writers.note(pack_mark(0, 5, BEHIND), 4)
-    writers.restore_idle()
-    assert not writers.are_idle
-
-
 @pytest.mark.parametrize(
     ("now_ms", "time_ms", "waits"), [(0, 5, False), (0, 6, True), (6, 6, False)]
 )
 def test_new_input_makes_a_task_wait_for_its_loop_again(
     now_ms: int, time_ms: int, waits: bool
 ) -> None:
-    time = StreamTime(
-        now_ms, {name: WriterTimes(name, 1) for name in ("in", "loop")}, {"in": ["loop"]}
-    )
-    outside = time.without(["loop"], -1)
+    time = Reader(1, now_ms, topics=("in", "loop"), loops={"in": ["loop"]})
+    outside = time.time.without(["loop"], -1)
     time.marked("loop", pack_mark(0, 5, IDLE))
     time.marked("in", pack_mark(0, time_ms, IDLE))
     assert (time.are_writers_idle, outside.now_ms) == (not waits, time_ms)

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.runtime.tasks import table_input
-from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic
-from flowlog.streams.runtime.tasks.table_input import FoldedInput, TableInput
+from flowlog.streams.progress import table_input
+from flowlog.streams.progress.inputs import Inputs, InputTopic
+from flowlog.streams.progress.table_input import FoldedInput, TableInput
 
-from .test_inputs import arrive, taken
+from .test_inputs import arrive, sample, taken
 
 
 def joined() -> Inputs:
@@ -30,12 +30,12 @@ def test_a_record_comes_after_every_older_row_and_no_more_than_it_must(
     both, rows = joined(), [row for fetch in fetches for row in fetch]
     arrive(both, "orders", orders, 0)
     both.note_end("orders")
-    both["orders"].watermark.sample(0, 1)
-    both["prices"].watermark.sample(len(fetches), 1)
+    sample(both["orders"], 0, 1)
+    sample(both["prices"], len(fetches), 1)
     merged = []
     for count, fetch in enumerate(fetches, 1):
-        arrive(both, "prices", fetch, 0)
-        both["prices"].watermark.receive(count)
+        both.add("prices", fetch)
+        both.progress["prices"].note_arrival(count, 0)
         merged += taken(both)
     both.note_end("prices")
     merged += taken(both)
@@ -50,7 +50,7 @@ def test_a_row_that_was_too_far_behind_is_reported(
 ) -> None:
     monkeypatch.setattr(table_input, "LOOK_AHEAD", 2)
     both = joined()
-    both["prices"].watermark.sample(3, 1)
+    sample(both["prices"], 3, 1)
     arrive(both, "orders", [1, 21], 0)
     arrive(both, "prices", [4, 6], 0)
     assert taken(both) == [1, 4, 6]

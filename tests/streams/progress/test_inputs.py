@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.runtime.tasks.inputs import SETTLE_S, Inputs, InputTopic
+from flowlog.streams.progress.inputs import Inputs, InputTopic
+from flowlog.streams.progress.timing import TIMING
 
 
 def inputs(*names: str, **options: Any) -> Inputs:
@@ -110,7 +111,11 @@ def test_runs_give_the_order_that_single_steps_give(topics: list[list[int]], lim
 
 def arrive(found: Inputs, topic: str, messages: list[int], now_s: float) -> None:
     found.add(topic, messages)
-    found[topic].note_arrival(0, now_s)
+    found.progress[topic].note_arrival(1, now_s)
+
+
+def sample(topic: InputTopic, high_watermark: int, now_s: float) -> None:
+    topic.progress.sample(high_watermark, now_s, fetched_s=now_s)
 
 
 def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
@@ -119,7 +124,7 @@ def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
     both.waits_to_settle = True
     both.note_end("payments")
     arrive(both, "orders", [10, 20], 1.0)
-    both["payments"].watermark.sample(0, 1.0 + SETTLE_S / 2)
+    sample(both["payments"], 0, 1.0 + TIMING.arrival_s / 2)
     arrive(both, "orders", [30], 2.0)
     assert both.take(9) is None
     assert both.is_settling
@@ -127,9 +132,9 @@ def test_what_has_just_come_waits_a_moment_for_other_topics() -> None:
     assert taken(both) == [10, 15]
     both.note_end("payments")
     assert taken(both) == []
-    both["payments"].watermark.sample(0, 2.0)
+    sample(both["payments"], 0, 2.0)
     assert taken(both) == [20]
-    both["payments"].watermark.sample(0, 3.0)
+    sample(both["payments"], 0, 3.0)
     assert taken(both) == [30]
     assert not both.is_settling
 
@@ -138,14 +143,18 @@ def test_cleared_inputs_behave_like_new_ones() -> None:
     both = inputs("a", "b")
     both.waits_to_settle = True
     for time_ms in 9, 1:
-        assert (both.unfinished(), both.is_held, both.is_settling) == (["a", "b"], False, False)
+        assert (both.progress.unfinished(), both.is_held, both.is_settling) == (
+            ["a", "b"],
+            False,
+            False,
+        )
         arrive(both, "a", [time_ms, 20], 1.0)
         for name in "ab":
             both.note_end(name)
-        assert (taken(both), both.unfinished()) == ([], ["a"])
-        both["b"].watermark.sample(0, 2.0)
+        assert (taken(both), both.progress.unfinished()) == ([], ["a"])
+        sample(both["b"], 0, 2.0)
         assert both.take(1) == ("a", [time_ms])
-        assert both.last_ms("a") == time_ms
+        assert both["a"].last_ms == time_ms
         both.clear()
 
 
@@ -164,11 +173,11 @@ def test_topics_are_merged_in_order_however_transactions_hide_them(
         for number, log in enumerate(logs):
             visible = list(takewhile(lambda at: at + writes[at][1] <= now_s, log))  # noqa: B023  # It is called at once.
             if new := visible[received[number] :]:
-                arrive(three, str(number), new, now_s)
+                three.add(str(number), new)
+                three.progress[str(number)].note_arrival(len(visible), now_s)
             received[number] = len(visible)
-            three.note_end(str(number))
-            three[str(number)].watermark.receive(len(visible))
-            three[str(number)].watermark.sample(len(log), now_s)
+            three.progress[str(number)].note_end(len(visible))
+            sample(three[str(number)], len(log), now_s)
         merged += taken(three)
     assert merged == list(range(len(writes)))
     assert three.is_idle
@@ -185,7 +194,7 @@ def test_a_busy_topic_whose_times_are_behind_does_not_starve_another(is_backlog:
     for now_s in range(6):
         arrive(four, "behind", [now_s], now_s)
         for topic in four.topics:
-            topic.watermark.sample(0, now_s)
+            sample(topic, 0, now_s)
             if not (is_backlog and topic.name == "behind"):
                 four.note_end(topic.name)
         merged += taken(four)

@@ -8,23 +8,21 @@ start, lookup tables are read to their end before anything else.
 
 Records that are written to several topics together are not fetched together, and an open transaction may
 hide some. A message that was processed on arrival would join with an older row, or with none. So it also
-waits until the watermark of every topic with an empty buffer has passed the time it was written. For
-tables see `table_input`, and for a topic whose times stay behind, `SKEW_S`.
+waits until every topic with an empty buffer is complete up to the time it was written; see
+`InputProgress`. For tables see `table_input`, and for a topic whose times stay behind, `Timing.skew_s`.
 
 Source: PartitionGroup in Kafka Streams.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, ClassVar, Final, Protocol
 
-from flowlog.streams.topology.progress import EVERYTHING
-
-from .watermark import Watermark, WriteTimes
+from .input_progress import AllInputs, InputProgress
+from .marks import EVERYTHING
+from .timing import TIMING
 
 TimeOf = Callable[[Any], int]
 Allowed = Callable[[str, int], int]
@@ -34,10 +32,6 @@ FEW_MESSAGES: Final = 8
 SOME_MESSAGES: Final = 256
 MANY_MESSAGES: Final = 50_000
 """Fetching a topic pauses when this many of its messages are buffered."""
-SETTLE_S: Final = 0.05
-"""Messages that are written to several topics together arrive within this time."""
-SKEW_S: Final = 2.0
-"""A message waits this long for a busy topic whose timestamps are behind, perhaps for good."""
 
 
 class TimeLimit(Protocol):
@@ -52,22 +46,14 @@ class InputTopic:
     """The input buffer of one topic partition."""
 
     __slots__ = (
-        "_arrivals",
         "_at",
-        "_complete_s",
         "_messages",
-        "_taken_count",
         "_time_of",
         "_times",
-        "is_at_end",
-        "is_cut_off",
-        "is_loading",
-        "is_paused",
         "is_table",
         "name",
+        "progress",
         "time_limit",
-        "watermark",
-        "write_times",
     )
 
     is_sorted: ClassVar[bool] = False
@@ -83,70 +69,33 @@ class InputTopic:
         """
         self.name = name
         self.is_table = is_table
-        self.is_loading = is_loading
-        self.is_at_end = False
-        self.is_paused = False
-        """From a pause until the next fetch."""
-        self.is_cut_off = False
-        """Whether the client cannot reach the leader, which may have more records."""
+        self.progress = InputProgress(is_loading=is_loading)
         self.time_limit: TimeLimit | None = None
         self._time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []
         """The event times of the first messages, computed on demand."""
         self._at = 0
-        self.watermark, self.write_times = Watermark(), WriteTimes()
-        self._taken_count = 0
-        self._complete_s = -inf
-        """The last time at which nothing was known to be on its way."""
-        self._arrivals: deque[tuple[float, int, float]] = deque()
-        """When buffered messages were written, how many had arrived in all, and `_complete_s` then."""
 
     def __len__(self) -> int:
         """The number of buffered messages."""
         return len(self._messages) - self._at
 
-    @property
-    def is_fetched(self) -> bool:
-        """Whether the client is fetching it. If not, no marks arrive, and its end offset is old."""
-        return not (self.is_paused or self.is_cut_off)
-
-    @property
-    def has_more(self) -> bool:
-        """Whether there may be messages to fetch."""
-        return self.is_cut_off or not self.is_at_end
-
     def add(self, messages: Sequence[Any]) -> None:
+        """Buffer fetched messages."""
+        had_everything = self.until_ms == EVERYTHING
+        self._append(messages)
+        self.progress.note_buffered(len(self), had_everything=had_everything)
+
+    def _append(self, messages: Sequence[Any]) -> None:
         del self._messages[: self._at], self._times[: self._at]
         self._at = 0
         self._messages += messages
-        self.is_at_end = False
 
     def clear(self) -> None:
+        """Drop all buffered messages."""
         self._messages, self._times, self._at = [], [], 0
-        self._arrivals.clear()
-        self.watermark, self.write_times, self._complete_s = Watermark(), WriteTimes(), -inf
-        self.is_at_end = False
-
-    def before_add(self) -> None:
-        """Messages are about to be added."""
-        if self.is_at_end and self.until_ms == EVERYTHING:
-            self._complete_s = self.watermark.time_s
-
-    def note_arrival(self, next_offset: int, now_s: float) -> None:
-        """Messages below this offset have just been added."""
-        written_s = self.write_times.written_s(next_offset, now_s)
-        self._arrivals.append((written_s, self._taken_count + len(self), self._complete_s))
-
-    def count_written_by(self, time_s: float) -> int:
-        """How many of the buffered messages had been written at this time."""
-        at = bisect_right(self._arrivals, (time_s, inf))
-        return self._arrivals[at - 1][1] - self._taken_count if at else 0
-
-    @property
-    def taken_s(self) -> float:
-        """All that was written before this time has been taken, unless `until_ms` says otherwise."""
-        return self._arrivals[0][2] if self._arrivals else -inf
+        self.progress.clear()
 
     @property
     def may_get_earlier(self) -> bool:
@@ -155,11 +104,6 @@ class InputTopic:
 
     def note_passed(self, other: InputTopic) -> None:
         """Messages of another topic have just been taken."""
-
-    @property
-    def is_hiding(self) -> bool:
-        """Whether there are more records, although the client has reported the end."""
-        return self.is_at_end and self.watermark.is_behind
 
     @property
     def undelayed_count(self) -> int:
@@ -184,6 +128,13 @@ class InputTopic:
         return self._time_of(self._messages[self._at - 1])
 
     @property
+    def believed_last_ms(self) -> int | None:
+        """Like `last_ms`; None if that is too far ahead."""
+        last_ms, limit = self.last_ms, self.time_limit
+        is_believed = limit is None or last_ms <= limit.limit_ms or not limit.is_beyond(last_ms)
+        return last_ms if is_believed else None
+
+    @property
     def until_ms(self) -> int:
         """A lower bound on the time of messages still in flight."""
         return EVERYTHING
@@ -201,13 +152,8 @@ class InputTopic:
         """The next messages, at most `limit`."""
         begin = self._at
         self._at = min(len(self._messages), begin + limit)
-        self._note_taken(self._at - begin)
+        self.progress.note_taken(self._at - begin)
         return self._messages[begin : self._at]
-
-    def _note_taken(self, count: int) -> None:
-        self._taken_count += count
-        while self._arrivals and self._arrivals[0][1] <= self._taken_count:
-            self._arrivals.popleft()
 
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
         """The next message, and those after it up to the first whose time is `end_ms` or later."""
@@ -232,11 +178,12 @@ class Inputs:
         # On equal timestamps the table's row goes first, so that the lookup finds it.
         self.topics = sorted(topics, key=lambda topic: not topic.is_table)
         self._by_name = {topic.name: topic for topic in topics}
+        self.progress = AllInputs({topic.name: topic.progress for topic in self.topics})
         self._only = topics[0] if len(topics) == 1 else None
         self.is_held = False
         """Whether the last `take` was blocked by an earlier message still in flight."""
         self.waits_to_settle = False
-        """Whether messages wait for the watermarks of other topics, and for a `ReorderDelay`."""
+        """Whether messages wait until other topics are complete, and for a `ReorderDelay`."""
         self.is_settling = False
         """Whether the last `take` was blocked only by that wait."""
 
@@ -245,20 +192,11 @@ class Inputs:
 
     def add(self, topic: str, messages: Sequence[Any]) -> None:
         """Buffer fetched messages."""
-        self._by_name[topic].before_add()
         self._by_name[topic].add(messages)
 
     def note_end(self, topic: str) -> None:
         """There is nothing more in the topic just now."""
-        found = self._by_name[topic]
-        found.is_at_end = True
-        if not found:
-            found.is_loading = False
-
-    def note_more(self, topic: str) -> None:
-        """The topic has more messages after all; a table's initial load does not wait for them."""
-        found = self._by_name[topic]
-        found.is_at_end = found.is_at_end and found.is_loading
+        self.progress[topic].note_end(self.progress[topic].end_offset)
 
     def clear(self) -> None:
         """Drop all buffered messages."""
@@ -269,42 +207,24 @@ class Inputs:
         """The number of buffered messages of a topic."""
         return len(self._by_name[topic])
 
-    def last_ms(self, topic: str) -> int:
-        """The time of the message of a topic that was taken last."""
-        return self._by_name[topic].last_ms
-
-    def ready_count(self, topic: str) -> int:
-        """How many of a topic's buffered messages are ready to process."""
-        return self._by_name[topic].ready_count
+    def crowded(self) -> list[str]:
+        """The topics that hold too many messages for slow writers."""
+        return [one.name for one in self.topics if len(one) - one.ready_count > MANY_MESSAGES]
 
     @property
     def is_loading(self) -> bool:
         """Whether any table is still loading."""
-        return any(topic.is_loading for topic in self.topics)
+        return any(topic.progress.is_loading for topic in self.topics)
 
     @property
     def loading(self) -> tuple[str, ...]:
         """The tables that are still loading."""
-        return tuple(topic.name for topic in self.topics if topic.is_loading)
+        return tuple(topic.name for topic in self.topics if topic.progress.is_loading)
 
     @property
     def is_idle(self) -> bool:
         """Whether all available input has been processed."""
-        return not self.unfinished()
-
-    @property
-    def is_drained(self) -> bool:
-        """Like `is_idle`, but there may be records that the client cannot deliver yet."""
-        return not any(topic or topic.has_more for topic in self.topics)
-
-    @property
-    def hidden_s(self) -> float:
-        """For how long the client has not delivered records, although it has reported the end."""
-        return max((topic.watermark.lag_s for topic in self.topics if topic.is_hiding), default=0.0)
-
-    def unfinished(self) -> list[str]:
-        """The topics that have, or may have, unprocessed messages."""
-        return [t.name for t in self.topics if t or t.has_more or t.watermark.is_behind]
+        return self.progress.is_idle
 
     def take(self, limit: int, allowed: Allowed | None = None) -> tuple[str, Sequence[Any]] | None:
         """The next topic to process and at most `limit` of its messages; None if none is ready."""
@@ -314,7 +234,7 @@ class Inputs:
         if (only := self._only) is not None and not only.is_sorted:
             limit = limit if allowed is None else allowed(only.name, limit)
             return (only.name, only.take(limit)) if only and limit else None
-        if any(not topic and topic.has_more for topic in self.topics):
+        if any(not topic and topic.progress.has_more for topic in self.topics):
             return None
         waiting = [topic for topic in self.topics if topic]
         if not waiting:
@@ -350,10 +270,10 @@ class Inputs:
             return None
         waiting = sorted((topic for topic in self.topics if topic), key=lambda one: one.head_ms)
         for at, topic in enumerate(waiting[1:], 1):
-            until_s = min(earlier.taken_s for earlier in waiting[:at]) - SKEW_S
+            until_s = min(earlier.progress.taken_s for earlier in waiting[:at]) - TIMING.skew_s
             count = min(limit, topic.undelayed_count, self._settled_count(topic))
             count = count if allowed is None else allowed(topic.name, count)
-            if count := min(count, topic.count_written_by(until_s)):
+            if count := min(count, topic.progress.count_written_by(until_s)):
                 end_ms = min((later.head_ms for later in waiting[at + 1 :]), default=EVERYTHING)
                 return topic.name, topic.take_until(end_ms, count)
         return None
@@ -367,8 +287,10 @@ class Inputs:
             t for t in self.topics if t is not first and not (t.is_sorted and first.is_sorted)
         )
         awaited = (t for t in others if (not t if first.is_table else t.may_get_earlier))
-        until_s = min((topic.watermark.time_s for topic in awaited), default=inf)
-        return len(first) if until_s == inf else first.count_written_by(until_s - SETTLE_S)
+        until_s = min((topic.progress.complete_s for topic in awaited), default=inf)
+        if until_s == inf:
+            return len(first)
+        return first.progress.count_written_by(until_s - TIMING.arrival_s)
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:
         """The time at which `first` must yield to other topics' buffered or in-flight messages.
@@ -387,8 +309,8 @@ class Inputs:
 
     def _take_loading(self, limit: int) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:
-            if topic.is_loading and topic:
+            if topic.progress.is_loading and topic:
                 messages = topic.take(limit)
-                topic.is_loading = bool(topic) or not topic.is_at_end
+                topic.progress.is_loading = bool(topic) or not topic.progress.is_at_end
                 return topic.name, messages
         return None

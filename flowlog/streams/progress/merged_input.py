@@ -1,0 +1,171 @@
+"""Orders the messages of a repartition topic by timestamp.
+
+Many tasks write such a topic, and on a backlog one can be hours ahead of another. So a message is
+held until the writers' marks show that nothing earlier is in flight; see `TopicOrder`. Each writer's
+messages keep their order. The processed messages are then not a prefix of the log, so a commit also
+records a processed offset per writer.
+"""
+
+from __future__ import annotations
+
+import struct
+from base64 import b64decode, b64encode
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import Any, Final
+
+from .inputs import MANY_MESSAGES, InputTopic
+from .marks import EVERYTHING, UNKNOWN_WRITER, take_signature
+from .order import TopicOrder
+
+HELD_MAX: Final = 200_000
+"""The most messages held for slow writers; beyond this, the earliest is released anyway."""
+DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
+"""The most messages that a `ReorderDelay` holds: few enough that fetching resumes."""
+
+_MARK: Final = -1
+_DONE: Final = struct.Struct(">HI")
+
+_Row = tuple[int, int, int, Any]
+"""The time that a message is sorted by, its offset, its writer, and the message."""
+
+
+class MergedInput(InputTopic):
+    """One partition of a repartition topic that a task reads in timestamp order."""
+
+    __slots__ = ("_done", "_end_offset", "_last", "_next_offset", "_rows", "order")
+
+    is_sorted = True
+
+    def __init__(
+        self, name: str, order: TopicOrder, *, is_table: bool, offset: int, done: str
+    ) -> None:
+        """Resume from a commit.
+
+        Args:
+            offset: at or before the first unprocessed offset.
+            done: the result of `pack_done`.
+        """
+        super().__init__(name, lambda message: 0, is_table=is_table)
+        self.order = order
+        self._rows: list[_Row] = []
+        """Sorted; those before `_at` are taken."""
+        self._last: dict[int, _Row] = {}
+        """Each writer's last record."""
+        self._end_offset = offset
+        self._next_offset: int | None = offset
+        """None if it must be recomputed."""
+        self._done = {w: offset + ahead for w, ahead in _DONE.iter_unpack(b64decode(done))}
+        """By writer, the first offset that may be unprocessed."""
+
+    def __len__(self) -> int:
+        return len(self._rows) - self._at
+
+    # Messages
+
+    def _append(self, messages: Sequence[Any]) -> None:
+        del self._rows[: self._at]
+        self._at = 0
+        rows: list[_Row] = []
+        last, done, first_offset = self._last, self._done, messages[0].offset()
+        for message in messages:
+            offset = message.offset()
+            if message.key() is None:
+                rows.append((self._note_mark(message), offset, _MARK, message))
+                continue
+            writer, time_ms = take_signature(message), message.timestamp()[1]
+            if offset < done.get(writer, 0):
+                continue
+            before = last.get(writer)
+            if before and time_ms < before[0] and (before[1] >= first_offset or self._has(before)):
+                time_ms = before[0]
+            row = last[writer] = time_ms, offset, writer, message
+            rows.append(row)
+        self._end_offset = messages[-1].offset() + 1
+        self._next_offset = None
+        if rows:
+            self._insert(rows)
+            last_offset = max((row[1] for row in last.values()), default=-1)
+            self.order.note_buffered(last_offset=last_offset, latest_ms=self._rows[-1][0])
+
+    def _note_mark(self, message: Any) -> int:
+        """Apply a mark, and return a time that sorts it after its writer's records."""
+        writer, time_ms = self.order.note_mark(message)
+        last = self._last.get(writer) or self._last.get(UNKNOWN_WRITER)  # A sole one does not sign.
+        return int(max(time_ms, last[0] if last else -1))
+
+    def _has(self, row: _Row) -> bool:
+        at = bisect_left(self._rows, row[:2])
+        return at < len(self._rows) and self._rows[at] is row
+
+    def _insert(self, rows: list[_Row]) -> None:
+        """Merge rows into the buffer, sorting only the part that they overlap."""
+        rows.sort()
+        overlap = slice(bisect_left(self._rows, rows[0]), bisect_left(self._rows, rows[-1]))
+        self._rows[overlap] = sorted(self._rows[overlap] + rows)
+        if len(self) > HELD_MAX and self._rows[-HELD_MAX][0] > self.order.received.until_ms:
+            self.order.has_overflowed = True
+
+    def clear(self) -> None:
+        self._end_offset = self.next_offset
+        super().clear()
+        self._rows = []
+        self._last.clear()
+        self.order.clear()
+
+    @property
+    def head_ms(self) -> int:
+        return self._rows[self._at][0]
+
+    @property
+    def last_ms(self) -> int:
+        return self._rows[self._at - 1][0]
+
+    @property
+    def until_ms(self) -> int:
+        return EVERYTHING if len(self) > HELD_MAX else self.order.received.until_ms
+
+    @property
+    def ready_count(self) -> int:
+        return bisect_left(self._rows, (self.until_ms + 1,), self._at) - self._at
+
+    @property
+    def undelayed_count(self) -> int:
+        if self.order.delay is None:
+            return len(self)
+        end = bisect_left(self._rows, (self.order.delay.until_ms + 1,), self._at)
+        while end < len(self._rows) and self._rows[end][2] == _MARK:
+            end += 1
+        return max(end - self._at, len(self) - DELAYED_MAX)
+
+    def take(self, limit: int) -> Sequence[Any]:
+        return self._take_to(self._at + limit)
+
+    def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
+        end = bisect_left(self._rows, (end_ms,), self._at)
+        return self._take_to(min(max(end, self._at + 1), self._at + limit))
+
+    def _take_to(self, end: int) -> Sequence[Any]:
+        rows = self._rows[self._at : end]
+        self._at += len(rows)
+        self.progress.note_taken(len(rows))
+        self._next_offset = None
+        for writer, offset in {row[2]: row[1] for row in rows}.items():
+            self._done[writer] = offset + 1
+        return [message for _, _, _, message in rows]
+
+    # Commits
+
+    @property
+    def next_offset(self) -> int:
+        """The offset below which all messages are processed."""
+        if self._next_offset is None:
+            waiting = (offset for _, offset, _, _ in self._rows[self._at :])
+            self._next_offset = min(waiting, default=self._end_offset)
+        return self._next_offset
+
+    def pack_done(self) -> str:
+        """Encode the processed offsets of the writers that are ahead of `next_offset`."""
+        offset = self.next_offset
+        ahead = [(w, end - offset) for w, end in self._done.items() if end > offset and w != _MARK]
+        return b64encode(b"".join(_DONE.pack(*one) for one in ahead)).decode()
