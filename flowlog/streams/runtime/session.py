@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Final, Self
 
@@ -12,6 +12,7 @@ from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
+from flowlog.streams.runtime.tasks.counters import Counters
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.runtime.versions.guard import VersionGuard
@@ -40,6 +41,7 @@ class SessionOptions:
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
+    counters: Counters = field(default_factory=Counters)
 
 
 class Session:
@@ -104,6 +106,7 @@ class Session:
             cluster_option=transport.settings.option,
             memory=options.memory,
             pulse=pulse,
+            counters=options.counters,
         )
         stack.callback(tasks.drop)
         links.guard.running_parts = tasks.running_parts

@@ -14,7 +14,7 @@ from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 
 from .delays import holders, is_awaited, reaches
 from .loops import inputs_behind, loops_fed
-from .nodes import FoldNode, Node, StatefulNode, StreamJoinNode
+from .nodes import Node, StatefulNode
 from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -129,11 +129,8 @@ def _idle_close(topology: Topology, sub_topology: SubTopology) -> IdleClose:
 
 
 def _idle_waits_ms(sub_topology: SubTopology) -> dict[Node, int]:
-    return {
-        node: node.idle_close_ms
-        for node in sub_topology.stores
-        if isinstance(node, FoldNode | StreamJoinNode) and node.idle_close_ms is not None
-    }
+    stores = sub_topology.stores
+    return {node: node.idle_close_ms for node in stores if node.idle_close_ms is not None}
 
 
 def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, str]:
@@ -143,6 +140,6 @@ def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, s
         for written in sub_topology.writes:
             steps = [one for one in holders(written.node, ()) if not isinstance(one, StatefulNode)]
             if steps and written.topic.name in topics:
-                endless = (one.name for one in steps if not getattr(one, "idle_close_ms", None))
+                endless = (one.name for one in steps if not one.idle_close_ms)
                 found[written.topic.name] = min(endless, default="")
     return found

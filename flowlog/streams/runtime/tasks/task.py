@@ -28,6 +28,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topol
 from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .pipeline import Pipeline
 from .pulse import Pulse
 from .task_calls import may_query
@@ -57,6 +58,7 @@ class Task:
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        counters: Counters | None = None,
         placement_check: PlacementCheck,
         tasks: Iterable[Task] = (),
     ) -> None:
@@ -86,6 +88,7 @@ class Task:
             memory=memory or StateMemory(),
             pulse=pulse or Pulse(),
             expects_records=self.expects_records,
+            counters=counters or Counters(),
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
