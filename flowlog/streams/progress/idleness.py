@@ -31,6 +31,8 @@ class Idleness:
         """When the task last had input."""
         self._stream_since_ms = inf
         """The same, without the topics that are only looked up."""
+        self.given_idle_ms: float | None = None
+        """If a simulation sets it, `idle_close` takes the task to be idle for this long."""
 
     def note_input(self, now_ms: float, topic: str = "") -> None:
         """The task starts, or has had input from this topic."""
@@ -41,6 +43,8 @@ class Idleness:
     def due_tables(self, now_ms: float, alerts: list[Alert]) -> list[str]:
         """The tables to be closed; the task has processed all input from before `now_ms`."""
         plan, idle_ms = self._plan, now_ms - self._stream_since_ms
+        if self.given_idle_ms is not None:
+            idle_ms = self.given_idle_ms
         tables = [name for name, wait_ms in plan.waits_ms.items() if idle_ms >= wait_ms]
         if not tables or not plan.lookups.issuperset(self._inputs.unfinished()):
             return []

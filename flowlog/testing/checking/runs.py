@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 from flowlog.errors import ConfigError
 from flowlog.streams.runtime.memory.cluster import START_MS, VirtualClock
+from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.queries.local import QueryService
 from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY
@@ -32,6 +33,8 @@ Kind = Literal["undisturbed", "delays", "faults"]
 
 class _StillClock(VirtualClock):
     wall_ms = START_MS
+    idle_ms = 0
+    """How far it has advanced since the last record; `idle_close` counts this."""
 
     def now_ms(self) -> int:
         return self.wall_ms
@@ -77,10 +80,15 @@ class Runs:
         )
         clock = _StillClock()
         simulation = WorkerSimulation(self._app, seed, clock=clock, faults=faults)
-        if has_faults and not shares_variables:
-            simulation.on_switch = self.variables.switch
-        else:
-            self.variables.switch(simulation)
+        owns_variables = has_faults and not shares_variables
+
+        def switch(worker: MemoryWorker | None) -> None:
+            self.variables.switch(worker if owns_variables else simulation)
+            if worker is not None and worker.session is not None:
+                for task in worker.session.tasks.running.values():
+                    task.progress.idleness.given_idle_ms = clock.idle_ms
+
+        simulation.on_switch = switch
         try:
             with closing(simulation):
                 self._drive(simulation, clock, kind)
@@ -102,8 +110,10 @@ class Runs:
                 self._restart(simulation)
             if isinstance(step, Advance):
                 clock.wall_ms += step.duration_ms
+                clock.idle_ms += step.duration_ms
                 simulation.settle()
                 continue
+            clock.idle_ms = 0
             simulation.write(step.topic.name, step.row, _partition(simulation, step, turns))
             if is_disturbed and kind == "faults" and pick.random() < 0.5:
                 simulation.fail_next_commit()

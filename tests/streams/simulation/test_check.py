@@ -228,29 +228,39 @@ def test_a_missing_dead_letter_is_a_difference():
 @pytest.mark.thorough
 def test_the_wall_clock_moves_only_when_told_to():
     app, orders = shop()
-    fired = app.topic("fired", value=str)
-    closed = app.topic("closed", key=fl.Windowed[str], value=int)
-    orders.repartition(name="own").count(
-        name="sums", window=fl.tumbling("1h"), emit="close", idle_close="2s"
-    ).to(closed)
 
-    @app.stream(orders, to=fired)
-    def watch(total: int, ctx: fl.Ctx, last: fl.State[int]) -> str | None:
+    class Seen:
+        sums = set()  # noqa: RUF012
+        alarms = set()  # noqa: RUF012
+
+    counts = orders.repartition(name="own").count(
+        name="sums", window=fl.tumbling("1h"), emit="close", idle_close="2s"
+    )
+
+    @app.stream(counts, to="closed")
+    def closed(count: int) -> fl.Rec[str, int]:
+        Seen.sums.add(count)
+        return fl.rec(count, key="all")
+
+    @app.stream(orders, to="alarms")
+    def watch(total: int, ctx: fl.Ctx, last: fl.State[int]) -> int | None:
         last.value = total
         ctx.timer("silent", after="1s", every="1s")
         return None
 
     @watch.on_timer("silent", wall_clock=True)
-    def silent(last: fl.State[int]) -> str:
-        return f"after {last.value}"
+    def silent(last: fl.State[int]) -> int:
+        Seen.alarms.add(last.value)
+        return last.value
 
     def inputs(t):
         for total in range(6):
-            t.send(orders, total, key="ab"[total % 2])
+            t.send(orders, total, key="a")
             t.advance("1s" if total % 3 else "1ms")
-        t.advance("10s")
+        t.advance("1s")
 
-    fl.testing.check(app, inputs)
+    fl.testing.check(app, inputs, runs=5)
+    assert (Seen.sums, Seen.alarms) == ({6}, {1, 2, 4, 5})
 
 
 def test_a_set_in_a_state_may_be_stored_in_any_order():
