@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from pathlib import Path
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
+from flowlog.streams.connection.attached import connection_of, find_connection
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
@@ -51,6 +53,10 @@ from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 if TYPE_CHECKING:
+    import threading
+
+    from flowlog.streams.connection.connection import Connection
+    from flowlog.streams.connection.opening import Connecting
     from flowlog.streams.runtime.queries.local import QueryService
     from flowlog.streams.runtime.worker_processes import Workers
     from flowlog.streams.testing import TopologyTestDriver
@@ -811,8 +817,10 @@ class App:
         state_dir: str | None = None,
         http: str | None = None,
         state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+        stop: threading.Event | None = None,
     ) -> None:
-        """Run a worker in this process until Ctrl-C or SIGTERM.
+        """Run a worker in this process until Ctrl-C or SIGTERM. Beside other code, see `running`.
 
         Args:
             bootstrap: HOST:PORT,...; `FLOWLOG_BOOTSTRAP` or 127.0.0.1:9092 unless given.
@@ -821,12 +829,21 @@ class App:
                 default. Without it other workers cannot query this one's tables.
             state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB unless given.
+            settings: librdkafka's properties, as for `-X`; also callbacks such as `oauth_cb`.
+            stop: run until this is set instead. Logging and signal handlers are then left alone, as
+                they are in any thread but the main one.
         """
-        from flowlog.streams.runtime.worker import run_until_signal
+        from flowlog.streams.runtime import worker as workers
 
-        run_until_signal(
-            self, bootstrap=bootstrap, state_dir=state_dir, http=http, state_memory=state_memory
+        worker = workers.Worker(
+            self,
+            bootstrap=bootstrap or workers.default_bootstrap(),
+            state_dir=None if state_dir is None else Path(state_dir),
+            http=http,
+            client_config=workers.client_properties(settings),
+            state_memory=state_memory,
         )
+        workers.run_until_stopped(worker, stop)
 
     def start(
         self,
@@ -860,6 +877,47 @@ class App:
             http=http,
             state_memory=state_memory,
         )
+
+    def connect(
+        self, bootstrap: str | None = None, *, settings: Mapping[str, Any] | None = None
+    ) -> Connecting:
+        """Use the app's topics and tables from a program that runs no worker.
+
+        Inside `async with app.connect():`, use `send`, `subscribe`, `get`, `changes` and `caught_up`.
+        `with app.connect() as client:` gives their blocking twins. Entering creates the declared
+        topics that are missing. Leaving waits for the records that are being sent.
+
+        Args:
+            bootstrap, settings: as in `run`.
+        """
+        from flowlog.streams.connection.opening import Connecting
+
+        return Connecting(self, bootstrap, settings)
+
+    def running(
+        self,
+        bootstrap: str | None = None,
+        *,
+        state_dir: str | None = None,
+        http: str | None = "127.0.0.1:6066+",
+        state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+    ) -> Connecting:
+        """Like `connect`, with a worker in a thread of this process. The block starts when it is ready.
+
+        If the worker fails, calls raise WORKER_FAILED, an `async with` block is cancelled, and
+        leaving the block raises the worker's error.
+
+        Args:
+            bootstrap, state_dir, http, state_memory, settings: as in `run`.
+        """
+        from flowlog.streams.connection.opening import Connecting, WorkerOptions
+
+        return Connecting(self, bootstrap, settings, WorkerOptions(state_dir, http, state_memory))
+
+    def lifespan(self, api: object = None) -> Connecting:
+        """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`."""
+        return self.running()
 
     # For the parts of an app
 
@@ -1003,13 +1061,19 @@ class App:
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)
 
+    def _connection(self) -> Connection:
+        return connection_of(self)
+
     def _queries(self) -> QueryService:
-        if self._query_service is None:
+        if self._query_service is not None:
+            return self._query_service
+        if find_connection(self) is None:
             raise ConfigError(
                 f"{self.name} does not run in this process",
-                hint="tables can be queried inside a worker, in app.test() and after app.start()",
+                hint="tables can be queried inside a worker, in app.connect(), app.running() and"
+                " app.test(), and after app.start()",
             )
-        return self._query_service
+        return self._connection().queries
 
     def _declared(self, source: str | Topic[Any, Any], key: Any, value: Any) -> Topic[Any, Any]:
         """The topic of a table; declare it if necessary."""

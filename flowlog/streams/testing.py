@@ -7,13 +7,15 @@ lose, `restart` starts again from the last commit.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Generic, Literal, Protocol, Self, TypeVar, cast, get_args, overload
+from typing import Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
+from flowlog.streams.connection.attached import attach, detach
+from flowlog.streams.connection.memory import MemoryConnection
+from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.reading import LocalView, Window
@@ -40,18 +42,6 @@ class _KeyedTable(Protocol[K, V]):
     def local(self) -> LocalView[K, V]: ...
 
 
-@dataclass(frozen=True)
-class Record(Generic[K, V]):
-    """A record read from a topic; `value` is None for a tombstone."""
-
-    key: K
-    value: V
-    timestamp: int
-    headers: list[tuple[str, bytes | None]]
-    partition: int
-    offset: int
-
-
 class TopologyTestDriver:
     """Runs an app without a broker. Use it as a context manager; see the module docstring."""
 
@@ -66,9 +56,13 @@ class TopologyTestDriver:
     def __enter__(self) -> Self:
         self._app.set_query_service(self._sandbox.tables)
         self._sandbox.start()
+        self._connection = MemoryConnection(self._app.topology(), self._sandbox.tables, self)
+        attach(self._app, self._connection)
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._connection.close()
+        detach(self._app, self._connection)
         self._sandbox.close()
         self._app.set_query_service(None)
 
@@ -286,6 +280,12 @@ class TopologyTestDriver:
             if topic.name == name and topic.partitioner is not None:
                 return topic.choose_partition(key, value, len(self._sandbox.topic(name)))
         return BY_KEY
+
+    def _end_offsets(self, topic: str) -> list[int]:
+        return [len(log) for log in self._sandbox.topic(topic)]
+
+    def _messages(self, topic: str, partition: int, offset: int) -> Sequence[Any]:
+        return self._sandbox.topic(topic)[partition][offset:]
 
     def _work(self) -> None:
         if self._sandbox.is_running and not self._waits:

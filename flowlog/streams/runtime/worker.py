@@ -11,11 +11,13 @@ import logging
 import os
 import threading
 from collections.abc import Mapping
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
+from flowlog.errors import ConfigError
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
@@ -59,7 +61,7 @@ class Worker:
         bootstrap: str,
         state_dir: Path | None = None,
         http: str | None = None,
-        client_config: Mapping[str, str] | None = None,
+        client_config: Mapping[str, Any] | None = None,
         commit_interval_ms: int = COMMIT_INTERVAL_MS,
         standbys: bool = False,
         open_store: OpenStore | None = None,
@@ -102,14 +104,18 @@ class Worker:
         self.own_address = ""
         """HOST:PORT of this worker's HTTP server; "" without one."""
 
-    def run(self, stop: threading.Event) -> None:
+    def run(self, stop: threading.Event, *, owns_process: bool = True) -> None:
         """Work until `stop` is set, then commit and leave the group.
+
+        Args:
+            owns_process: whether it may tune the garbage collector.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
             FlowlogError: the cluster cannot be reached at start, or refuses for good.
         """
-        with rare_garbage_collection(), undone_in_children(self._release_port):
+        tuning = rare_garbage_collection() if owns_process else nullcontext()
+        with tuning, undone_in_children(self._release_port):
             try:
                 self._transport.cluster.metadata()  # A wrong address fails at once.
                 self._keep_running(stop)
@@ -252,29 +258,40 @@ class Worker:
         """Why the worker is not ready; None if it is."""
         return unready_reason(self._session)
 
+    def is_ready(self) -> bool:
+        """Like `unready_reason`; it may also be called before the worker has started."""
+        return self._has_started and self.unready_reason() is None
+
 
 def default_bootstrap() -> str:
     """The bootstrap address to use when none is given."""
     return os.environ.get("FLOWLOG_BOOTSTRAP") or DEFAULT_BOOTSTRAP
 
 
-def run_until_signal(
-    app: RunnableApp,
-    *,
-    bootstrap: str | None,
-    state_dir: str | None,
-    http: str | None,
-    state_memory: str | None,
-) -> None:
-    """Run until SIGINT or SIGTERM, where signals can be caught; see `App.run`."""
+def client_properties(settings: Mapping[str, Any] | None) -> dict[str, Any]:
+    """The user's `settings=` as `-X` would give them; callbacks and other objects stay as they are.
+
+    Raises:
+        ConfigError: it is not a mapping from names.
+    """
+    settings = {} if settings is None else settings
+    if not isinstance(settings, Mapping) or not all(isinstance(name, str) for name in settings):
+        raise ConfigError(
+            "settings= maps the names of librdkafka's properties to their values",
+            hint='as in settings={"security.protocol": "ssl"}',
+        )
+    return {
+        name: str(value).lower() if isinstance(value, int | float) else value
+        for name, value in settings.items()
+    }
+
+
+def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:
+    """See `App.run`. Logging and signals are set up only if the worker is the whole program."""
+    if stop is not None or threading.current_thread() is not threading.main_thread():
+        worker.run(stop or threading.Event(), owns_process=False)
+        return
     if not logging.getLogger().handlers:
         configure_logging(logging.INFO, form="%(asctime)s %(levelname)s %(message)s")
-    worker = Worker(
-        app,
-        bootstrap=bootstrap or default_bootstrap(),
-        state_dir=None if state_dir is None else Path(state_dir),
-        http=http,
-        state_memory=state_memory,
-    )
     with stop_event() as stop:
         worker.run(stop)

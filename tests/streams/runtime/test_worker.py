@@ -149,11 +149,14 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
     mocks.Worker.return_value.run.side_effect = lambda _: signal.raise_signal(signal.SIGTERM)
     before = signal.getsignal(signal.SIGTERM)
     monkeypatch.setenv("FLOWLOG_BOOTSTRAP", variable)
-    module.run_until_signal(
-        counting(), bootstrap=given, state_dir="state", http=None, state_memory=None
-    )
+    counting().run(given, state_dir="state", settings={"linger.ms": 1})
     mocks.Worker.assert_called_once_with(
-        ANY, bootstrap=bootstrap, state_dir=Path("state"), http=None, state_memory=None
+        ANY,
+        bootstrap=bootstrap,
+        state_dir=Path("state"),
+        http=None,
+        client_config={"linger.ms": "1"},
+        state_memory=None,
     )
     [stop] = mocks.Worker().run.call_args.args
     assert (stop.is_set(), mocks.configure_logging.called) == (True, False)

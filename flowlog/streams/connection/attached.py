@@ -1,0 +1,61 @@
+"""Which connections each app has open in this process.
+
+They are not attributes of the app, which `app.start` pickles.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING, Final
+
+from flowlog.errors import FlowlogError
+
+if TYPE_CHECKING:
+    from flowlog.streams.runtime.runnable import RunnableApp
+
+    from .connection import Connection
+
+_lock: Final = threading.Lock()
+_open: Final[dict[RunnableApp, tuple[Connection, ...]]] = {}
+
+
+def attach(app: RunnableApp, connection: Connection) -> None:
+    """Make the connection available to the app's topics and tables."""
+    with _lock:
+        _open[app] = (*_open.get(app, ()), connection)
+
+
+def detach(app: RunnableApp, connection: Connection) -> None:
+    """Undo `attach`."""
+    with _lock:
+        _open[app] = tuple(one for one in _open.get(app, ()) if one is not connection)
+        if not _open[app]:
+            del _open[app]
+
+
+def find_connection(app: RunnableApp) -> Connection | None:
+    """The oldest one of this process: it outlives those of the blocks within it."""
+    return next((one for one in _open.get(app, ()) if not one.is_inherited), None)
+
+
+def connection_of(app: RunnableApp) -> Connection:
+    """Like `find_connection`.
+
+    Raises:
+        FlowlogError: NOT_CONNECTED; or WORKER_FAILED, the worker of `app.running` has ended.
+    """
+    connection = find_connection(app)
+    if connection is None:
+        raise not_connected_error(app.name)
+    connection.check_open()
+    return connection
+
+
+def not_connected_error(app: str, reason: str = "is not connected") -> FlowlogError:
+    """The error for a call outside of the `with` block."""
+    return FlowlogError(
+        f"{app} {reason}",
+        code="NOT_CONNECTED",
+        hint="make the call inside the block of app.connect(), app.running() or app.test(), or"
+        " pass lifespan=app.lifespan to the web framework",
+    )

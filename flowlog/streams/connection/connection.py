@@ -1,0 +1,186 @@
+"""`Connection`: raw records to and from an app's cluster. Any thread may use it.
+
+It knows no types and no event loop. `kafka.py` and `memory.py` implement it.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterator, Mapping
+from concurrent.futures import Future
+from contextlib import closing
+from typing import Final, Literal
+
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.offsets import Partition
+from flowlog.client.records import OutgoingRecord, ReceivedRecord
+from flowlog.client.topics import TopicIdentity
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.topology.topology import Topology
+
+from .attached import not_connected_error
+from .following import POLL_S, Batch, Cursor, Follower, Offsets
+from .records import Sent
+from .waiting import new_future
+
+Start = Literal["now", "earliest"] | int | Mapping[Partition, int]
+"""An int is a time in ms since 1970. Partitions that a mapping lacks are read from their start."""
+
+READ_WAIT_S: Final = 70.0
+"""A dead producer's transaction hides later records for a minute."""
+
+
+class Connection(ABC):
+    """Unless a method says otherwise it blocks, and raises `ClientError` if the cluster is away."""
+
+    def __init__(self, topology: Topology, queries: QueryService) -> None:
+        self.topology = topology
+        self.queries = queries
+        """Serves table queries while no worker runs in this process."""
+        self.closed: Future[FlowlogError] = new_future()
+        """Done once it closes; the result is the error that calls raise from then on."""
+        self._process_id = os.getpid()
+        self._lock = threading.RLock()
+        self._followers: set[Follower] = set()
+
+    # What a cluster provides
+
+    @abstractmethod
+    def send(self, topic: str, record: OutgoingRecord) -> Future[Sent]:
+        """Queue a record; does not block. Records of one partition keep the order of the calls.
+
+        The future is done when the record is acknowledged, or has failed. Its callbacks must not block.
+        """
+
+    @abstractmethod
+    def identity(self, topic: str) -> TopicIdentity:
+        """A topic's id and partition count, at most a few seconds old.
+
+        It blocks only at the first call for a topic that the app does not declare.
+
+        Raises:
+            ClientError: TOPIC_NOT_FOUND.
+        """
+
+    @abstractmethod
+    def offsets(
+        self, parts: Collection[Partition], at: Literal["now", "earliest"] | int
+    ) -> Offsets:
+        """Where committed records end, where they start, or the first offset at or after a time."""
+
+    @abstractmethod
+    def open_cursor(self, offsets: Offsets) -> Cursor:
+        """A reader of these partitions, from these offsets."""
+
+    @abstractmethod
+    def now_ms(self) -> int:
+        """The wall clock; does not block."""
+
+    @abstractmethod
+    def _release(self) -> None:
+        """Finish the queued sends, and close the clients."""
+
+    # Reading
+
+    def partitions(self, topics: Collection[str]) -> list[Partition]:
+        """All partitions of these topics. Blocks and raises as `identity`."""
+        counts = {topic: self.identity(topic).partition_count for topic in topics}
+        return [Partition(topic, n) for topic, count in counts.items() for n in range(count)]
+
+    def follow(
+        self,
+        topics: Collection[str],
+        on_batch: Callable[[Batch], None],
+        on_error: Callable[[Exception], None],
+        *,
+        start: Start = "now",
+    ) -> Follower:
+        """Deliver committed records from a thread of its own. Returns once the start is pinned.
+
+        A broker that is away is waited for. New partitions are read from their start.
+
+        Args:
+            on_batch: while it blocks, reading pauses; nothing is dropped.
+            on_error: called at most once, as the last call. The causes: the connection closed, a
+                topic was deleted, retention removed unread records, or `on_batch` raised.
+        """
+        self.check_open()
+        identities = {topic: self.identity(topic) for topic in topics}
+        parts = self.partitions(topics)
+        if isinstance(start, Mapping):
+            offsets = self.offsets([part for part in parts if part not in start], "earliest")
+            offsets |= {part: start[part] for part in parts if part in start}
+        else:
+            offsets = self.offsets(parts, start)
+        cursor = self.open_cursor(offsets)
+        follower = Follower(cursor, offsets, identities, self.identity, on_batch, on_error)
+        with self._lock:
+            self._followers = {one for one in self._followers if one.is_alive} | {follower}
+            if self.closed.done():
+                follower.stop(self.closed.result())
+            follower.begin()
+        return follower
+
+    def read(
+        self, part: Partition, start: int | None = None, end: int | None = None
+    ) -> Iterator[ReceivedRecord]:
+        """The committed records at the offsets `[start, end)`.
+
+        By default from the partition's start to where its committed records end at the first `next`.
+
+        Raises:
+            FlowlogError: FEED_OVERTAKEN, retention has removed some of them.
+        """
+        self.check_open()
+        start = self.offsets([part], "earliest")[part] if start is None else start
+        end = self.offsets([part], "now")[part] if end is None else end
+        if start >= end:
+            return
+        with closing(self.open_cursor({part: start})) as cursor:
+            deadline_s = time.monotonic() + READ_WAIT_S
+            while start < end:
+                self.check_open()
+                batch = cursor.poll(POLL_S)
+                yield from (record for record in batch.records if record.offset < end)
+                if batch.offsets.get(part, start) > start:
+                    start, deadline_s = batch.offsets[part], time.monotonic() + READ_WAIT_S
+                elif time.monotonic() > deadline_s:
+                    raise ClientError(
+                        f"cannot read {part} from offset {start} to {end}",
+                        code=TIMED_OUT,
+                        hint="its leader is away, or an open transaction hides the records",
+                    )
+
+    # The end
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a fork of the one that has its threads."""
+        return self._process_id != os.getpid()
+
+    def check_open(self) -> None:
+        """Raises the reason why it is closed, if it is. Does not block."""
+        if self.is_inherited:
+            raise not_connected_error(self.topology.app, "was connected before this process forked")
+        if self.closed.done():
+            raise self.closed.result().with_traceback(None)
+
+    def close(self, reason: FlowlogError | None = None) -> None:
+        """Finish the queued sends and end all followers. Only the first call counts."""
+        if self.is_inherited:
+            return
+        with self._lock:
+            if self.closed.done():
+                return
+            reason = reason or not_connected_error(self.topology.app, "has closed its connection")
+            self.closed.set_result(reason)
+            followers, self._followers = self._followers, set()
+        for follower in followers:
+            follower.stop(self.closed.result())
+        self._release()
+        for follower in followers:
+            follower.join()

@@ -1,0 +1,28 @@
+"""What `send` returns and `subscribe` yields."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Generic, NamedTuple, TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Sent(NamedTuple):
+    """Where a record was written."""
+
+    partition: int
+    offset: int
+
+
+@dataclass(frozen=True)
+class Record(Generic[K, V]):
+    """A record read from a topic; `value` is None for a tombstone."""
+
+    key: K
+    value: V
+    timestamp: int
+    headers: list[tuple[str, bytes | None]]
+    partition: int
+    offset: int

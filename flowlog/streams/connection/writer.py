@@ -1,0 +1,149 @@
+"""`Writer`: a producer that sends at once when it is idle, and in batches under load.
+
+Its thread hands all waiting records to librdkafka and flushes them. Records that arrive meanwhile form
+the next batch. A fixed `linger.ms` would delay a single record, or else split the batches.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from flowlog.client.errors import TIMED_OUT, ClientError, client_error
+from flowlog.client.records import OutgoingRecord
+from flowlog.client.settings import ClientSettings
+
+from .records import Sent
+from .waiting import new_future
+
+FLUSH_S: Final = 0.02
+"""How long a slow partition holds up the records for the others."""
+IDLE_S: Final = 1.0
+CONNECT_S: Final = 0.5
+
+_SETTINGS: Final = {
+    "enable.idempotence": True,
+    "partitioner": "murmur2_random",  # Keys go where Java clients and workers put them.
+    "linger.ms": 20,  # The flush ends it.
+    "socket.nagle.disable": True,
+    "socket.timeout.ms": 10_000,
+    "delivery.timeout.ms": 30_000,
+    "message.max.bytes": 64 << 20,  # The topic decides.
+    "queue.buffering.max.messages": 1_000_000,
+    "allow.auto.create.topics": False,
+    "topic.metadata.propagation.max.ms": 5_000,
+    # While it connects to a silent leader, only a refresh finds the new one.
+    "topic.metadata.refresh.interval.ms": 3_000,
+}
+_ESSENTIALS: Final = {"delivery.report.only.error": False}
+"""The user's settings do not override these."""
+
+_Queued = tuple[str, OutgoingRecord, Future[Sent]]
+
+
+class Writer:
+    """Any thread may write."""
+
+    def __init__(self, settings: ClientSettings, topics: Sequence[str]) -> None:
+        """`topics`: some that exist. Raises ConfigError if librdkafka refuses the settings."""
+        self._settings = settings
+        self._topics = topics
+        self._producer = self._new_producer()
+        self._queue: deque[_Queued] = deque()
+        self._unanswered = 0
+        self._is_broken = False
+        self._is_closing = False
+        self._wake = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="flowlog-send", daemon=True)
+        self._thread.start()
+
+    def write(self, topic: str, record: OutgoingRecord) -> Future[Sent]:
+        """See `Connection.send`."""
+        future: Future[Sent] = new_future()
+        self._queue.append((topic, record, future))
+        if not self._wake.is_set():
+            self._wake.set()
+        return future
+
+    def close(self) -> None:
+        """Wait until every record is acknowledged or has failed. Nothing may be written after it."""
+        self._is_closing = True
+        self._wake.set()
+        self._thread.join()
+
+    def _new_producer(self) -> Any:
+        from confluent_kafka import KafkaException, Producer
+
+        producer = Producer(self._settings.librdkafka(_SETTINGS) | _ESSENTIALS)
+        with suppress(KafkaException):  # Otherwise the first record waits for the producer's id.
+            for topic in 2 * [*self._topics[:1]]:
+                producer.list_topics(topic, timeout=CONNECT_S)
+        return producer
+
+    def _run(self) -> None:
+        while not self._is_closing or self._queue or self._unanswered:
+            if not (self._unanswered or self._queue or self._wake.wait(IDLE_S)):
+                self._producer.poll(0)  # Serves the log and token callbacks.
+            self._wake.clear()
+            if self._is_broken and not self._unanswered:
+                self._producer, self._is_broken = self._new_producer(), False
+            for _ in range(len(self._queue)):
+                self._produce(*self._queue.popleft())
+            if self._unanswered:
+                self._producer.flush(FLUSH_S)
+        self._producer = None
+
+    def _produce(self, topic: str, record: OutgoingRecord, future: Future[Sent]) -> None:
+        from confluent_kafka import KafkaException
+
+        try:
+            self._producer.produce(
+                topic,
+                record.value,
+                record.key,
+                -1 if record.partition is None else record.partition,
+                on_delivery=partial(self._on_delivery, topic, future),
+                timestamp=record.timestamp_ms or 0,
+                headers=list(record.headers) or None,
+            )
+        except KafkaException as error:
+            future.set_exception(self._error_of(error.args[0], topic))
+        except BufferError:
+            future.set_exception(
+                ClientError(
+                    f"cannot write to {topic!r}: too many records wait for the broker",
+                    code=TIMED_OUT,
+                    hint="this record was not written; wait for the earlier ones",
+                    retriable=True,
+                )
+            )
+        except Exception as error:  # an argument of the wrong type
+            future.set_exception(error)
+        else:
+            self._unanswered += 1
+
+    def _on_delivery(self, topic: str, future: Future[Sent], error: Any, message: Any) -> None:
+        self._unanswered -= 1
+        if error is None:
+            offset = message.offset()  # Unknown if a retry found the record already written.
+            future.set_result(Sent(message.partition(), -1 if offset is None else offset))
+        else:
+            future.set_exception(self._error_of(error, topic))
+
+    def _error_of(self, error: Any, topic: str) -> ClientError:
+        self._is_broken |= error.fatal() or error.name() == "_FATAL"
+        failure = client_error(error, f"write to {topic!r}")
+        if failure.code != TIMED_OUT:
+            return failure
+        return ClientError(
+            f"cannot write to {topic!r}: no acknowledgement from {self._settings.bootstrap}",
+            code=TIMED_OUT,
+            hint="the record may have been written all the same. Is the broker running? To wait"
+            ' longer, raise settings={"delivery.timeout.ms": ...}',
+            retriable=True,
+        )
