@@ -84,9 +84,11 @@ def read_text(
         FlowlogError: TEXT_ENCODING, FILE_TOO_LARGE.
         OSError: it cannot be read.
     """
+    whole = read_bytes(path, max_bytes=max_bytes)
+    _, found = _head_and_encoding(iter([whole]), encoding, _name(path))
     data = bytearray()
     try:
-        for chunk in _as_utf8(iter([read_bytes(path, max_bytes=max_bytes)]), encoding, _name(path)):
+        for chunk in _as_utf8([whole], found):
             data += chunk
     except UnicodeError as error:
         number = sum(1 for _ in _LINE_END.finditer(data)) + 1
@@ -100,12 +102,15 @@ def read_lines(
     *,
     encoding: str | None = None,
     keep_blank: bool = False,
+    keep_invalid: bool = False,
     max_bytes: int = LINE_MAX_BYTES,
 ) -> Generator[tuple[int, bytes], None, None]:
     """Each line's number, and the line in UTF-8 without its end, as soon as it is complete.
 
     Lines end at LF or CRLF. If the first line ends at a lone CR, CR ends the others too; in other
     text a CR within a line is data. All lines before a bad one are yielded.
+
+    With `keep_invalid`, bytes that are not UTF-8 are no error, and are yielded as they are.
 
     Raises:
         FlowlogError: TEXT_ENCODING, LINE_TOO_LONG.
@@ -114,7 +119,14 @@ def read_lines(
     number = 0
     is_text = encoding != BINARY
     with closing(_chunks(path)) as raw:
-        chunks = _with_lf(_as_utf8(raw, encoding, _name(path))) if is_text else raw
+        chunks: Iterator[bytes] = raw
+        if is_text:
+            head, found = _head_and_encoding(raw, encoding, _name(path))
+            chunks = chain([head], raw)
+            if not (keep_invalid and found == "utf-8"):
+                chunks = _with_lf(_as_utf8(chunks, found))
+            elif _may_be_utf8(head.partition(b"\n")[0]):  # Among other bytes, a CR is data.
+                chunks = _with_lf(chunks)
         try:
             for number, line in enumerate(_split(chunks, max_bytes), start=1):
                 # Files that were joined with `cat` have a mark at the start of any line.
@@ -167,12 +179,12 @@ def _chunks(path: str | os.PathLike[str]) -> Generator[bytes, None, None]:
     """The bytes as they arrive: `read1` does not wait for a full buffer."""
     is_stdin = os.fspath(path) == "-"
     with nullcontext(sys.stdin.buffer) if is_stdin else user_path(path).open("rb") as stream:
-        while chunk := stream.read1(_CHUNK_BYTES):  # type: ignore[union-attr]
+        while chunk := stream.read1(_CHUNK_BYTES):  # type: ignore[union-attr]  # stdin has it
             yield chunk
 
 
-def _as_utf8(chunks: Iterator[bytes], named: str | None, name: str) -> Iterator[bytes]:
-    """The text in UTF-8. Raises UnicodeError after it has yielded all that is valid."""
+def _head_and_encoding(chunks: Iterator[bytes], named: str | None, name: str) -> tuple[bytes, str]:
+    """Take the first bytes, as few as tell the encoding."""
     head = b""
     for chunk in chunks:
         head += chunk
@@ -181,10 +193,14 @@ def _as_utf8(chunks: Iterator[bytes], named: str | None, name: str) -> Iterator[
     for start, kind in _ARCHIVES.items():
         if head.startswith(start):
             raise EncodingError(f"{name} is {kind}, not text", hint="unpack or export it first")
-    encoding = _encoding_of(head[:_SAMPLE_BYTES], named)
+    return head, _encoding_of(head[:_SAMPLE_BYTES], named)
+
+
+def _as_utf8(chunks: Iterable[bytes], encoding: str) -> Iterator[bytes]:
+    """The text in UTF-8. Raises UnicodeError after it has yielded all that is valid."""
     decoder = codecs.getincrementaldecoder(encoding)()
     try:
-        for chunk in chain([head], chunks):
+        for chunk in chunks:
             yield decoder.decode(chunk).encode()
         yield decoder.decode(b"", final=True).encode()
     except UnicodeDecodeError as error:
@@ -217,6 +233,15 @@ def _fits(sample: bytes, encoding: str) -> bool:
     # In UTF-8, the byte 0x0A is always a line end. Few wide characters contain it.
     is_utf8 = bool(_decoded(sample, "utf-8")) and sample.count(b"\n") > 2 * text.count("\n")
     return not is_utf8 and ("\n" in text or "\r" in text or ascii_count * 2 > len(text))
+
+
+def _may_be_utf8(start: bytes) -> bool:
+    """Whether more bytes could make it valid."""
+    try:
+        codecs.getincrementaldecoder("utf-8")().decode(start)
+    except UnicodeDecodeError:
+        return False
+    return True
 
 
 def _decoded(sample: bytes, encoding: str) -> str:

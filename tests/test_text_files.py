@@ -85,6 +85,14 @@ def test_binary_lines_keep_their_bytes():
     assert lines_of(data, encoding=BINARY) == [b"\xff\xfea\0\rb", b"\xef\xbb\xbf\xe9"]
 
 
+def test_invalid_bytes_can_be_kept_while_text_is_still_converted():
+    assert lines_of(b"\x80\ra\r\nb\n", keep_invalid=True) == [b"\x80\ra", b"b"]
+    assert lines_of(b"a\nb\xc3", b"\nc\r\xe9", keep_invalid=True) == [b"a", b"b\xc3", b"c\r\xe9"]
+    for encoding in ENCODINGS:
+        data = "\ufeffZoë\rAda\r".encode(encoding)
+        assert lines_of(data, keep_invalid=True) == ["Zoë".encode(), b"Ada"]
+
+
 def test_another_encoding_is_refused_at_its_line_unless_it_is_named(tmp_path):
     path = tmp_path / "names.txt"
     path.write_bytes("Ada\r\nZoë €\r\n".encode("cp1252"))

@@ -115,8 +115,9 @@ def command(
 ) -> int:
     """Write lines of FILE or standard input to TOPIC as records.
 
-    Text is stored as UTF-8. The topic must exist. Exits with 1 if any record could not be written; -v prints where each
-    one went. With jsonl, it stops at a record that is older than the topic's retention.
+    Text is stored as UTF-8. Lines in an unknown encoding keep their bytes, with a warning. The topic
+    must exist. Exits with 1 if any record could not be written; -v prints where each one went. With
+    jsonl, it stops at a record that is older than the topic's retention.
 
     A jsonl line has `value` or `value_base64` (null is a tombstone), and may have `key` or
     `key_base64`, `headers` and `timestamp_ms`. `topic`, `partition` and `offset`, which consume
@@ -131,6 +132,7 @@ def command(
     convert = _converter(
         form=form, key=key, separator=key_separator, tombstone=tombstone, unit=timestamp_unit
     )
+    keep_invalid = encoding is None and form == "lines"
     if encoding not in (None, BINARY):
         check_encoding(encoding or "")
     elif encoding is None and "\0" in unescape(key_separator or ""):
@@ -138,7 +140,13 @@ def command(
     if form == "jsonl" or key_separator is not None or tombstone:
         blank_lines = blank_lines or "skip"
     max_bytes = LINE_MAX_BYTES if max_line_size is None else parse_size(max_line_size)
-    source = _Lines(file, encoding=encoding, blank_lines=blank_lines, max_bytes=max_bytes)
+    source = _Lines(
+        file,
+        encoding=encoding,
+        keep_invalid=keep_invalid,
+        blank_lines=blank_lines,
+        max_bytes=max_bytes,
+    )
     chosen.properties[:0] = _size_properties(max_bytes)
     _save_address_space()
     cluster = chosen.cluster()
@@ -192,7 +200,7 @@ def _stopped(error: FlowlogError, writer: RecordWriter) -> FlowlogError:
     """The error of a bad line, with what became of the lines before it."""
     hint = error.hint
     if isinstance(error, EncodingError) and isinstance(error.__cause__, UnicodeError):
-        hint = "name the encoding, as in --encoding cp1252; --encoding binary keeps the bytes"
+        hint = "name the file's encoding, as in --encoding cp1252"
     elif error.code == "LINE_TOO_LONG":
         hint += ", or raise --max-line-size"
     failed = (
@@ -304,10 +312,18 @@ class _Lines:
     """The numbered lines that become records."""
 
     def __init__(
-        self, file: str, *, encoding: str | None, blank_lines: str | None, max_bytes: int
+        self,
+        file: str,
+        *,
+        encoding: str | None,
+        keep_invalid: bool,
+        blank_lines: str | None,
+        max_bytes: int,
     ) -> None:
         self._file = file
         self._encoding = encoding
+        self._keep_invalid = keep_invalid
+        self._may_warn = keep_invalid
         self._blank_lines = blank_lines or ("keep" if encoding == BINARY else None)
         self._max_bytes = max_bytes
         self.skipped_count = 0
@@ -326,8 +342,14 @@ class _Lines:
         held: list[tuple[int, bytes]] = []
         has_text = False
         for number, line in read_lines(
-            self._file, encoding=self._encoding, keep_blank=True, max_bytes=self._max_bytes
+            self._file,
+            encoding=self._encoding,
+            keep_blank=True,
+            keep_invalid=self._keep_invalid,
+            max_bytes=self._max_bytes,
         ):
+            if self._may_warn and not line.isascii():
+                self._warn_unless_utf8(number, line)
             if (line and not line.isspace()) or self._blank_lines == "keep":
                 if held and not line.lstrip().startswith(b"{"):
                     self.skipped_count -= len(held)
@@ -341,6 +363,16 @@ class _Lines:
         if not has_text:  # As from `echo`: the empty record is meant.
             self.skipped_count -= len(held)
             yield from held
+
+    def _warn_unless_utf8(self, number: int, line: bytes) -> None:
+        try:
+            line.decode()
+        except UnicodeDecodeError:
+            self._may_warn = False
+            options.current().note(
+                f"warning: line {number} is not UTF-8; such lines keep their bytes. To convert text,"
+                " name its encoding, as in --encoding cp1252; --encoding binary silences this"
+            )
 
 
 class _Pace:

@@ -64,8 +64,21 @@ def test_saved_files_give_the_records_that_they_show(ask, topic, tmp_path, monke
 
 
 @e2e
+def test_lines_that_are_not_utf8_keep_their_bytes_with_one_warning(ask, errors, topic):
+    err = errors(0, "produce", topic, stdin=b"Zo\xc3\xab\nZo\xeb\n\xff\n")
+    assert err.count("warning") == 1
+    assert "line 2 is not UTF-8" in err
+    assert "--encoding cp1252" in err
+    assert "line 1" in errors(0, "produce", topic, "-K", "\\0", stdin=b"k\0\xfe\n")
+    assert errors(0, "produce", topic, "--encoding", "binary", stdin=b"\xfd\n") == ""
+    assert "not UTF-8" in errors(1, "produce", topic, *JSONL, stdin=b'{"value": "\xeb"}\n')
+    values = ask("consume", topic, "-e").splitlines()
+    assert values == ["Zoë", "Zo\\xeb", "\\xff", "\\xfe", "\\xfd"]
+
+
+@e2e
 def test_a_bad_line_says_how_many_records_were_written(errors, topic):
-    err = errors(1, "produce", topic, stdin=b"a\nb\nZo\xeb\n")
+    err = errors(1, "produce", topic, "--encoding", "utf-8", stdin=b"a\nb\nZo\xeb\n")
     assert "line 3: not UTF-8 (byte 0xeb); 2 records written before it" in err
     assert "--encoding cp1252" in err
     err = errors(1, "produce", topic, "--max-line-size", "3", stdin="a\nlong\n")
