@@ -14,25 +14,29 @@ A value that is None does not count, except in `fl.count()`.
 from __future__ import annotations
 
 import keyword
+import re
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta
+from functools import partial
 from math import ceil, log
 from operator import attrgetter, itemgetter
-from typing import Any, Final, Generic, TypeVar, overload
+from typing import Any, Final, Generic, NoReturn, TypeVar, overload
 
 import msgspec
 
 from flowlog.errors import ConfigError
-from flowlog.streams.serdes.numbers import json_decoder, plain_number
+from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.functions import signature_of
 
 from .records import UNSET
+from .serdes.exact import atoms_of, proof_for
+from .serdes.packed import packer, unpacker
 from .serdes.probe import key_type_of
 from .serdes.resolve import serde_for, without_none
-from .serdes.typed_json import field_types, is_dict, models_in, type_name
+from .serdes.typed_json import field_types, is_dict, may_hold_datetimes, models_in, type_name
 from .topology.functions import annotations_of
 
 R = TypeVar("R")
@@ -152,6 +156,8 @@ class ReadyAggregation:
     A function that raises has changed nothing.
 
     update: adds a value to the state in place and returns the state.
+    checked_update: makes an `update` for a step that goes on after a failure. It first passes a value
+        that lacks its declared type to a function, as a state, to learn whether it can be stored.
     merge: merges a later state into an earlier one in place and returns the earlier.
     merges_exactly: merging in any order gives the same result as updating.
     needs_order: a column is `first`, `last` or `collect`.
@@ -163,6 +169,7 @@ class ReadyAggregation:
     result_serde: Serde[Any]
     init: Callable[[], Any]
     update: Callable[[Any, Any], Any]
+    checked_update: Callable[[Callable[[Any], object]], Callable[[Any, Any], Any]]
     merge: Callable[[Any, Any], Any]
     result: Callable[[Any], Any]
     merges_exactly: bool
@@ -244,15 +251,17 @@ class _Generator:
             rename={name: known for known, (name, _, _) in self._parts.items()},
         )
         try:
-            decode = msgspec.msgpack.Decoder(state).decode
+            decode = unpacker(state)
         except TypeError as error:
             raise ConfigError(f"fl.agg(): {error}") from None
         described = ",".join(f"{name}={known}" for known, (name, _, _) in self._parts.items())
+        encode = packer(has_datetimes=may_hold_datetimes(state))
         return ReadyAggregation(
-            state_serde=Serde(f"agg:{described}", state, self._encoder(), decode),
+            state_serde=Serde(f"agg:{described}", state, encode, decode),
             result_serde=serde_for(into) if into else self._dict_serde(),
             init=state,
             update=functions["update"],
+            checked_update=partial(functions["checked"], state),
             merge=functions["merge"],
             result=functions["result"],
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
@@ -264,15 +273,6 @@ class _Generator:
             ),
             needs_a_value=self._needs_a_value(),
             _subtract=functions["subtract"],
-        )
-
-    def _encoder(self) -> Callable[[Any], bytes]:
-        """MessagePack's own form of a datetime has no UTC offset, so those are written as text."""
-        encode = msgspec.msgpack.Encoder(enc_hook=plain_number).encode
-        if all(kind in (Any, bool, int, float, *_TEXT) for _, kind in self._reads.values()):
-            return encode
-        return lambda state: encode(
-            msgspec.to_builtins(state, builtin_types=(bytes,), enc_hook=plain_number)
         )
 
     def _needs_a_value(self) -> tuple[str, ...]:
@@ -332,6 +332,7 @@ class _Generator:
             case "quantile":
                 bins = self._part(f"bins {known}", x, _BINS)
                 self._constants.update(ceil=ceil, log=log, **_sketch())
+                self._constants.setdefault(f"refuse_{bins}", partial(_refuse_number, name, known))
                 return f"quantile_of(s.{bins}, {column.level!r})"
             case "distinct":
                 return f"len(s.{self._part(f'distinct {known}', x, _distinct(kind))})"
@@ -341,8 +342,10 @@ class _Generator:
 
     def _part(self, known: str, x: str, part: _Part) -> str:
         """The name of the state field for `known`, which is added if it is new."""
-        found = self._parts.setdefault(known, (f"part_{len(self._parts)}", part, x))
-        return found[0]
+        name = re.sub(r"\W+", "_", known, flags=re.ASCII).strip("_")  # Errors show it.
+        while any(name == other for other, _, _ in self._parts.values()):
+            name += "_"
+        return self._parts.setdefault(known, (name, part, x))[0]
 
     def _read(self, column: str, of: Of) -> tuple[str, Any]:
         """The variable that holds a field, and its type. It may be None, whatever that type says."""
@@ -378,20 +381,39 @@ class _Generator:
     # Code
 
     def _compile(self, result: str) -> dict[str, Callable[..., Any]]:
+        check = self._check_line()
         lines = [f"def make({', '.join(self._constants)}):"]
         lines += _function("update(s, v)", self._update_lines("compute", "store"), "s")
         lines += _function("subtract(s, v)", self._update_lines("undo_compute", "undo_store"), "s")
         lines += _function("merge(a, b)", self._merge_lines(), "a")
         lines += _function("result(s)", [], result)
-        lines += ["    return dict(update=update, subtract=subtract, merge=merge, result=result)"]
+        lines += ["    def checked(init, check):"]
+        checked = _function("call(s, v)", self._update_lines("compute", "store", check=check), "s")
+        lines += [f"    {line}" for line in checked] + [
+            "        return call",
+            "    return locals()",
+        ]
         namespace: dict[str, Any] = {}
         exec(compile("\n".join(lines), "<flowlog agg>", "exec"), namespace)
         functions: dict[str, Callable[..., Any]] = namespace["make"](**self._constants)
         return functions
 
-    def _update_lines(self, *steps: str) -> Iterator[str]:
+    def _check_line(self) -> str:
+        """Tries a state of this record alone, unless the values that it keeps have their types."""
+        kept = {x for _, part, x in self._parts.values() if part not in (_COUNT, _BINS)}
+        tests = ["True"]
+        for x, kind in self._reads.values():
+            if x in kept:
+                atoms = atoms_of(int | float | str | bool if kind is Any else _stored(kind))
+                self._constants[f"fits_{x}"] = atoms or proof_for(kind)
+                fits = f"type({x}) in fits_{x}" if atoms else f"fits_{x}({x})"
+                tests.append(f"({fits} or {x} is None)")
+        return f"if not ({' and '.join(tests)}): check(update(init(), v))"
+
+    def _update_lines(self, *steps: str, check: str = "") -> Iterator[str]:
         """First everything that may raise, then everything that changes the state."""
         yield from self._read_lines
+        yield check
         for step in steps:
             for name, part, x in self._parts.values():
                 code = getattr(part, step)
@@ -421,12 +443,18 @@ _COUNT: Final = _Part(int, 0, store="s.{p} += 1", merge="a.{p} += b.{p}", undo_s
 _BINS: Final = _Part(
     dict[int, int],
     {},
-    compute="{p} = ceil(log({x}) * per_log) + MIDDLE if {x} > 0 else bin_of({x})",
+    compute="try: {p} = ceil(log({x}) * per_log) + MIDDLE if {x} > 0 else bin_of({x})\n"
+    "except Exception: refuse_{p}({x})",
     store="s.{p}[{p}] = s.{p}.get({p}, 0) + 1",
     merge="for k, n in b.{p}.items(): a.{p}[k] = a.{p}.get(k, 0) + n",
-    undo_compute="{p} = bin_of({x})",
+    undo_compute="try: {p} = bin_of({x})\nexcept Exception: refuse_{p}({x})",
     undo_store="s.{p}[{p}] = s.{p}.get({p}, 0) - 1\nif s.{p}[{p}] == 0: del s.{p}[{p}]",
 )
+
+
+def _refuse_number(column: str, field: str, value: Any) -> NoReturn:
+    problem = f"{column}: {field} is {value!r:.60}, and a quantile needs finite numbers"
+    raise ValueError(f"{problem}; filter such records out") from None
 
 
 def _stored(kind: Any) -> Any:

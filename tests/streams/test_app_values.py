@@ -3,10 +3,10 @@
 import json
 from collections import Counter
 from dataclasses import dataclass, field, make_dataclass
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from math import inf, isnan, nan
-from typing import Any
+from typing import Any, Literal
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -14,11 +14,12 @@ import msgspec
 import numpy as np
 import pydantic
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.streams.errors import ProcessingError, StateError
+from flowlog.streams.runtime.queries.texts import value_field
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import NotStorableError, with_round_trips
 
@@ -215,3 +216,135 @@ def test_json_that_is_nested_too_deeply_fails_its_record():
 def test_a_number_is_not_taken_for_bytes():
     with pytest.raises(TypeError):
         serde_for(bytes).encode(5)
+
+
+@pytest.mark.parametrize("box", CLASSES)
+@given(time=st.datetimes(datetime(1990, 1, 1), datetime(2100, 1, 1), timezones=ZONES))
+@example(time=datetime(2026, 3, 29, 2, 30, tzinfo=BERLIN))  # The clocks skip it.
+@example(time=datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=1))
+def test_a_value_in_flight_keeps_its_zone_and_stays_json(box, time):
+    cls = CLASSES[box](list[datetime])
+    serde = with_round_trips(serde_for(cls), "value", "step")
+    encoded = serde.encode(cls(part=[time]))
+    assert describe(serde.decode(encoded).part) == describe([time])
+    assert datetime.fromisoformat(json.loads(encoded)["part"][0]).isoformat() == time.isoformat()
+
+
+@given(st.text(" \t", max_size=40))
+def test_white_space_that_a_producer_wrote_is_no_zone(space):
+    serde = with_round_trips(serde_for(datetime), "value", "step")
+    assert serde.decode(f'"2026-01-01T00:00:00Z"{space}\t'.encode()).tzinfo is UTC
+
+
+def test_a_zone_survives_by_and_an_aggregate_with_a_restart():
+    @dataclass
+    class Visit:
+        at: datetime
+
+    app, zones = fl.App("app"), []
+
+    @app.stream(app.topic("in", value=int))
+    def visits(month: int) -> Visit:
+        return Visit(datetime(2026, month, 1, tzinfo=BERLIN))
+
+    keyed = visits.by(lambda visit: "all", key=str, name="keyed")
+
+    @app.stream(keyed)
+    def behind(visit: Visit, state: fl.State[int]) -> None:
+        zones.append(visit.at.tzinfo)
+
+    times = app.table(keyed, name="times", agg=fl.agg(first=fl.min("at"), n=fl.distinct("at")))
+    with app.test() as t:
+        t.send("in", 1, key="k")
+        t.crash()
+        t.restart(wipe_state=True)
+        t.send("in", 7, key="k")
+        assert t.table(times)["all"] == {"first": datetime(2026, 1, 1, tzinfo=BERLIN), "n": 2}
+    assert zones == [BERLIN, BERLIN]
+
+
+@given(data=st.data(), column=st.sampled_from([fl.first, fl.last, fl.collect]))
+def test_an_aggregate_gives_the_same_from_its_stored_state(data, column):
+    kind = data.draw(st.sampled_from([one for one in FITTING if one is not list]))
+    box = CLASSES["dataclass"](kind)
+    ready = fl.agg(kept=column("part"), large=fl.sum(lambda _: 2**70)).for_values(box)
+    state = ready.update(ready.init(), box(data.draw(FITTING[kind])))
+    serde = with_round_trips(ready.state_serde, "state", "step", keeps_shapes=True)
+    after = serde.decode(serde.encode(state))
+    assert describe(ready.result(after)) == describe(ready.result(state))
+
+
+@pytest.mark.parametrize("window", [None, fl.tumbling("1m"), fl.hopping("2m", every="1m")])
+def test_an_aggregate_holds_large_integers(window):
+    app = fl.App("app")
+    columns = fl.agg(sum=fl.sum("wei"), least=fl.min("wei"), n=fl.distinct("wei"))
+    app.table(app.topic("in", value=dict), name="sums", window=window, agg=columns).to("out")
+    with app.test() as t:
+        for wei in 2**63, 2**63, -(10**30):
+            t.send("in", {"wei": wei}, key="k")
+            t.crash()
+            t.restart(wipe_state=True)
+        wanted = {"sum": 2**64 - 10**30, "least": -(10**30), "n": 2}
+        assert json.loads(t.read_raw("out")[-1].value) == wanted
+
+
+@pytest.mark.parametrize(
+    ("column", "bad", "words"),
+    [
+        (fl.quantile("ms", 0.5), nan, "typical: ms is nan"),
+        (fl.quantile("ms", 0.5), inf, "typical: ms is inf"),
+        (fl.quantile("ms", 0.5), -inf, "typical: ms is -inf"),
+        (fl.last("ms"), date(2026, 1, 1), "last_ms"),
+        (fl.collect("ms"), {1, 2}, "list_ms"),
+        (fl.sum("ms"), Decimal(1), "sum ms"),
+    ],
+)
+def test_on_error_applies_to_a_value_that_an_aggregate_cannot_hold(column, bad, words, caplog):
+    app = fl.App("app", on_error="skip")
+    rows = app.topic("in", value=int).map(lambda ms: {"ms": ms or bad}, value=dict)
+    table = app.table(rows, name="times", agg=fl.agg(n=fl.count(), typical=column))
+    with app.test() as t:
+        for ms in 5, 0, 7:
+            t.send("in", ms, key="k")
+        assert t.table(table)["k"]["n"] == 2
+    assert words in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        (tuple[str, int], ("a", 1), ("a", None)),
+        (tuple[str, Any], ("a", nan), ("a", date(2026, 1, 1))),
+        (tuple[str, float], ("a", 1), ("a", 2**60 + 1)),
+        (UUID, str(UUID(int=1)), "nobody"),
+        (Literal["a", "b"], "a", "c"),
+    ],
+)
+def test_a_key_that_would_not_be_read_back_fails_its_record(kind, good, bad):
+    app = fl.App("app", on_error=fl.dlq())
+    keyed = app.topic("in", value=int).by(lambda n: good if n else bad, key=kind, name="keyed")
+    keyed.count(name="counts").to("out")
+    with app.test() as t:
+        for number in 1, 0, 2:
+            t.send("in", number, key="k")
+        assert [letter.value for letter in t.read_raw("app-dlq")] == [b"0"]
+        assert t.read_raw("out")[-1].value == b"2"
+
+
+@pytest.mark.parametrize("box", CLASSES)
+@pytest.mark.parametrize("value", [1, nan])
+def test_a_byte_order_mark_before_a_record_is_skipped(box, value):
+    cls, app, got = CLASSES[box](type(value)), fl.App("app"), []
+    app.topic("in", value=cls).map(lambda one: got.append(one.part), value=int)
+    record = json.dumps({"part": value}).encode("utf-8-sig")
+    with app.test() as t:
+        t.send_raw("in", record)
+    assert describe([*got, serde_for(cls).decode(record).part]) == describe([value, value])
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "shown"),
+    [(float, b"nan", b"NaN"), (float, b"-inf", b"-Infinity"), (list, b"\xef\xbb\xbf[1]", b"[1]")],
+)
+def test_a_query_shows_the_value_that_is_stored(kind, stored, shown):
+    assert msgspec.json.encode(value_field("v", serde_for(kind), stored)) == b'{"v":%b}' % shown

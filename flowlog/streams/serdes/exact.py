@@ -9,7 +9,7 @@ import dataclasses
 import types
 import typing
 from collections.abc import Callable
-from datetime import date, timedelta
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import EnumType
 from operator import attrgetter
@@ -26,11 +26,13 @@ _ATOMS: Final = _PLAIN | {bytes, date, timedelta, Decimal, UUID}
 
 def proof_for(value_type: Any, *around: Any) -> Proof:
     """The proof for values of a type; `around` holds the enclosing types."""
-    if (atoms := _atoms_of(value_type)) is not None:
+    if (atoms := atoms_of(value_type)) is not None:
         return lambda value: type(value) in atoms
     origin, arguments = typing.get_origin(value_type) or value_type, typing.get_args(value_type)
     if value_type is Any:
         return _is_plain
+    if value_type is datetime:
+        return lambda value: type(value) is datetime and value.tzinfo in (None, UTC)
     if origin in (typing.Union, types.UnionType):
         others = [one for one in arguments if one is not types.NoneType]
         inner = proof_for(others[0], *around) if len(others) == 1 else _unproven
@@ -77,7 +79,7 @@ def _proof_for_each(kinds: typing.Sequence[Any], around: tuple[Any, ...]) -> Pro
     names: dict[str, Any] = {}
     tests = ["True"]
     for at, kind in enumerate(kinds):
-        atoms = _atoms_of(kind)
+        atoms = atoms_of(kind)
         names[f"c{at}"] = atoms or proof_for(kind, *around)
         tests.append(f"type(v[{at}]) in c{at}" if atoms else f"c{at}(v[{at}])")
     proof: Proof = eval(f"lambda v: {' and '.join(tests)}", names)
@@ -85,13 +87,13 @@ def _proof_for_each(kinds: typing.Sequence[Any], around: tuple[Any, ...]) -> Pro
 
 
 def _proof_for_all(kind: Any, around: tuple[Any, ...]) -> Proof:
-    if (atoms := _atoms_of(kind)) is not None:
+    if (atoms := atoms_of(kind)) is not None:
         return lambda items: atoms.issuperset(map(type, items))
     proof = proof_for(kind, *around)
     return lambda items: all(map(proof, items))
 
 
-def _atoms_of(kind: Any) -> frozenset[type] | None:
+def atoms_of(kind: Any) -> frozenset[type] | None:
     """The classes that a type allows, if none of them has parts."""
     is_union = typing.get_origin(kind) in (typing.Union, types.UnionType)
     kinds = typing.get_args(kind) if is_union else (kind,)

@@ -6,6 +6,7 @@ msgspec and pydantic write the first as `null`, which is another value. flowlog 
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 from collections.abc import Callable
@@ -52,15 +53,18 @@ def keep_not_finite(plain: Any, encoded: bytes) -> bytes:
 
 
 def json_decoder(value_type: Any) -> Callable[[bytes], Any]:
-    """Like `msgspec.json.Decoder(value_type).decode`."""
-    decode = msgspec.json.Decoder(value_type).decode
+    """Like `msgspec.json.Decoder(value_type).decode`; it also skips a byte order mark."""
+    strict = msgspec.json.Decoder(value_type).decode
 
-    def decode_any_number(data: bytes) -> Any:
+    def decode(data: bytes) -> Any:
         try:
-            return decode(data)
+            return strict(data)
         except msgspec.DecodeError:
+            if data.startswith(codecs.BOM_UTF8):
+                return decode(data.removeprefix(codecs.BOM_UTF8))
             if b"NaN" not in data and b"Infinity" not in data:
                 raise
         return msgspec.convert(json.loads(data), value_type, str_keys=True)
 
-    return decode_any_number
+    vars(decode)["strict"] = strict  # See `typed_json.strict_form`.
+    return decode

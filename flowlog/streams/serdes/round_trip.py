@@ -15,7 +15,8 @@ from flowlog.streams.errors import StateError
 from .exact import proof_for
 from .losses import losses
 from .serde import Serde
-from .shapes import reshape, shape_of, split_shape, with_shape
+from .shapes import reshape, shape_in_padding, shape_of, split_shape, with_padding, with_shape
+from .typed_json import may_hold_datetimes, strict_form, type_name
 
 ENCODING_ERRORS: Final = (
     TypeError,
@@ -45,13 +46,16 @@ def with_round_trips(
 
     Args:
         what: "state" or "value".
-        keeps_shapes: see `shapes`; for stores, whose bytes no other program reads.
+        keeps_shapes: see `shapes`; for stores, whose bytes no other program reads. Without it the
+            bytes stay JSON, and keep only zones.
     """
     if not serde.name.startswith(("json:", "agg:")):
         return serde
     encode = (serde.encode_in_flight if what == "value" else None) or serde.encode
     is_exact, decode = proof_for(serde.type), serde.decode
-    keeps_shapes = keeps_shapes and serde.name.startswith("json:")
+    is_json = serde.name.startswith("json:")
+    keeps_shapes = keeps_shapes and is_json
+    keeps_zones = is_json and not keeps_shapes and may_hold_datetimes(serde.type)
 
     def encode_and_check(value: Any) -> bytes:
         try:
@@ -61,6 +65,8 @@ def with_round_trips(
             after = decode(encoded)
             if keeps_shapes and (shape := shape_of(value, after)):
                 encoded, after = with_shape(encoded, shape), reshape(after, shape)
+            elif keeps_zones and (shape := shape_of(value, after, with_tuples=False)):
+                encoded, after = with_padding(encoded, shape), reshape(after, shape)
             loss: object = next(losses(value, after, what), None)
         except ENCODING_ERRORS as error:
             loss = error
@@ -74,4 +80,33 @@ def with_round_trips(
         encoded, shape = split_shape(stored)
         return decode(encoded) if shape is None else reshape(decode(encoded), shape)
 
-    return replace(serde, encode=encode_and_check, decode=decode_shaped if keeps_shapes else decode)
+    def decode_padded(data: bytes) -> Any:
+        shape = shape_in_padding(data) if data[-1:] == b"\t" else None
+        return decode(data) if shape is None else reshape(decode(data), shape)
+
+    read = decode_shaped if keeps_shapes else decode_padded if keeps_zones else decode
+    return replace(serde, encode=encode_and_check, decode=read)
+
+
+def checked_keys(serde: Serde[Any]) -> Serde[Any]:
+    """A serde of JSON keys that raises TypeError for a key that would be read back as another."""
+    if not serde.name.startswith("json:"):
+        return serde
+    encode, decode = serde.encode, strict_form(serde.decode)
+
+    def encode_and_check(key: Any) -> bytes:
+        encoded = encode(key)
+        try:
+            if decode(encoded) == key:
+                return encoded
+        except ENCODING_ERRORS:
+            pass  # It may hold a NaN, which `serde.decode` reads.
+        try:
+            loss: object = next(losses(key, serde.decode(encoded), "key"), None)
+        except ENCODING_ERRORS as error:
+            loss = error
+        if loss is not None:
+            raise TypeError(f"the key {key!r:.80} is not a {type_name(serde.type)}: {loss}")
+        return encoded
+
+    return replace(serde, encode=encode_and_check)

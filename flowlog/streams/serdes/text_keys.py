@@ -32,9 +32,11 @@ def text_serde(key_type: Any) -> Serde[Any] | None:
     if not is_text:
         return None
 
+    literals = frozenset(info.values if isinstance(info, inspect.LiteralType) else ())
+
     def encode(key: Any) -> bytes:
         text: str = msgspec.to_builtins(key)
-        if type(key) not in (key_type, str):
+        if type(key) is not key_type and not (type(key) is str and key in literals):
             try:
                 msgspec.convert(text, key_type)
             except msgspec.ValidationError:

@@ -5,13 +5,14 @@ A type with a pydantic model or dataclass in it is written and read by pydantic.
 
 from __future__ import annotations
 
+import codecs
 import datetime
 import enum
 import inspect
 import types
 import typing
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -36,10 +37,12 @@ def json_serde(value_type: Any) -> Serde[Any]:
     import msgspec
     import msgspec.inspect
 
+    from .numbers import encode_json, json_decoder, plain_number
+
     try:
         if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
             raise TypeError("it has no known fields")
-        decoder = msgspec.json.Decoder(value_type)
+        decode = json_decoder(value_type)
     except (TypeError, NameError) as error:
         hint = "use a dataclass, a msgspec.Struct, a TypedDict, or bytes"
         if typing.get_origin(value_type) in (typing.Union, types.UnionType):
@@ -47,17 +50,31 @@ def json_serde(value_type: Any) -> Serde[Any]:
         raise ConfigError(
             f"{type_name(value_type)} cannot be written as JSON: {error}", hint=hint
         ) from None
-    from .numbers import encode_json, json_decoder, plain_number
-
-    encode, decode = msgspec.json.Encoder(enc_hook=plain_number).encode, decoder.decode
+    encode: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=plain_number).encode
     if _may_hold_floats(value_type):
-        encode, decode = encode_json, json_decoder(value_type)  # type: ignore[assignment]  # alike
+        encode = encode_json
     return Serde(
         f"json:{type_name(value_type)}",
         value_type,
         encode,
         decode,
         is_immutable=_is_immutable(value_type),
+    )
+
+
+def strict_form(decode: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    """The library's own function behind `decode`, or `decode` itself.
+
+    It saves a call, but fails on a byte order mark or a NaN: call `decode` when it raises.
+    """
+    return getattr(decode, "strict", decode)
+
+
+def may_hold_datetimes(value_type: Any) -> bool:
+    """Whether a type declares a datetime anywhere; pydantic has classes of its own for them."""
+    return any(
+        one is datetime.datetime or getattr(one, "__name__", "").endswith("Datetime")
+        for one in types_in(value_type)
     )
 
 
@@ -110,9 +127,12 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     declared = (getattr(one, "model_fields", None) or one.__pydantic_fields__ for one in models)
     fields = [field for by_name in declared for field in by_name.values()]
     by_alias = all(field.serialization_alias == field.validation_alias for field in fields)
-    decode: Any = adapter.validate_json
-    if "by_name" in inspect.signature(decode).parameters:  # since pydantic 2.11
-        decode = partial(decode, by_name=True)
+    validate: Any = adapter.validate_json
+    if "by_name" in inspect.signature(validate).parameters:  # since pydantic 2.11
+        validate = partial(validate, by_name=True)
+
+    def decode(data: bytes) -> Any:
+        return validate(data.removeprefix(codecs.BOM_UTF8))
 
     def encode(value: Any, exclude: Any = None) -> bytes:
         encoded = adapter.dump_json(value, by_alias=by_alias, exclude=exclude)

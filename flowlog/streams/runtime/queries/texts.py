@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 from base64 import b64encode
 from datetime import datetime, timedelta
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
@@ -66,8 +68,11 @@ def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
         return _text_field(name, data)
     try:
         if serde.name.startswith("json:"):
-            return {name: _as_json(data)}
-        return {name: serde.decode(data)}
+            return {name: _as_json(data.removeprefix(codecs.BOM_UTF8))}
+        value = serde.decode(data)
+        if isinstance(value, float) and not isfinite(value):  # msgspec would write null.
+            value = msgspec.Raw(json.dumps(value))
+        return {name: value}
     except Exception:  # a serde may raise anything on invalid input
         return _base64_field(name, data)
 
