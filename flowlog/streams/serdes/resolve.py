@@ -12,6 +12,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 
 from .first_keys import with_first_spelling
+from .round_trip import checked_keys
 from .serde import BYTES, FLOAT, INT, STR, Serde
 from .text_keys import text_serde
 from .typed_json import json_serde, type_name, types_in
@@ -54,7 +55,7 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
 
 
 def _key_serde(key_type: Any) -> Serde[Any]:
-    serde = serde_for(key_type)
+    serde = checked_keys(serde_for(key_type))
     if float in types_in(key_type):  # 5 is read back as 5.0.
         encode, decode = serde.encode, serde.decode
         return replace(serde, encode=lambda key: encode(_with_one_zero(decode(encode(key)))))

@@ -19,6 +19,7 @@ from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
 
@@ -625,8 +626,13 @@ class Fuser(CodeWriter):
         if cursor.serde == BYTES:
             self._line(f"{name} = {cursor.raw}")
         else:
-            decode = self._constant("decode", cursor.serde.decode)
-            self._line(f"{name} = {decode}({cursor.raw})")
+            strict = strict_form(cursor.serde.decode)
+            line = f"{name} = {self._constant('decode', strict)}({cursor.raw})"
+            if strict is not cursor.serde.decode:
+                self._line(f"try: {line}")
+                lenient = self._constant("lenient", cursor.serde.decode)
+                line = f"except Exception: {name} = {lenient}({cursor.raw})"
+            self._line(line)
         return replace(cursor, value=name)
 
     def _value_only(self, cursor: Cursor) -> Cursor:

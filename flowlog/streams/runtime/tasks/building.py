@@ -485,9 +485,10 @@ def _fold(task: Pipeline, node: FoldNode) -> Fold:
             node.name, fold, init, needs_guard=guard, bind=bind, result=result, folds_rows=True
         )
     if ready is not None:
+        check = _state_serde(task, node).encode
         return Fold(
             node.name,
-            ready.update,
+            ready.checked_update(check) if _goes_on(task, node) else ready.update,
             ready.init,
             merge=ready.merge,
             merges_exactly=ready.merges_exactly,
