@@ -627,12 +627,13 @@ class Fuser(CodeWriter):
             self._line(f"{name} = {cursor.raw}")
         else:
             strict = strict_form(cursor.serde.decode)
-            line = f"{name} = {self._constant('decode', strict)}({cursor.raw})"
-            if strict is not cursor.serde.decode:
-                self._line(f"try: {line}")
-                lenient = self._constant("lenient", cursor.serde.decode)
-                line = f"except Exception: {name} = {lenient}({cursor.raw})"
-            self._line(line)
+            decode = self._constant("decode", strict)
+            if strict is cursor.serde.decode:
+                self._line(f"{name} = {decode}({cursor.raw})")
+            else:
+                self._constants[f"lenient_{decode}"] = cursor.serde.decode
+                self._line(f"try: {name} = {decode}({cursor.raw})")
+                self._line(f"except Exception: {name} = lenient_{decode}({cursor.raw})")
         return replace(cursor, value=name)
 
     def _value_only(self, cursor: Cursor) -> Cursor:
