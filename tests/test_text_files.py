@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import BINARY, read_lines, read_text, user_path
+from flowlog.text_files import BINARY, data_path, read_lines, read_text, user_path
 
 ENCODINGS = ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"]
 
@@ -132,3 +132,11 @@ def test_a_tilde_is_the_home_directory(tmp_path, monkeypatch):
     assert str(user_path("~$book.txt")) == "~$book.txt"
     with pytest.raises(ConfigError, match="empty"):
         user_path("")
+
+
+def test_data_in_a_folder_named_tilde_stays_in_use(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "~/old").mkdir(parents=True)
+    assert data_path("~/old").absolute() == tmp_path / "~/old"
+    assert data_path("~/new") == tmp_path / "home/new"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import user_path
+from flowlog.text_files import data_path
 
 from . import options
 from .app_rebuild import rebuild_command, warn_of_deleted_records
@@ -169,7 +169,7 @@ def reset_command(
         cluster,
         begin=begin,
         topology=topology,
-        state_dir=user_path(state_dir),
+        state_dir=data_path(state_dir),
         own_topics=own_topics,
     )
     inventory = take_inventory(cluster, name, topology)

@@ -153,9 +153,13 @@ def test_a_second_ctrl_c_does_not_wait_for_a_broker_that_hangs(dev: Callable[...
 
 
 def test_a_folder_to_keep_is_kept(
-    dev: Callable[..., Dev], run: Callable[..., tuple[int, str, str]]
+    dev: Callable[..., Dev],
+    run: Callable[..., tuple[int, str, str]],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    first = dev("--data", "kept")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    first = dev("--data", "~/kept")
     bootstrap, data = first.wait_started()
     assert run("-b", bootstrap, "topics", "create", "orders")[0] == 0
     assert run("-b", bootstrap, "produce", "orders", stdin="a\n")[0] == 0

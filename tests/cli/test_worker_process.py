@@ -95,16 +95,23 @@ def wait_count(run: Run, http: str, word: str, count: int) -> None:
 
 @pytest.mark.thorough
 def test_a_worker_answers_stops_and_goes_on_where_it_stood(
-    run: Run, ask: Ask, worker: Callable[..., subprocess.Popen[str]], name: str
+    run: Run,
+    ask: Ask,
+    worker: Callable[..., subprocess.Popen[str]],
+    name: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
     ask("topics", "create", name, "-p", "2")
     http = f"127.0.0.1:{free_range(2)}"
     for count in (1, 2):
-        process = worker("--http", http, "--state-dir", "state")
+        process = worker("--http", http, "--state-dir", "~/state")
         ask("produce", name, stdin="Apple\n")
         wait_count(run, http, "apple", count)
         process.send_signal(signal.SIGTERM)
         assert process.wait(WAIT_S) == 0
+    assert (tmp_path / "home/state" / name).is_dir()
 
 
 @pytest.mark.thorough

@@ -14,7 +14,7 @@ from typing import IO, Final, Self
 
 from flowlog.errors import FlowlogError
 from flowlog.ports import free_port, free_ports
-from flowlog.text_files import user_path
+from flowlog.text_files import data_path
 
 from .children import Child, ChildExited, ChildLine, Event, Events, StopRequested
 
@@ -72,7 +72,7 @@ class DevSession:
         if self._chosen_dir is None:
             self.data_dir = Path(tempfile.mkdtemp(prefix="flowlog-dev-"))
         else:
-            self.data_dir = user_path(self._chosen_dir).absolute()
+            self.data_dir = data_path(self._chosen_dir).absolute()
             self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._start_brokers()

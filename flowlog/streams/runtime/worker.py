@@ -33,6 +33,7 @@ from flowlog.streams.runtime.tasks.task_set import (
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+from flowlog.text_files import data_path
 
 from .commit_check import CommitsLostError
 from .process import rare_garbage_collection, stop_event, undone_in_children
@@ -89,7 +90,8 @@ class Worker:
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
-        open_store = open_store or rocks_opener(state_dir or DEFAULT_STATE_DIR, self._name, memory)
+        state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
+        open_store = open_store or rocks_opener(state_dir, self._name, memory)
         self._options = SessionOptions(open_store, memory, commit_interval_ms, standbys)
         self._http_address = http
         self._server: HttpServer | None = None

@@ -26,6 +26,7 @@ from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
+from flowlog.text_files import data_path
 
 from .runnable import RunnableApp
 from .shipping import pack_app, unpack_app
@@ -68,7 +69,7 @@ class Workers:
         """
         bootstrap = bootstrap or default_bootstrap()
         packed = pack_app(app)
-        folder = Path(state_dir or DEFAULT_STATE_DIR).absolute()
+        folder = data_path(state_dir or DEFAULT_STATE_DIR).absolute()
         self._app = app
         self._children: list[_Child] = []
         try:
