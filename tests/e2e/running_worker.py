@@ -104,18 +104,26 @@ class RunningWorker:
 
 
 @contextmanager
-def producing(bootstrap: str) -> Iterator[Producer]:
-    """A producer that places keys as the workers do; all is acknowledged at the end."""
+def producing(bootstrap: str, partitioner: str = "murmur2_random") -> Iterator[Producer]:
+    """A producer that by default places keys as the workers do; all is acknowledged at the end.
+
+    It is closed then: a traceback may keep it alive, and it would log the end of its broker.
+    """
     producer = Producer(
         {
             "bootstrap.servers": bootstrap,
-            "partitioner": "murmur2_random",
+            "partitioner": partitioner,
             "linger.ms": 5,
             "queue.buffering.max.messages": 1_000_000,
         }
     )
-    yield producer
-    assert producer.flush(60) == 0
+    try:
+        yield producer
+        assert producer.flush(60) == 0
+    finally:
+        producer.purge()
+        if hasattr(producer, "close"):  # The oldest confluent-kafka that we allow may lack it.
+            producer.close()
 
 
 @contextmanager

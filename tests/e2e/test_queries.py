@@ -8,13 +8,12 @@ from uuid import uuid4
 
 import anyio
 import pytest
-from confluent_kafka import Producer
 
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from tests.e2e.running_worker import RunningWorker
+from tests.e2e.running_worker import RunningWorker, producing
 from tests.own_broker import flowlog_broker as flowlog_broker
 
 KEYS = [f"key-{number}" for number in range(40)]
@@ -33,10 +32,9 @@ def test_a_key_is_found_wherever_its_producer_put_it(
 ) -> None:
     bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
     create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(f"{name}-lines", 4))
-    producer = Producer({"bootstrap.servers": bootstrap, "partitioner": partitioner})
-    for key in KEYS:
-        producer.produce(f"{name}-lines", "x", key=key)
-    assert producer.flush(60) == 0
+    with producing(bootstrap, partitioner) as producer:
+        for key in KEYS:
+            producer.produce(f"{name}-lines", "x", key=key)
 
     (app, seen, hourly), (other_app, *_) = counting(name), counting(name)
     with (
