@@ -12,11 +12,12 @@ import click
 
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.runtime.queries.http_server import parse_http
-from flowlog.text_files import user_path
+from flowlog.text_files import data_path
 
 from . import options
 from .apps import load_app
 from .commands import Command, confirm
+from .deleting import records_in
 from .output import Column, emit
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ def rebuild_command(
         )
     loaded = load_app(app)
     chosen = options.current()
-    folder = user_path(state_dir)
+    folder = data_path(state_dir)
     rebuild = Rebuild(chosen.cluster(), loaded.topology(), folder, chosen.note)
     if abort:
         _abort(chosen, rebuild, dry_run=dry_run)
@@ -75,6 +76,10 @@ def rebuild_command(
         return
     plan = rebuild.plan()
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan))
+    chosen.note(
+        f"after the switch, the rebuild deletes {records_in(chosen.cluster(), plan.topics)} in the"
+        f" own topics of version {plan.live}"
+    )
     if plan.new_sources:
         chosen.note(
             f"only version {plan.version} reads {', '.join(plan.new_sources)}: nothing is written for"
@@ -149,6 +154,7 @@ def _finish(chosen: options.Options, rebuild: Rebuild, *, yes: bool, dry_run: bo
     versions = rebuild.versions()
     rows = [{"action": "delete", "kind": "topic", "name": topic} for topic in versions.leftover]
     emit(chosen, PLAN_COLUMNS, rows)
+    chosen.note(f"this deletes {records_in(chosen.cluster(), versions.leftover)}")
     if dry_run:
         return
     warning = f"version {versions.live} of {rebuild.app} is live; this deletes the state of"

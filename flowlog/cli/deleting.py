@@ -42,3 +42,16 @@ def records_in(cluster: Cluster, topics: Iterable[str]) -> str:
     except ClientError:  # A topic without a leader can still be deleted.
         return "an unknown number of records"
     return f"up to {plural(sum(one.record_count for one in ranges.values()), 'record')}"
+
+
+def offsets_of(cluster: Cluster, group: str) -> str:
+    """`its 3 committed offsets in clicks, orders`."""
+    from flowlog.client.errors import ClientError
+    from flowlog.client.groups import committed_offsets
+
+    try:
+        offsets = committed_offsets(cluster, group)
+    except ClientError:  # Deleting a group needs no right to read its topics.
+        return "its committed offsets"
+    topics = ", ".join(sorted({partition.topic for partition in offsets}))
+    return f"its {plural(len(offsets), 'committed offset')}{topics and f' in {topics}'}"

@@ -45,7 +45,7 @@ def dumps(value: Any, depth: int = 1) -> str:
     parts = []  # Loops, because a comprehension takes a second stack frame for each level.
     if isinstance(value, list):
         for item in value:
-            parts.append(dumps(item, depth + 1))  # noqa: PERF401
+            parts.append(dumps(item, depth + 1))  # noqa: PERF401  # see above
         return f"[{', '.join(parts)}]"
     for name, item in value.items():
         parts.append(f"{_ENCODER.encode(name)}: {dumps(item, depth + 1)}")

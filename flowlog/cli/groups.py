@@ -9,7 +9,7 @@ import click
 
 from . import options
 from .commands import Group, confirm
-from .deleting import position_in_words
+from .deleting import offsets_of, position_in_words
 from .output import Column, emit, emit_document, table_section
 from .text import plural
 
@@ -199,10 +199,11 @@ def delete_command(groups: tuple[str, ...], yes: bool) -> None:
     cluster = chosen.cluster()
     for group in groups:
         describe_group(cluster, group)
+        offsets = offsets_of(cluster, group)
         if not yes:
-            confirm(group, f"deleting group {group} deletes its committed offsets")
+            confirm(group, f"deleting group {group} deletes {offsets}")
         delete_group(cluster, group)
-        chosen.note(f"deleted group {group}")
+        chosen.note(f"deleted group {group} and {offsets}")
 
 
 def _effect(cluster: Any, plan: tuple[OffsetMove, ...]) -> str:

@@ -152,7 +152,7 @@ def _from_environment(context: click.Context, parameter: click.Parameter) -> boo
 
 def _option(name: str, *flags: str, **settings: Any) -> click.Option:
     option = click.Option([*flags], expose_value=False, callback=_store(name), **settings)
-    option.is_common = True  # type: ignore[attr-defined]
+    option.is_common = True  # type: ignore[attr-defined]  # our mark on click's object
     return option
 
 

@@ -75,6 +75,21 @@ def emit(options: Options, columns: Sequence[Column], rows: Iterable[Row]) -> No
     utf8_stdout().write(render(options.output or "table", columns, rows, style=_style(options)))
 
 
+class JsonList:
+    """Prints one JSON list, an item a line, as the items come."""
+
+    def __init__(self) -> None:
+        self._out = utf8_stdout()
+        self._is_empty = True
+
+    def add(self, item: Row) -> None:
+        self._out.write(("[\n  " if self._is_empty else ",\n  ") + to_json(item))
+        self._is_empty = False
+
+    def close(self) -> None:
+        self._out.write("[]\n" if self._is_empty else "\n]\n")
+
+
 def emit_document(
     options: Options, document: Row, sections: Iterable[str], *, summary: Iterable[str] = ()
 ) -> None:

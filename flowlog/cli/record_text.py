@@ -21,7 +21,7 @@ from flowlog.text_values import format_time, likely_unit
 
 from . import exact_json
 from .options import Options
-from .output import csv_line, utf8_stdout
+from .output import JsonList, csv_line, utf8_stdout
 from .text import bytes_as_text, printable, to_json
 
 if TYPE_CHECKING:
@@ -258,14 +258,13 @@ class JsonPrinter(RecordPrinter):
 
     def __init__(self) -> None:
         super().__init__(record_json)
-        self._before = "[\n  "
+        self._list = JsonList()
 
     def record(self, record: ReceivedRecord) -> None:
-        self._out.write(self._before + self._line(record).rstrip("\n"))
-        self._before = ",\n  "
+        self._list.add(record_document(record))
 
     def close(self) -> None:
-        self._out.write("[]\n" if self._before.startswith("[") else "\n]\n")
+        self._list.close()
 
 
 class CsvPrinter(RecordPrinter):

@@ -24,10 +24,11 @@ from .text import to_json
 _RESPONSE_LIMIT_BYTES = 256 * 1024 * 1024
 PAGE_ROWS: Final = 1000
 RESPONSE_MARGIN_S: Final = 5.0
-CSV_COLUMNS: Final = (
+COLUMNS: Final = (
     *("key", "key_base64", "start", "end", "value", "value_base64"),
     *("timestamp", "closed", "partition"),
 )
+_WITH_COLUMNS: Final = ("table", "wide", "csv")
 
 http_option = click.option(
     "--http",
@@ -103,14 +104,14 @@ def query_options(command: Callable[..., None]) -> Callable[..., None]:
 def get_command(
     table: str, key: str, http: str, stale_ok: bool, wait: str, **rows: str | None
 ) -> None:
-    """Print what TABLE holds for KEY, as JSON, or as CSV with -o csv."""
+    """Print what TABLE holds for KEY, as JSON, or in columns with -o table or -o csv."""
     chosen = options.current()
     path = f"/v1/tables/{quote(table, safe='')}/{quote(key, safe='')}"
     answer, *more = _pages(http, path, _query(rows, stale_ok, wait))
     for page in more:
         answer |= {**page, "windows": answer["windows"] + page["windows"]}
-    if chosen.output == "csv":
-        _emit_csv([{**answer, **window} for window in answer.get("windows", [{}])])
+    if chosen.output in _WITH_COLUMNS:
+        _emit_columns([{**answer, **window} for window in answer.get("windows", [{}])])
     else:
         print(to_json(answer, indented=chosen.output == "json"))
 
@@ -136,7 +137,10 @@ def scan_command(
     wait: str,
     **rows: str | None,
 ) -> None:
-    """Print the entries of TABLE from all workers, one JSON object a line, or CSV with -o csv."""
+    """Print the entries of TABLE from all workers, one JSON object a line.
+
+    With -o table or -o csv they are in columns.
+    """
     chosen = options.current()
     entries: list[Any] = []
     query = _query(rows, stale_ok, wait)
@@ -144,7 +148,7 @@ def scan_command(
     query["limit"] = str(PAGE_ROWS if wants_all else min(left, PAGE_ROWS))
     for answer in _pages(http, f"/v1/tables/{quote(table, safe='')}", query):
         left -= len(answer["entries"])
-        if chosen.output in ("json", "csv"):
+        if chosen.output in ("json", *_WITH_COLUMNS):
             entries += answer["entries"]
         else:
             for entry in answer["entries"]:
@@ -156,8 +160,8 @@ def scan_command(
             query["limit"] = str(min(left, PAGE_ROWS))
     if chosen.output == "json":
         print(to_json(entries, indented=True))
-    elif chosen.output == "csv":
-        _emit_csv(entries)
+    elif chosen.output in _WITH_COLUMNS:
+        _emit_columns(entries)
 
 
 def _pages(http: str, path: str, query: dict[str, str]) -> Iterator[dict[str, Any]]:
@@ -185,15 +189,16 @@ def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
             yield f"partition {copy['partition']} was read from a standby that is behind"
 
 
-def _emit_csv(entries: Sequence[Mapping[str, Any]]) -> None:
+def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
     """A value with fields or items is one cell of JSON."""
-    names = [name for name in CSV_COLUMNS if any(name in entry for entry in entries)]
-    rows = [{name: _csv_value(entry.get(name)) for name in names} for entry in entries]
+    names = [name for name in COLUMNS if any(name in entry for entry in entries)]
+    rows = [{name: _cell_value(entry.get(name)) for name in names} for entry in entries]
     emit(options.current(), [Column(name) for name in names or ("key", "value")], rows)
 
 
-def _csv_value(value: Any) -> Any:
-    return to_json(value) if isinstance(value, dict | list) else value
+def _cell_value(value: Any) -> Any:
+    """A float is text already, so that a table does not round it."""
+    return to_json(value) if isinstance(value, dict | list | float) else value
 
 
 def _query(rows: Mapping[str, str | None], stale_ok: bool, wait: str) -> dict[str, str]:

@@ -140,7 +140,7 @@ def _checking_repeats(node: FoldNode, table: str) -> Callable[..., Any]:
             )
         return once
 
-    checked.checks_repeats = True  # type: ignore[attr-defined]
+    checked.checks_repeats = True  # type: ignore[attr-defined]  # a mark on a function
     return checked
 
 

@@ -413,6 +413,7 @@ def test_the_plan_of_a_rebuild_warns_of_sessions_that_are_open_at_the_switch(
         file.write_text(file.read_text().replace("partitions=2", "partitions=2, version=2"))
         code, _out, err = run("-b", shop.bootstrap, "app", "rebuild", shop.file, "--dry-run")
     assert (code, "sizes has sessions" in err) == (0, emit == "close"), err
+    assert "the rebuild deletes up to " in err
 
 
 @pytest.mark.thorough

@@ -5,12 +5,15 @@ import io
 import json
 import subprocess
 import sys
+from dataclasses import dataclass
+from datetime import datetime
 from uuid import uuid4
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import flowlog as fl
 from flowlog.cli.bench.loads import file_payloads
 from flowlog.cli.options import Seconds
 from flowlog.cli.output import csv_line
@@ -63,6 +66,26 @@ def test_saved_files_give_the_records_that_they_show(ask, topic, tmp_path, monke
     assert ask("consume", topic, "-e", "--committed", "-f", "%k=%v").splitlines() == expected
 
 
+@dataclass
+class Order:
+    name: str
+    price: float
+    at: datetime
+
+
+@e2e
+def test_a_saved_order_reaches_a_typed_app_once(ask, topic):
+    line = '{"name":"Ada","price":12.5,"at":"2026-03-04T12:00:07Z"}'
+    for saved in (f"{line}\n\n", f"\ufeff{line}\r\n"):
+        ask("produce", topic, stdin=saved)
+    app = fl.App("typed")
+    app.topic("orders", value=Order).map(lambda order: order.name, value=str).to("names")
+    with app.test() as t:
+        for record in ask("consume", topic, "-e", "-o", "jsonl").splitlines():
+            t.send_raw("orders", json.loads(record)["value"].encode())
+        assert [record.value for record in t.read_raw("names")] == [b"Ada", b"Ada"]
+
+
 @e2e
 def test_lines_that_are_not_utf8_keep_their_bytes_with_one_warning(ask, errors, topic):
     err = errors(0, "produce", topic, stdin=b"Zo\xc3\xab\nZo\xeb\n\xff\n")
@@ -83,6 +106,9 @@ def test_a_bad_line_says_how_many_records_were_written(errors, topic):
     assert "--encoding cp1252" in err
     err = errors(1, "produce", topic, "--max-line-size", "3", stdin="a\nlong\n")
     assert "line 2: longer than the limit of 3 bytes; 1 record written" in err
+    err = errors(1, "produce", topic, *JSONL, stdin='{"value": "a", "timestamp_ms": 1798365687}')
+    assert "in seconds" in err
+    assert "retention" not in err
 
 
 @e2e
@@ -160,6 +186,7 @@ def test_deleting_commands_say_what_they_understood_and_how_much_goes(ask, error
     reset = ("groups", "reset", topic, "-t", topic, "--to")
     assert "to the end skips up to 2 records" in errors(0, *reset, "end", "--execute")
     assert "to offset 2 skips up to 0 records and repeats up to 1" in errors(0, *reset, "2")
+    assert f"deletes its 1 committed offset in {topic}" in errors(1, "groups", "delete", topic)
     assert "with up to 2 records" in errors(1, "topics", "delete", topic)
 
 

@@ -32,6 +32,7 @@ ANSWERS: dict[str, tuple[int, Any]] = {
         {"entries": [{"key": "ac", "value": 3}], "next": None},
     ),
     "/v1/tables/counts/a?until=5&stale_ok=true&wait=3s": (200, {"key": "a", "lag": 3}),
+    "/v1/tables/counts/%3D1?wait=5s": (200, {"key": "=1", "value": 0.25}),
     "/v1/tables/counts/moving?wait=5s": (503, {"error": "partition 3 is moving"}),
 }
 
@@ -87,6 +88,21 @@ def test_scan_prints_a_line_per_entry_and_says_that_there_is_more(run: Run, http
     code, out, err = run("state", "scan", "counts", "--prefix", "a", "--limit", "2", "--http", http)
     assert err == "there is more: --after 0.YWI, or --all\n"
     assert (code, out) == (0, '{"key": "a", "value": 1}\n{"key": "ab", "value": 2}\n')
+
+
+@pytest.mark.parametrize(
+    ("output", "scanned", "got"),
+    [
+        ("table", "key  value\na    1\nab   2\nac   3\n", "key  value\n=1   0.25\n"),
+        ("csv", "key,value\na,1\nab,2\nac,3\n", "key,value\n'=1,0.25\n"),
+    ],
+)
+def test_entries_can_be_in_columns(
+    run: Run, http: str, output: str, scanned: str, got: str
+) -> None:
+    common = ("-o", output, "--http", http)
+    assert run("state", "scan", "counts", "--prefix", "a", "--all", *common) == (0, scanned, "")
+    assert run("state", "get", "counts", "=1", *common) == (0, got, "")
 
 
 @pytest.mark.parametrize("output", ["jsonl", "json"])

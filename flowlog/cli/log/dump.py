@@ -9,7 +9,7 @@ from typing import Final
 from flowlog.broker.storage.inspect.directory_facts import is_data_directory
 from flowlog.broker.storage.inspect.scan import ReadableFiles
 from flowlog.cli.options import Options
-from flowlog.cli.output import Column, Style, csv_line, render, utf8_stdout
+from flowlog.cli.output import Column, JsonList, Style, csv_line, render, utf8_stdout
 from flowlog.cli.text import printable, to_json
 from flowlog.errors import ConfigError
 
@@ -79,14 +79,13 @@ class JsonPrinter(LinesPrinter):
     """One JSON list, written incrementally."""
 
     def __init__(self) -> None:
-        self._before = "[\n  "
+        self._list = JsonList()
 
     def _row(self, row: Row) -> None:
-        utf8_stdout().write(self._before + to_json(row))
-        self._before = ",\n  "
+        self._list.add(row)
 
     def close(self) -> None:
-        utf8_stdout().write("[]\n" if self._before.startswith("[") else "\n]\n")
+        self._list.close()
 
 
 class TablePrinter(LinesPrinter):

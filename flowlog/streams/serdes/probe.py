@@ -71,7 +71,7 @@ def _type_of(result: Any) -> Any:
         return result._type
     if isinstance(result, tuple):
         parts = [_type_of(part) for part in result]
-        return UNSET if UNSET in parts else tuple[tuple(parts)]  # type: ignore[misc]
+        return UNSET if UNSET in parts else tuple[tuple(parts)]  # type: ignore[misc]  # made at run time
     return type(result) if type(result) in _SAMPLES else UNSET
 
 

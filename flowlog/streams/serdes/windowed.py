@@ -39,7 +39,7 @@ def windowed_serde(
         end_ms = None if end_of is None else end_of(start_ms)
         return Windowed(decode_key(data[:-START_BYTES]), start_ms, end_ms)
 
-    return Serde(f"windowed:{inner.name}", Windowed[inner.type], encode, decode, is_immutable=True)  # type: ignore[name-defined]
+    return Serde(f"windowed:{inner.name}", _type_of(inner), encode, decode, is_immutable=True)
 
 
 def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
@@ -54,4 +54,8 @@ def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
         end_ms, start_ms = _SPAN.unpack_from(data, len(data) - _SPAN.size)
         return Windowed(inner.decode(data[: -_SPAN.size]), start_ms, end_ms)
 
-    return Serde(f"session:{inner.name}", Windowed[inner.type], encode, decode, is_immutable=True)  # type: ignore[name-defined]
+    return Serde(f"session:{inner.name}", _type_of(inner), encode, decode, is_immutable=True)
+
+
+def _type_of(inner: Serde[Any]) -> Any:
+    return Windowed[inner.type]  # type: ignore[name-defined]  # made at run time

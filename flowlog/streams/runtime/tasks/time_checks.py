@@ -278,7 +278,7 @@ def _time_of(source: Source, message: Any) -> int:
     """A message's event time; -1 if it has none."""
     topic = source.topic
     if topic.timestamp_of is None or isinstance(source.node, TableSourceNode):
-        return message.timestamp()[1]  # type: ignore[no-any-return]
+        return int(message.timestamp()[1])
     with suppress(Exception):  # The step that reads it reports the error.
         return topic.timestamp_of(topic.value_serde.decode(message.value()))
     return -1
