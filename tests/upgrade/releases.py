@@ -55,7 +55,7 @@ class WorkerProcess:
         while (found := get()) != wanted:
             assert self.process.poll() is None, self.log
             if time.monotonic() > deadline:
-                assert found == wanted, self.log
+                assert found == wanted, f"{found} is not {wanted}\n{self.log}"
             time.sleep(0.2)
 
     def stop(self):

@@ -56,8 +56,9 @@ class Shop:
             count = 3 if name in ("spread", "users") else 1
             create_topic(self.cluster, NewTopic(f"shop-{name}", count, -1, {"retention.ms": "-1"}))
 
-    def worker(self, release, place="one", fault=""):
+    def worker(self, release, place="one", fault="", without=""):
         env = {"SHOP": self.name, "SHOP_FAULT": fault, "SHOP_JOINS": "1" * self.joins}
+        env["SHOP_WITHOUT"] = without
         return worker(release, PROGRAM, self.bootstrap, self.folder / place, env)
 
     def _write(self, rows):
@@ -189,6 +190,18 @@ def test_an_app_and_its_broker_go_on_after_a_stop(release, state, tmp_path):
             running.stop()
         with shop.worker(TREE) as running:
             go_on(shop, running)
+
+
+def test_the_checks_fail_without_the_migration_of_keys(tmp_path):
+    with broker(TREE, tmp_path / "data") as server:
+        shop = Shop(server.bootstrap, tmp_path, joins=False)
+        with closing(shop):
+            begin(shop, FIRST)
+            shop.sell(31)
+            with shop.worker(TREE, without="admin.starting.choose_spelling") as running:
+                # Each buyer has a second total, so `Shop.check` can never pass.
+                running.wait_until(lambda: len(shop.found()["uuid"]), 2 * len(BUYERS))
+                assert len(shop.expected()["uuid"]) == len(BUYERS)
 
 
 def test_killed_workers_of_the_first_release_and_waiting_records_count_once(tmp_path):

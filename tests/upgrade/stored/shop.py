@@ -137,3 +137,8 @@ if fault := os.environ.get("SHOP_FAULT"):  # For the first release: records wait
     Task.process = process_inputs
     if fault == "crash":
         Committer._commit_offsets = die_before_commit
+
+if removed := os.environ.get("SHOP_WITHOUT"):  # For the working tree: a migration does nothing.
+    from unittest import mock
+
+    mock.patch(f"flowlog.streams.runtime.{removed}", return_value=None).start()
