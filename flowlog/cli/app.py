@@ -357,8 +357,8 @@ def _problem_rows(
         moved_offsets,
         problems,
         stranded_records,
-        unfinished_reset,
     )
+    from flowlog.streams.runtime.refusals import unfinished_reset
 
     found: list[FlowlogError] = []
     if inventory.is_resetting:
