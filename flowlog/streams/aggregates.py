@@ -257,7 +257,7 @@ class _Generator:
         described = ",".join(f"{name}={known}" for known, (name, _, _) in self._parts.items())
         encode = packer(has_datetimes=may_hold_datetimes(state))
         return ReadyAggregation(
-            state_serde=Serde(f"agg:{described}", state, encode, decode),
+            state_serde=Serde(f"agg:{described}", state, encode, decode, "agg", needs_check=True),
             result_serde=serde_for(into) if into else self._dict_serde(),
             init=state,
             update=functions["update"],

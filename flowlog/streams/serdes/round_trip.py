@@ -49,11 +49,11 @@ def with_round_trips(
         keeps_shapes: see `shapes`; for stores, whose bytes no other program reads. Without it the
             bytes stay JSON, and keep only zones.
     """
-    if not serde.name.startswith(("json:", "agg:")):
+    if not serde.needs_check:
         return serde
     encode = (serde.encode_in_flight if what == "value" else None) or serde.encode
     is_exact, decode = proof_for(serde.type), serde.decode
-    is_json = serde.name.startswith("json:")
+    is_json = serde.format == "json"
     keeps_shapes = keeps_shapes and is_json
     keeps_zones = is_json and not keeps_shapes and may_hold_datetimes(serde.type)
 
@@ -90,7 +90,7 @@ def with_round_trips(
 
 def checked_keys(serde: Serde[Any]) -> Serde[Any]:
     """A serde of JSON keys that raises TypeError for a key that would be read back as another."""
-    if not serde.name.startswith("json:"):
+    if serde.format != "json":
         return serde
     encode, decode = serde.encode, strict_form(serde.decode)
 

@@ -39,7 +39,8 @@ def windowed_serde(
         end_ms = None if end_of is None else end_of(start_ms)
         return Windowed(decode_key(data[:-START_BYTES]), start_ms, end_ms)
 
-    return Serde(f"windowed:{inner.name}", _type_of(inner), encode, decode, is_immutable=True)
+    key_type = Windowed[inner.type]  # type: ignore[name-defined]  # made at run time
+    return Serde(f"windowed:{inner.name}", key_type, encode, decode, "windowed", is_immutable=True)
 
 
 def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
@@ -54,8 +55,5 @@ def session_serde(inner: Serde[Any]) -> Serde[Windowed[Any]]:
         end_ms, start_ms = _SPAN.unpack_from(data, len(data) - _SPAN.size)
         return Windowed(inner.decode(data[: -_SPAN.size]), start_ms, end_ms)
 
-    return Serde(f"session:{inner.name}", _type_of(inner), encode, decode, is_immutable=True)
-
-
-def _type_of(inner: Serde[Any]) -> Any:
-    return Windowed[inner.type]  # type: ignore[name-defined]  # made at run time
+    key_type = Windowed[inner.type]  # type: ignore[name-defined]  # made at run time
+    return Serde(f"session:{inner.name}", key_type, encode, decode, "session", is_immutable=True)
