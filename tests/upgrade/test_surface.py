@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.upgrade.moved_internals import guard_imports
 from tests.upgrade.surface_changes import breaks
 
 RELEASES = Path(os.environ.get("FLOWLOG_RELEASES", "")).absolute()
@@ -27,12 +28,12 @@ HARMLESS = {
 
 OUTDATED_TESTS = {
     "f987fd9": {
-        "test_async_functions_keep_the_order_of_their_input": "imports an internal module",
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
         "test_a_key_whose_type_cannot_be_told_must_be_said": "asserts the words of an error",
         "test_dead_letters_say_what_where_and_why": "retention deleted dead letters with old times",
     },
     "b95a1ce7": {
+        "(test_async_functions_keep_the_order and partition)": "its calls overlapped; see the changelog",
         "(test_idle_close_does_not_move_the_time_of_steps_beside_it and other1)": "asserts a refusal",
         "test_a_fold_of_rows_without_undo_is_refused": "it is refused at its first row",
         "test_deletes_that_a_repartition_topic_would_drop_are_refused": "deletes pass it",
@@ -99,10 +100,16 @@ def test_the_tests_of_the_public_api_and_the_examples_pass(commit, tmp_path):
     source = RELEASES / commit / "source"
     shutil.copytree(source, copy, ignore=shutil.ignore_patterns("flowlog", "__pycache__"))
     files = [*copy.glob("tests/streams/test_app_*.py"), *copy.glob("tests/examples/test_small*.py")]
-    run(
+    for path in files:
+        guard_imports(path)
+    shutil.copy(HERE / "moved_internals.py", copy)
+    report = run(
         *(sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"),
+        *("-p", "moved_internals", "-rfs"),
         *("-W", "ignore::DeprecationWarning", "-W", "ignore::FutureWarning"),
         *("-k", " and ".join(f"not {name}" for name in OUTDATED_TESTS[commit])),
         *files,
         cwd=copy,
     )
+    counts = {word: int(count) for count, word in re.findall(r"(\d+) (passed|skipped)", report)}
+    assert counts["passed"] > 5 * counts.get("skipped", 0), report
