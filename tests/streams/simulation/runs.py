@@ -1,53 +1,13 @@
 """One run of the worker simulation: a random app, its input and the faults, all from one seed."""
 
-import logging
-import re
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 
-from flowlog.streams.errors import TopologyError
-from flowlog.streams.runtime.memory.cluster import MemoryCluster
-from flowlog.streams.runtime.memory.views import create_topics
 from flowlog.testing.workers import WorkerSimulation
-from tests.streams.random_apps import RandomApp
-
-REFUSALS = ("WINDOWS_IN_LOOP", "ORDER_IN_LOOP", "NOT_COPARTITIONED", "DELETES_LOST")
-APPS_PER_SEED = 1_000_000
-
-
-class Warnings(logging.Handler):
-    """Collects what flowlog logs."""
-
-    def __init__(self):
-        super().__init__(logging.WARNING)
-        self.lines = []
-
-    def __enter__(self):
-        logging.getLogger("flowlog").addHandler(self)
-        return self.lines
-
-    def __exit__(self, *_):
-        logging.getLogger("flowlog").removeHandler(self)
-
-    def emit(self, record):
-        self.lines.append(record.getMessage())
-
-
-def accepted_app(seed):
-    """The seed's first app whose results the guide promises. A refused app is no run."""
-    for number in range(seed, seed + 100 * APPS_PER_SEED, APPS_PER_SEED):
-        app = RandomApp(number)
-        try:
-            with Warnings() as lines:
-                create_topics(MemoryCluster(), app.app.topology(), app.partitions)
-        except TopologyError as error:
-            if error.code not in REFUSALS:
-                raise
-            continue
-        unordered = re.findall(r"(\w+) gets a key's records out of timestamp order", str(lines))
-        if not any(f"{name} = to_table" in str(app) for name in unordered):
-            return app
-    raise AssertionError(f"all apps of seed {seed} are refused")
+from tests.streams.accepted_apps import Warnings, accepted_app
+from tests.streams.random_apps import Promises, RandomApp
+from tests.streams.simulation.rebuilds import RebuildLeader
 
 
 @dataclass
@@ -70,18 +30,71 @@ def write(simulation, records, transaction_rate=0.0):
         (simulation.write_in_transaction if is_open else simulation.write)(topic, row)
 
 
-def run(seed):
-    """The workers meet the input as a backlog, or in a few parts with a rest after each."""
-    app = accepted_app(seed)
+def backlog(simulation, app, count=None):
+    """The workers find all input, or so many records of it, at their start."""
+    pick = simulation.random
+    simulation.stop_workers()
+    write(simulation, app.inputs[:count], transaction_rate=pick.choice((0, 0.1)))
+    simulation.start_workers(pick.randint(1, 3))
+    simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
+
+
+def feed(simulation, records):
+    """Plan the input for the next seconds, in its order; return how many."""
+    pick = simulation.random
+    duration_s, rate = pick.choice((0.5, 3, 8)), pick.choice((0, 0.1))
+    delays_s = sorted(pick.uniform(0, duration_s) for _ in records)
+    for delay_s, record in zip(delays_s, records, strict=True):
+        simulation.plan(delay_s, partial(write, simulation, [record], rate))
+    simulation.note(f"input for {duration_s} s, {rate:.0%} of it in transactions")
+    return duration_s
+
+
+def live(simulation, app):
+    """The input arrives while the workers run."""
+    simulation.run_for(feed(simulation, app.inputs))
+
+
+def live_with_faults(simulation, app):
+    """The input arrives while workers come and go."""
+    duration_s = feed(simulation, app.inputs)
+    simulation.disturb(duration_s + 0.5, fault_count=simulation.random.choice((1, 3, 6)))
+
+
+def rebuild(simulation, app):
+    """A second version with the same steps takes over in the middle of the input."""
+    pick = simulation.random
+    done_count = pick.randint(0, len(app.inputs))
+    backlog(simulation, app, done_count)
+    simulation.settle()
+    new = RandomApp(app.seed, promises=app.promises, version=2).app
+    RebuildLeader(simulation, app.app, new)
+    simulation.start_workers(pick.randint(1, 2))
+    duration_s = feed(simulation, app.inputs[done_count:])
+    if pick.random() < 0.6:
+        simulation.disturb(duration_s + 3, fault_count=pick.choice((1, 3)))
+
+
+DRIVES = {
+    backlog: Promises(),
+    live: Promises(rows_after_by=False),
+    live_with_faults: Promises(rows_after_by=False, order_after_by=False),
+    rebuild: Promises(rows=False, rows_after_by=False, order_after_by=False),
+}
+"""The ways to run an app, each with what the guide promises for it."""
+TURNS = (backlog, live_with_faults, backlog, live, backlog, live_with_faults, rebuild)
+
+
+def run(seed, drive=None):
+    """Load the tables, drive the input through the app, and close all windows."""
+    drive = drive or TURNS[seed % len(TURNS)]
+    app = accepted_app(seed, DRIVES[drive])
     with Warnings() as warnings, closing(WorkerSimulation(app.app, seed)) as simulation:
         pick = simulation.random
         write(simulation, app.first)
         simulation.start_workers(pick.randint(1, 3))
         simulation.settle()
-        simulation.stop_workers()
-        write(simulation, app.inputs, transaction_rate=pick.choice((0, 0.1)))
-        simulation.start_workers(pick.randint(1, 3))
-        simulation.disturb(pick.choice((2, 6)), fault_count=pick.choice((1, 3, 6)))
+        drive(simulation, app)
         simulation.settle()
         for records in app.heartbeats:
             write(simulation, records)
