@@ -20,6 +20,7 @@ from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
 
@@ -607,8 +608,14 @@ class Fuser(CodeWriter):
         if cursor.serde == BYTES:
             self._line(f"{name} = {cursor.raw}")
         else:
-            decode = self._constant("decode", cursor.serde.decode)
-            self._line(f"{name} = {decode}({cursor.raw})")
+            strict = strict_form(cursor.serde.decode)
+            decode = self._constant("decode", strict)
+            if strict is cursor.serde.decode:
+                self._line(f"{name} = {decode}({cursor.raw})")
+            else:
+                self._constants[f"lenient_{decode}"] = cursor.serde.decode
+                self._line(f"try: {name} = {decode}({cursor.raw})")
+                self._line(f"except Exception: {name} = lenient_{decode}({cursor.raw})")
         return replace(cursor, value=name)
 
     def _value_only(self, cursor: Cursor) -> Cursor:

@@ -163,9 +163,10 @@ class FoldNode(UserStateNode):
                 self.name, fold, init, needs_guard=guard, bind=bind, result=result, folds_rows=True
             )
         if ready is not None:
+            check = self.running_serde(context).encode
             return Fold(
                 self.name,
-                ready.update,
+                ready.checked_update(check) if context.goes_on else ready.update,
                 ready.init,
                 merge=ready.merge,
                 merges_exactly=ready.merges_exactly,
