@@ -79,16 +79,17 @@ class OperatorStages:
         pipeline = self._pipeline
         return self._context(
             now_ms=delayed_ms(pipeline.stream_time_ms, self._delays_ms[node]),
-            goes_on=(node.on_error or pipeline.failures.default) != STOP,
-            on_failure=pipeline.on_failure(node),
-            send=partial(pipeline.send, node),
+            goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
+            on_failure=pipeline.writer.on_failure(node),
+            send=partial(pipeline.writer.send, node),
         )
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""
         if node.late_topic is None:
             return LateWarning(node.name, self._pipeline.id.partition)
-        append, failures = self._pipeline.append_to(node.late_topic), self._pipeline.failures
+        writer = self._pipeline.writer
+        append, failures = writer.append_to(node.late_topic), writer.failures
 
         def write(rows: Sequence[Row]) -> None:
             for key, value, timestamp_ms, message, _ in rows:

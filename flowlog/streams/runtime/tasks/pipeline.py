@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from msgspec import structs
 
 from flowlog.streams.context import Ctx
-from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.operators.rows import OnFailure, Row
-from flowlog.streams.records import Headers, Tombstone
+from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
@@ -22,11 +20,9 @@ from flowlog.streams.topology.nodes import (
     GlobalTableNode,
     MapNode,
     Node,
-    SinkNode,
     StoreNode,
 )
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .async_stage import AsyncStage
@@ -34,10 +30,9 @@ from .building import OperatorStages
 from .call_pool import CallPool
 from .counters import Counters, Tally, TaskCounts
 from .drops import Drops
-from .failures import Failures
-from .outputs import Outputs, OutRow, Refused, SentBy
 from .pulse import Pulse
 from .stages import OperatorStage, TaskStage
+from .step_writer import StepWriter
 from .task_calls import TaskCalls
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -80,16 +75,14 @@ class Pipeline:
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
-        self.outputs = Outputs(self._on_refused)
-        self.failures = Failures(topology.app, topology.on_error, self.outputs, self.tally)
+        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally)
+        self.outputs = self.writer.outputs
         self._counters = counters
         self._drops = Drops(self.tally)
         self._memory = memory
         self._pulse = pulse
         self._wall_clock = wall_clock
         self._topology = topology
-        self._declared_topics = {topic.name: topic for topic in topology.external_topics}
-        self._partition_counts = partition_counts
         self._global_rows = global_rows
         self._written_changelogs: set[str] = set()
         self._flushed: dict[str, Flushed] = {}
@@ -255,69 +248,8 @@ class Pipeline:
 
     # Wiring
 
-    def send(self, step: Node, *record: Any) -> Callable[[], None]:
-        """See `Send`."""
-        return self.prepare_send(step, *record)()
-
-    def prepare_send(
-        self,
-        step: Node,
-        topic: Any,
-        key: Any,
-        value: Any,
-        timestamp_ms: int,
-        headers: Headers | None,
-        message: Any,
-    ) -> Callable[[], Callable[[], None]]:
-        """See `PrepareSend`. It changes nothing, so any thread may call it."""
-        if isinstance(topic, str):
-            if topic not in self._declared_topics:
-                raise ValueError(f'topic "{topic}" is not declared: add app.topic("{topic}", ...)')
-            topic = self._declared_topics[topic]
-        key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
-        encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
-        row = (key_bytes, encoded, timestamp_ms, headers, SentBy(step, message))
-        partition = None
-        if topic.partitioner is not None:
-            count = self._partition_counts[topic.name]
-            partition = topic.choose_partition(key_bytes, encoded, count)
-        return partial(self._add_sent, topic.name, partition, row)
-
-    def _add_sent(self, topic: str, partition: int | None, row: OutRow) -> Callable[[], None]:
-        if reader := self._topology.combined_topics.get(topic):
-            self._warn_of_own_topic(topic, reader)
-        if partition is None:
-            self.outputs.append_to(topic)(row)
-        else:
-            self.outputs.append_at(topic, partition, row)
-        return lambda: self.outputs.remove(topic, row)
-
-    def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
-        """The function that adds a row for the topic. It raises if the topic's partitioner does."""
-        append = self.outputs.append_to(topic.name)
-        return append if topic.partitioner is None else partial(self._append_partitioned, topic)
-
-    def _append_partitioned(self, topic: Topic[Any, Any], row: OutRow) -> None:
-        partition = topic.choose_partition(row[0], row[1], self._partition_counts[topic.name])
-        self.outputs.append_at(topic.name, partition, row)
-
-    def _warn_of_own_topic(self, topic: str, step: str) -> None:
-        """The compiler refuses `to=` such a topic, but cannot see `ctx.send`."""
-        if topic not in self.outputs.topics:
-            log.warning(
-                "ctx.send writes %s, which %s combines with another topic: on a backlog their"
-                " records meet in the wrong order. Return the records from a step, and use that step",
-                topic,
-                step,
-            )
-
-    def on_failure(self, node: Node) -> OnFailure:
-        """The function that applies a step's error policy to a row."""
-        serde = node.parents[0].value_serde if len(node.parents) == 1 else None
-        return lambda error, row: self.failures.handle(error, node, row[3], row, serde)
-
     def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
-        counts, on_failure = self.tally.steps[node.name], self.on_failure(node)
+        counts, on_failure = self.tally.steps[node.name], self.writer.on_failure(node)
 
         def fail(error: Exception, row: Row) -> None:
             counts["records"] += 1
@@ -327,7 +259,7 @@ class Pipeline:
             counts["records"] += len(results)
             self._follow(node, results)
 
-        send = partial(self.prepare_send, node)
+        send = partial(self.writer.prepare_send, node)
         return AsyncStage(
             node, self.id, runner, self._pulse, prepare_send=send, fail=fail, then=then
         )
@@ -340,14 +272,14 @@ class Pipeline:
             return lambda rows: None
         bound = segment
         arguments = {**bound.constants, **time_arguments(bound, topic)}
-        arguments["fail"] = lambda error, message, row=None: self.failures.handle(
+        arguments["fail"] = lambda error, message, row=None: self.writer.failures.handle(
             error, bound.step_of(error.__traceback__), message, row, origin.value_serde
         )
         arguments["pulse"] = self._pulse
         arguments["dropped"] = self._drops.without_value
         arguments["keyless"] = self._drops.without_key
         for parameter, written in bound.sinks.items():
-            arguments[parameter] = self.append_to(written)
+            arguments[parameter] = self.writer.append_to(written)
         for parameter, (node, side) in bound.stages.items():
             arguments[parameter] = self._stages[node].inputs[side].append
         for parameter, table in bound.lookups.items():
@@ -356,7 +288,7 @@ class Pipeline:
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, (step, serde) in bound.contexts.items():
-            arguments[parameter] = Ctx(serde, partial(self.send, step))
+            arguments[parameter] = Ctx(serde, partial(self.writer.send, step))
         look_ahead = self.calls.look_aheads.get(topic)
         if look_ahead is not None:
             look_ahead.replace(arguments)
@@ -366,26 +298,3 @@ class Pipeline:
             self.stream_time_ms = run(rows, self.stream_time_ms)
 
         return run_and_advance if look_ahead is None else partial(look_ahead.run, run_and_advance)
-
-    def _on_refused(self, topic: str, refused: Refused) -> None:
-        error, (key, value, timestamp_ms, _, origin) = refused
-        step: Node | None
-        if isinstance(origin, SentBy):
-            step, message = origin
-        else:  # A row does not say which step wrote it.
-            step, message = self.failures.strictest(self._writers_of(topic)), origin
-        row = key, None if isinstance(error, RecordTooLargeError) else value, timestamp_ms
-        is_letter = topic in self._topology.dead_letter_topics
-        self.failures.handle(error, step, message, None if is_letter else row)
-
-    def _writers_of(self, topic: str) -> Iterator[Node]:
-        """The steps whose results go to a topic."""
-        left: list[Node] = [source.node for source in self.sub_topology.sources]
-        seen: set[Node] = set()
-        while left:
-            node = left.pop()
-            if node not in seen:
-                seen.add(node)
-                if any(isinstance(c, SinkNode) and c.topic.name == topic for c in node.children):
-                    yield node
-                left += node.children

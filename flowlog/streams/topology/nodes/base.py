@@ -1,4 +1,4 @@
-"""What every kind of step states about itself. The compiler and the runtime ask only these facts.
+"""What every kind of step states about itself, for the compiler and the runtime.
 
 A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It overrides the facts in
 which it differs, and `build`.
@@ -20,9 +20,11 @@ from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.state.store import Store, prefix_end
 from flowlog.streams.topology.functions import Form, Function
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.windows.kinds import WindowKind
+from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
 
@@ -283,6 +285,13 @@ class StoreNode(OperatorNode):
     def stored_key(self, key: bytes) -> bytes:
         """The store key for a key or a key prefix."""
         return key
+
+    def keys_in(self, store: Store) -> Iterator[bytes]:
+        """The keys in the store's order; one with several windows may come several times."""
+        if self.window is not None:
+            return (found.key for _, found in find_windows(store, self.window) if found is not None)
+        head = self.stored_key(b"")
+        return (at[len(head) :] for at, _ in store.scan(head, prefix_end(head)))
 
     def stored_value(self, stored: bytes) -> tuple[int, bytes]:
         """Split a stored value into its timestamp in ms and the value that readers see."""
