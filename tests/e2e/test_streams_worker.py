@@ -166,6 +166,9 @@ def test_a_worker_makes_its_topics_and_counts(words: WordCount) -> None:
         assert running.ask("/v1/tables/none/w1") == 404
         assert running.ask("/readyz") == {"status": "ready"}
         assert running.ask("/v1/topology")["app"] == words.name
+        steps = [task["steps"] for task in running.ask("/v1/tasks")["tasks"]]
+        counts = [one["counts"]["records"] for one in steps if "counts" in one]
+        assert sum(counts) == sum(words.sent.values())
         [table] = running.ask("/v1/tables")["tables"]
         assert (table["name"], table["partitions"]) == ("counts", list(range(PARTITIONS)))
     cluster = words.cluster()

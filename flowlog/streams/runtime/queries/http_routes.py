@@ -4,7 +4,7 @@
     GET /v1/tables/{table}          the rows of a table, from all workers
     GET /v1/tables/{table}/{key}    a key's value, or its windows
     GET /v1/topology                the app's steps, topics and stores
-    GET /v1/tasks                   running and restoring tasks
+    GET /v1/tasks                   running and restoring tasks, with what each step has counted
     GET /healthz, /readyz           200, or 503 with the reason
     POST /v1/partitions             queries between workers, in msgpack; not for other clients
 

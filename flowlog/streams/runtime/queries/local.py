@@ -27,7 +27,7 @@ from flowlog.streams.windows.kinds import SessionWindow
 
 from .key_places import SAMPLE, KeyPlaces
 from .paging import Cursor, Rows
-from .query import Page, Query, keys_of, read_page
+from .query import Page, Query, read_page
 
 WAIT_S: Final = 5.0
 """A waiting step blocks its worker and, during a rebalance, the whole group."""
@@ -238,7 +238,7 @@ class LocalTables:
         for task in list(self._host.running().values()):
             if task.sub_topology is sub_topology:
                 with suppress(StoreClosedError):
-                    for key in islice(keys_of(task.stores[node.name], node), SAMPLE):
+                    for key in islice(node.keys_in(task.stores[node.name]), SAMPLE):
                         yield task.partition, _partitioning_key(node, key)
 
 

@@ -14,7 +14,7 @@ import msgspec
 from flowlog.errors import ConfigError
 from flowlog.streams.serdes.serde import BYTES, STR
 from flowlog.streams.state.store import Store, prefix_end
-from flowlog.streams.topology.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.stored import TIME_MAX_MS, find_windows
 
@@ -105,7 +105,7 @@ def key_range_query(
 
 def window_of(node: StoreNode) -> WindowKind | None:
     """The kind of the table's windows, if it has any."""
-    return node.window if isinstance(node, FoldNode) else None
+    return node.window
 
 
 def read_page(store: Store, node: StoreNode, query: Query) -> Page:
@@ -124,11 +124,6 @@ def read_page(store: Store, node: StoreNode, query: Query) -> Page:
         return Page(rows, resume_at)
     time_ms = store.position().stream_time_ms  # after the rows: a commit meanwhile may delete some
     return Page(rows, resume_at, complete_since_ms=complete_since_ms(window, time_ms))
-
-
-def keys_of(store: Store, node: StoreNode) -> Iterator[bytes]:
-    """The keys in the store's order; one with several windows may come several times."""
-    return (row.key for _, row in _find_rows(store, node, Query(node.name)) if row is not None)
 
 
 def _find_rows(store: Store, node: StoreNode, query: Query) -> Iterator[tuple[bytes, Row | None]]:

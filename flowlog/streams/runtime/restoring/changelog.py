@@ -16,7 +16,7 @@ import msgspec
 from flowlog.streams.formats import NewerFormatError
 from flowlog.streams.state.entry import pack_timestamp
 from flowlog.streams.state.store import Change, Store, StorePosition
-from flowlog.streams.topology.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 from flowlog.streams.windows.stored import restored_key
 
@@ -69,7 +69,7 @@ class Restoring:
         self._store = store
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
-        window = node.window if isinstance(node, FoldNode) else None
+        window = node.window
         self._key_of = None if window is None else restored_key(window)
 
     def apply(self, messages: Sequence[Any]) -> None:

@@ -17,7 +17,6 @@ from flowlog.client.errors import ClientError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.ports import Committed
-from flowlog.streams.runtime.queries.query import keys_of
 from flowlog.streams.runtime.refusals import offsets_moved, replaced
 from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
@@ -189,7 +188,7 @@ class StateCheck:
         if not has_narrower_keys(forms.get(node.name, ""), state_form(node)):
             return
         serde = node.state_key_serde
-        for key in keys_of(store, node):
+        for key in node.keys_in(store):
             try:
                 is_same = serde.encode(serde.decode(key)) == key
             except ValueError:

@@ -251,7 +251,9 @@ class TimeChecks:
             # With its own time, the topic would refuse it.
             headers = [(TIME_HEADER, b"%d" % time_ms)]
             encoded = _encoded(value, gate.serde, message)
-            task.pipeline.append_to(topic)((key, encoded, task.wall_clock(), headers, message))
+            task.pipeline.writer.append_to(topic)(
+                (key, encoded, task.wall_clock(), headers, message)
+            )
         identity = (message, None if message is not None else key, time_ms)
         if identity != self._last:  # It may be kept from several steps.
             self._last, self._is_kept = identity, False
@@ -262,12 +264,14 @@ class TimeChecks:
                 _record_text(message, key),
                 self._error(time_ms),
             )
-        default = task.pipeline.failures.default
+        default = task.pipeline.writer.failures.default
         steps = [step for step in gate.steps if isinstance(step.on_error or default, Dlq)]
         if steps and not gate.late_topics and not self._is_kept:
             self._is_kept = True
             row = key, value, time_ms
-            task.pipeline.failures.handle(self._error(time_ms), steps[0], message, row, gate.serde)
+            task.pipeline.writer.failures.handle(
+                self._error(time_ms), steps[0], message, row, gate.serde
+            )
 
     def _error(self, time_ms: int) -> TimeAheadError:
         return TimeAheadError(time_text(time_ms), to_text(self._rules.ahead_ms))

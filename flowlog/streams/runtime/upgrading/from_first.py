@@ -197,7 +197,7 @@ class _Migration:
             yield topic_source(part.topic, part.number), commit.offset
             for stage in self._readers[part.topic].stages if part.topic in self._readers else ():
                 node, position = stage.node, commit.offset
-                if isinstance(node, FoldNode) and node.window is not None:
+                if node.window is not None:
                     position = commit.metadata.stream_time_ms - node.window.wait_ms + 1
                 yield step_source(node.name, part.number), position
 

@@ -29,7 +29,6 @@ from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sende
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
-from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 
 from .log import VersionRole, Versions, role_of
@@ -348,8 +347,7 @@ def wall_clock_steps(topology: Topology) -> list[str]:
     return [
         node.name
         for _, node in topology.stores()
-        if (isinstance(node, FoldNode | StreamJoinNode) and node.idle_close_ms is not None)
-        or (isinstance(node, StatefulNode) and node.wall_timers)
+        if node.idle_close_ms is not None or node.has_wall_timers
     ]
 
 

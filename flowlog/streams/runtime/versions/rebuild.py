@@ -34,7 +34,7 @@ from flowlog.streams.topology.names import (
     name_and_version,
     reset_topic,
 )
-from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR, FoldNode, StreamJoinNode
+from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
 from flowlog.streams.topology.topology import Topology
 
 from .guard import reads_what_it_writes, wall_clock_steps
@@ -166,12 +166,7 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
         else source.topic.name
         for sub_topology in topology.sub_topologies
         for source in sub_topology.sources
-        if any(
-            isinstance(node, StreamJoinNode)
-            or node.schedule is not None
-            or (isinstance(node, FoldNode) and (node.window or node.ttl_ms) is not None)
-            for node in sub_topology.stores
-        )
+        if any(node.depends_on_time for node in sub_topology.stores)
     }
 
 
