@@ -30,6 +30,10 @@ Table scans also accept:
 An answer has `warnings` if a parameter was ignored or windows may be missing. If `since` reaches
 past the retention, `complete_since` is the time from which none is.
 
+A running task has counts of what it has committed in this worker, in all and for each of its `steps`:
+`records`, `late`, `set_aside`, `dropped` (no key or no value), `skipped` and `dead_letters`. A step's
+`records` is null unless it is a table, has state or windows, or is async.
+
 400: invalid query. 403: the request's host name is not allowed; see `--http-allow-host`.
 404: no such table or key. 410: the whole time range is past the retention.
 503 with Retry-After: no worker responded in time.
