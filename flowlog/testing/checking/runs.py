@@ -16,7 +16,6 @@ from flowlog.streams.runtime.memory.cluster import START_MS, VirtualClock
 from flowlog.streams.runtime.queries.local import QueryService
 from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY
-from flowlog.streams.topology.delays import depends_on_time
 from flowlog.streams.topology.topology import Topology
 from flowlog.testing.workers import QUIET_S, WORKERS_MAX, Faults, WorkerSimulation
 
@@ -65,7 +64,7 @@ class Runs:
         self._steps = steps
         topology = self._app.topology()
         self.variables = Variables(topology)
-        is_timed = any(depends_on_time(node) for _, node in topology.stores())
+        is_timed = any(node.depends_on_time for _, node in topology.stores())
         self._quiet_s = QUIET_S if is_timed else 0.25
 
     def run(self, kind: Kind, seed: int = 0, *, shares_variables: bool = False) -> Results:
