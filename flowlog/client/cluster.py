@@ -12,10 +12,9 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-
-from flowlog.errors import ConfigError
 
 from .errors import (
     AUTH_FAILED,
@@ -27,7 +26,7 @@ from .errors import (
     code_of,
     topic_not_found,
 )
-from .settings import Address, ClientSettings
+from .settings import Address, ClientSettings, new_client
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -36,7 +35,8 @@ T = TypeVar("T")
 
 QUICK_TIMEOUT_S: Final = 2.0
 _RECONNECT_PAUSE_S: Final = 1.0
-_METADATA_SLICE_S: Final = 1.0
+_SECOND_REQUEST_S: Final = 1.0
+_LOOK_S: Final = 0.25
 _RETRY_PAUSE_S: Final = 0.05
 _REPORT_AFTER_S: Final = 2.0
 
@@ -66,6 +66,8 @@ class Cluster:
         self._replacing = threading.Lock()
         self._brokers: list[str] = []
         """Their addresses, as of the last metadata."""
+        self._metadata_s = inf
+        """How long the last metadata took."""
         self._reported: list[KafkaError] = []
 
     @property
@@ -94,15 +96,11 @@ class Cluster:
         Raises:
             ConfigError: a property that librdkafka does not know.
         """
-        from confluent_kafka import KafkaException
         from confluent_kafka.admin import AdminClient
 
         servers = ",".join(dict.fromkeys([*map(str, self.settings.addresses()), *self._brokers]))
         own = {"bootstrap.servers": servers, "error_cb": self._reported.append}
-        try:
-            return AdminClient(self.settings.librdkafka(own))
-        except KafkaException as error:
-            raise config_error(error) from None
+        return new_client(AdminClient, self.settings.librdkafka(own))
 
     def reconnect(self) -> None:
         """Call it after a timeout: a client keeps asking a silent broker, also for metadata."""
@@ -212,33 +210,43 @@ class Cluster:
         self._admin = admin
 
     def _fetch_metadata(self, admin: Any) -> Any:
-        from confluent_kafka import KafkaException
+        """Each request may take all the time that is left, since a broker can be slow.
 
-        started = time.monotonic()
+        If one takes unusually long, a second one follows, which may reach another broker.
+        """
+        started_s = time.monotonic()
+        requests = {_request_metadata(admin, self.timeout_s)}
         while True:
-            left_s = started + self.timeout_s - time.monotonic()
-            try:
-                found = admin.list_topics(timeout=max(0.1, min(left_s, _METADATA_SLICE_S)))
-            except KafkaException as error:
-                admin.poll(0)
-                self._raise_reported(error.args[0], final=left_s <= _METADATA_SLICE_S)
-                if time.monotonic() - started >= _REPORT_AFTER_S:
-                    self._report(f"waiting for {self.settings.bootstrap} to respond")
-            else:
-                self._brokers = [str(Address(one.host, one.port)) for one in found.brokers.values()]
-                return found
+            done, requests = wait(requests, _LOOK_S, FIRST_COMPLETED)
+            waited_s = time.monotonic() - started_s
+            reason = "no response"
+            for request in done:
+                if (error := request.exception()) is None:
+                    self._metadata_s = waited_s
+                    found = request.result()
+                    self._brokers = [str(Address(b.host, b.port)) for b in found.brokers.values()]
+                    return found
+                reason = str(error.args[0].str() if hasattr(error.args[0], "str") else error)
+                time.sleep(_RETRY_PAUSE_S)
+            admin.poll(0)
+            self._raise_reported(reason, final=waited_s >= self.timeout_s)
+            if waited_s >= _REPORT_AFTER_S:
+                self._report(f"waiting for {self.settings.bootstrap} to respond")
+            is_late = waited_s > max(_SECOND_REQUEST_S, 2 * self._metadata_s)
+            if len(requests) < (2 if is_late else 1):
+                requests.add(_request_metadata(admin, self.timeout_s - waited_s))
 
     def _report(self, reason: str) -> None:
         if self._on_wait is not None:
             self._on_wait(reason)
             self._on_wait = None
 
-    def _raise_reported(self, error: KafkaError, *, final: bool) -> None:
+    def _raise_reported(self, reason: str, *, final: bool) -> None:
         for reported in self._reported:
             if code_of(reported) == AUTH_FAILED:
                 raise client_error(reported, f"log in to {self.settings.bootstrap}")
         if final:
-            reason = self._reported[0].str() if self._reported else error.str()
+            reason = self._reported[0].str() if self._reported else reason
             raise ClientError(
                 f"cannot connect to {self.settings.bootstrap}: {reason}", code=CANNOT_CONNECT
             )
@@ -253,13 +261,18 @@ def _incomplete(reason: str) -> ClientError:
     )
 
 
-def config_error(error: Exception) -> ConfigError:
-    """Convert a librdkafka configuration error."""
-    reason = error.args[0]
-    text = reason.str() if hasattr(reason, "str") else str(reason)
-    return ConfigError(
-        text, hint="-X takes librdkafka's properties, as in -X security.protocol=ssl"
-    )
+def _request_metadata(admin: Any, timeout_s: float) -> Future[Any]:
+    """Ask in a thread, so that the caller can look for login errors meanwhile."""
+    outcome = Future[Any]()
+
+    def ask() -> None:
+        try:
+            outcome.set_result(admin.list_topics(timeout=max(0.1, timeout_s)))
+        except Exception as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=ask, name="flowlog-metadata", daemon=True).start()
+    return outcome
 
 
 def probe(addresses: tuple[Address, ...], timeout_s: float) -> None:

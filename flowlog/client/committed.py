@@ -13,6 +13,7 @@ from typing import Any
 
 from .cluster import Cluster
 from .errors import client_error
+from .settings import new_client
 
 
 def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
@@ -43,7 +44,7 @@ class OffsetReader:
             # Do not wait for the pending offsets of open transactions.
             "isolation.level": "read_uncommitted",
         }
-        self._consumer: Any = Consumer(cluster.settings.librdkafka(own))
+        self._consumer: Any = new_client(Consumer, cluster.settings.librdkafka(own))
 
     def entries(self, partitions: Collection[tuple[str, int]]) -> list[Any]:
         """Like `committed_entries`, for these topics and partitions."""

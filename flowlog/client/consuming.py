@@ -9,11 +9,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from .cluster import Cluster, config_error
+from .cluster import Cluster
 from .errors import reading_error
 from .offsets import Partition
 from .records import ReceivedRecord
-from .settings import librdkafka_log
+from .settings import librdkafka_log, new_client
 
 _BATCH: Final = 500
 _COMMITTED_WAIT_S: Final = 1.0
@@ -124,6 +124,8 @@ class RecordReader:
                 partition = Partition(message.topic(), message.partition())
                 self.reached_ends[partition] = message.offset()
                 yield partition
+            elif error.name() == "GROUP_AUTHORIZATION_FAILED" and self._group is None:
+                continue  # librdkafka insists on a group, but reads without its coordinator.
             elif error.fatal() or not (
                 error.name() in _TRANSIENT or self._is_spurious_error(message)
             ):
@@ -175,28 +177,25 @@ class RecordReader:
 def _consumer(
     cluster: Cluster, callbacks: Mapping[str, Any], *, group: str | None, committed_only: bool
 ) -> Any:
-    from confluent_kafka import Consumer, KafkaException
+    from confluent_kafka import Consumer
 
     cluster.admin  # noqa: B018 - connect first: a consumer would retry forever, silently
-    settings = cluster.settings.librdkafka(
-        {
-            "group.id": group or "flowlog-cli",
-            "enable.auto.commit": group is not None,
-            "topic.metadata.refresh.interval.ms": 10_000,  # Finds new partitions.
-            **callbacks,
-            "auto.offset.reset": "earliest",
-            "enable.partition.eof": True,
-            "isolation.level": "read_committed" if committed_only else "read_uncommitted",
-            "allow.auto.create.topics": False,
-            "fetch.wait.max.ms": 100,
-            "fetch.queue.backoff.ms": 5,  # By default a full queue stops fetching for a second.
-        }
-    )
-    settings["enable.auto.offset.store"] = False  # It would pass records that were only fetched.
-    try:
-        return Consumer(settings)
-    except KafkaException as error:
-        raise config_error(error) from None
+    own = {
+        "topic.metadata.refresh.interval.ms": 10_000,  # Finds new partitions.
+        **callbacks,
+        "auto.offset.reset": "earliest",
+        "enable.partition.eof": True,
+        "isolation.level": "read_committed" if committed_only else "read_uncommitted",
+        "allow.auto.create.topics": False,
+        "fetch.wait.max.ms": 100,
+        "fetch.queue.backoff.ms": 5,  # By default a full queue stops fetching for a second.
+    }
+    if group is None:
+        config = cluster.settings.for_reader(own)
+    else:
+        config = cluster.settings.librdkafka({**own, "group.id": group})
+    config["enable.auto.offset.store"] = False  # It would pass records that were only fetched.
+    return new_client(Consumer, config)
 
 
 def first_records(

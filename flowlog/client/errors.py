@@ -81,6 +81,7 @@ _HINTS: Final[Mapping[str, str]] = {
     "POLICY_VIOLATION": "the cluster's policy refuses this",
     "RECORD_TOO_LARGE": "raise max.message.bytes of the topic and message.max.bytes (-X)",
     "INVALID_REPLICATION_FACTOR": "the replication factor exceeds the number of brokers",
+    "UNSUPPORTED_FEATURE": "this broker does not offer the request that the command needs",
     "UNSUPPORTED_VERSION": "this broker does not offer the request that the command needs",
 }
 

@@ -7,9 +7,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .cluster import Cluster, config_error
+from .cluster import Cluster
 from .errors import ClientError, client_error
 from .records import OutgoingRecord
+from .settings import new_client
 
 _QUEUE_POLL_S: Final = 0.1
 _CONNECT_S: Final = 0.5
@@ -133,7 +134,7 @@ def _placement(record: OutgoingRecord) -> dict[str, int]:
 
 
 def _producer(cluster: Cluster) -> Any:
-    from confluent_kafka import KafkaException, Producer
+    from confluent_kafka import Producer
 
     timeout_ms = min(max(1000, int(cluster.timeout_s * 1000)), 300_000)  # librdkafka's maximum
     settings = cluster.settings.librdkafka(
@@ -150,7 +151,4 @@ def _producer(cluster: Cluster) -> Any:
             "allow.auto.create.topics": False,
         }
     )
-    try:
-        return Producer(settings)
-    except KafkaException as error:
-        raise config_error(error) from None
+    return new_client(Producer, settings)

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
@@ -20,6 +22,7 @@ SESSION_TIMEOUT_MS: Final = 45_000  # librdkafka's default
 FETCH_TIMEOUT_MS: Final = 15_000
 """Then a consumer looks for a new leader. By default a silent one stalls it for a minute."""
 
+log: Final = logging.getLogger("flowlog.client")
 librdkafka_log: Final = logging.getLogger("flowlog.client.librdkafka")
 # Producers and consumers share the user's properties, and would each warn of the other's.
 librdkafka_log.addFilter(lambda record: "will be ignored by this" not in record.getMessage())
@@ -27,6 +30,12 @@ librdkafka_log.addFilter(lambda record: "will be ignored by this" not in record.
 _ADDRESS: Final = re.compile(
     r"(?:\w+://)?(?:\[(?P<ip6>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:/,]+))(?::(?P<port>\d+))?"
 )
+_QUANTITIES: Final = (".ms", ".bytes", ".kbytes")
+_LEADING_NUMBER: Final = re.compile(r"[+-]?[0-9]+")
+_WITH_UNIT: Final = re.compile(r"([0-9.]+)\s*[A-Za-z]+")
+_WITHIN_TRANSACTION: Final = ("socket.timeout.ms", "message.timeout.ms", "delivery.timeout.ms")
+"""librdkafka refuses any that is longer than the transaction's timeout."""
+_PROPERTY_HINT: Final = "-X takes librdkafka's properties, as in -X security.protocol=ssl"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +90,10 @@ class ClientSettings:
     bootstrap: str = DEFAULT_BOOTSTRAP
     properties: Mapping[str, str] = field(default_factory=dict)
     timeout_s: float = DEFAULT_TIMEOUT_S
+    reader_group: str = "flowlog-cli"
+    """The group that readers name without joining it. A worker names its own, which ACLs allow."""
+    replication_factor: int | None = None
+    """Of the topics that a worker creates; None for the broker's default."""
 
     @property
     def option(self) -> str:
@@ -97,20 +110,78 @@ class ClientSettings:
         """The addresses to try first; see `parse_bootstrap`."""
         return parse_bootstrap(self.bootstrap)
 
+    def number(self, name: str, default: int) -> int:
+        """A time or size among the user's properties. As in librdkafka, `5m` is 5.
+
+        Raises:
+            ConfigError: it does not begin with a number.
+        """
+        text = str(self.properties.get(name, default)).strip()
+        for base in (10, 0):
+            with suppress(ValueError):
+                return int(text, base)
+        if leading := _LEADING_NUMBER.match(text):
+            return int(leading[0])
+        if not text:
+            return default
+        raise ConfigError(f"{name}={text} is not a number", hint="the name gives the unit")
+
     def librdkafka(self, own: Mapping[str, Any]) -> dict[str, Any]:
-        """librdkafka's configuration: `own`, overridden by the user's properties."""
+        """librdkafka's configuration: `own`, overridden by the user's properties.
+
+        Raises:
+            ConfigError: a time is not a number.
+        """
+        for name, value in self.properties.items():
+            if name.endswith(_QUANTITIES):
+                _warn_of_unit(name, str(value).strip())
         defaults = {"socket.timeout.ms": FETCH_TIMEOUT_MS} if "group.id" in own else {}
-        poll_ms = self.properties.get("max.poll.interval.ms", "")
-        if poll_ms.isdecimal() and self.properties.get("group.protocol") != "consumer":
+        is_classic = self.properties.get("group.protocol") != "consumer"
+        if is_classic and (poll_ms := self.number("max.poll.interval.ms", 0)):
             # librdkafka refuses a longer session, even if it joins no group.
-            defaults["session.timeout.ms"] = min(int(poll_ms), SESSION_TIMEOUT_MS)
-        return {
+            defaults["session.timeout.ms"] = min(poll_ms, SESSION_TIMEOUT_MS)
+        config = {
             **defaults,
             "bootstrap.servers": ",".join(str(address) for address in self.addresses()),
             "client.id": "flowlog",
             "logger": librdkafka_log,
             # A broker that just went away is tried again soon, not after 10 s.
-            "reconnect.backoff.max.ms": 1000,
+            "reconnect.backoff.max.ms": max(1000, self.number("reconnect.backoff.ms", 0)),
             **own,
             **self.properties,
         }
+        if "transaction.timeout.ms" in own:
+            limit_ms = self.number("transaction.timeout.ms", own["transaction.timeout.ms"])
+            for name in _WITHIN_TRANSACTION:
+                if self.number(name, own.get(name, 0)) > limit_ms:
+                    config[name] = limit_ms
+        return config
+
+    def for_reader(self, own: Mapping[str, Any]) -> dict[str, Any]:
+        """Like `librdkafka`, for a consumer that is given its partitions and never commits."""
+        config = self.librdkafka({**own, "group.id": self.reader_group})
+        return {**config, "enable.auto.commit": False}
+
+
+@cache  # All clients of a process share the properties: one warning is enough.
+def _warn_of_unit(name: str, text: str) -> None:
+    if found := _WITH_UNIT.fullmatch(text):
+        log.warning("%s=%s is read as %s: the name gives the unit", name, text, found[1])
+
+
+def new_client(kind: Callable[[dict[str, Any]], Any], config: dict[str, Any]) -> Any:
+    """A Producer, Consumer or AdminClient of confluent-kafka.
+
+    Raises:
+        ConfigError: it refuses the configuration.
+    """
+    from confluent_kafka import KafkaException
+
+    try:
+        return kind(config)
+    except KafkaException as error:
+        reason = error.args[0]
+        text = reason.str() if hasattr(reason, "str") else str(reason)
+    except (TypeError, ValueError, AttributeError) as error:  # text in place of a Python object
+        text = f"a client property is invalid: {error}"
+    raise ConfigError(text, hint=_PROPERTY_HINT)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from .cluster import Cluster
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from .offsets import OffsetRange, Partition, offset_ranges
 
 T = TypeVar("T")
+
+_ZERO_ID: Final = "A" * 22  # 16 zero bytes in base 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +94,7 @@ def describe_topic(cluster: Cluster, name: str) -> TopicDetail:
         )
         for p in sorted(description.partitions, key=lambda p: p.id)
     )
-    return TopicDetail(name, _id_of(description), bool(description.is_internal), partitions)
+    return TopicDetail(name, id_of(description), bool(description.is_internal), partitions)
 
 
 def topic_ids(cluster: Cluster, names: Iterable[str]) -> dict[str, str]:
@@ -107,17 +110,15 @@ def topic_ids(cluster: Cluster, names: Iterable[str]) -> dict[str, str]:
 def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicIdentity]:
     """The identities of the named topics; missing topics are omitted."""
     found = _descriptions(cluster, list(names))
-    return {name: TopicIdentity(_id_of(one), len(one.partitions)) for name, one in found.items()}
+    return {name: TopicIdentity(id_of(one), len(one.partitions)) for name, one in found.items()}
 
 
 def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
     """confluent-kafka's TopicDescription of each topic that exists."""
-    from confluent_kafka import TopicCollection
 
     def fetch() -> dict[str, Any]:
-        topics, found = TopicCollection(names), {}
-        futures = cluster.admin.describe_topics(topics, request_timeout=cluster.timeout_s)
-        for name, future in futures.items():
+        found = {}
+        for name, future in request_descriptions(cluster, names).items():
             try:
                 found[name] = cluster.wait(future, f"describe topic {name!r}")
             except ClientError as error:
@@ -125,11 +126,23 @@ def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
                     raise
         return found
 
-    return cluster.retry(fetch) if names else {}
+    return cluster.retry(fetch)
 
 
-def _id_of(description: Any) -> str:
-    return "" if description.topic_id is None else str(description.topic_id)
+def request_descriptions(cluster: Cluster, names: list[str]) -> dict[str, Future[Any]]:
+    """Ask for confluent-kafka's TopicDescription of each topic, without waiting for the response."""
+    from confluent_kafka import TopicCollection
+
+    if not names:
+        return {}
+    topics = TopicCollection(names)
+    return dict(cluster.admin.describe_topics(topics, request_timeout=cluster.timeout_s))
+
+
+def id_of(description: Any) -> str:
+    """The id in confluent-kafka's TopicDescription; "" for the zero id, which means none."""
+    topic_id = str(description.topic_id or "")
+    return "" if topic_id == _ZERO_ID else topic_id
 
 
 def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = False) -> None:
@@ -195,6 +208,16 @@ def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Pa
 
     An offset of -1 means all records up to the high watermark.
     """
+    return {
+        partition: int(cluster.wait(future, f"trim {partition}").low_watermark)
+        for partition, future in request_deletion(cluster, before).items()
+    }
+
+
+def request_deletion(
+    cluster: Cluster, before: Mapping[Partition, int]
+) -> dict[Partition, Future[Any]]:
+    """Like `delete_records`, without waiting for the response."""
     from confluent_kafka import TopicPartition
 
     futures = cluster.admin.delete_records(
@@ -202,11 +225,7 @@ def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Pa
         operation_timeout=cluster.timeout_s,
         request_timeout=cluster.timeout_s,
     )
-    starts = {}
-    for key, future in futures.items():
-        partition = Partition(key.topic, key.partition)
-        starts[partition] = int(cluster.wait(future, f"trim {partition}").low_watermark)
-    return starts
+    return {Partition(key.topic, key.partition): future for key, future in futures.items()}
 
 
 def _node_id(node: object) -> int | None:

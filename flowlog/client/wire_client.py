@@ -7,6 +7,7 @@ supported: librdkafka does not expose its implementation.
 from __future__ import annotations
 
 import itertools
+import os
 import socket
 import ssl
 import struct
@@ -28,6 +29,7 @@ CLIENT_ID: Final = b"flowlog"
 API_VERSIONS: Final = 18
 PICK_S: Final = 2.0
 RESPONSE_BYTES_MAX: Final = 100 * 2**20
+_TLS_FILES: Final = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 
 RETRIABLE: Final = frozenset(
     {
@@ -172,14 +174,35 @@ def _tls_of(properties: Mapping[str, str]) -> ssl.SSLContext | None:
             f"this command does not support security.protocol={protocol}",
             hint="use a listener with plaintext or ssl",
         )
-    context = ssl.create_default_context(cafile=properties.get("ssl.ca.location"))
+    try:
+        return _tls_context(properties)
+    except OSError as error:
+        files = [f"{name}={properties[name]}" for name in _TLS_FILES if name in properties]
+        raise ConfigError(
+            f"cannot load {', '.join(files) or 'ssl.ca.pem'}: {error.strerror or error}",
+            hint="certificates and keys must be in PEM format",
+        ) from None
+
+
+def _tls_context(properties: Mapping[str, str]) -> ssl.SSLContext:
+    """Reads the properties as librdkafka does."""
+    location = properties.get("ssl.ca.location", "")
+    is_folder = os.path.isdir(location)
+    context = ssl.create_default_context(
+        cafile=None if is_folder or location in ("", "probe") else location,
+        capath=location if is_folder else None,
+        cadata=properties.get("ssl.ca.pem"),
+    )
     certificate = properties.get("ssl.certificate.location")
     if certificate is not None:
         context.load_cert_chain(
             certificate,
             properties.get("ssl.key.location"),
-            properties.get("ssl.key.password"),
+            properties.get("ssl.key.password", ""),  # With None, OpenSSL would prompt for it.
         )
     if properties.get("ssl.endpoint.identification.algorithm") == "none":
         context.check_hostname = False
+    if str(properties.get("enable.ssl.certificate.verification")).lower() in ("false", "f", "0"):
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     return context

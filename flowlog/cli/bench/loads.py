@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import count, cycle, islice
 from typing import Any, Final
 
-from flowlog.client.cluster import Cluster, config_error
+from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, client_error, reading_error
 from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.settings import new_client
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.text_files import EncodingError, read_bytes, read_text
 
@@ -26,7 +27,7 @@ Report = Callable[[str], None]
 
 def bench_producer(cluster: Cluster, on_delivery: Callable[[Any, Any], None], **own: Any) -> Any:
     """A producer. Precedence: the user's settings, `own`, defaults. Raises ConfigError."""
-    from confluent_kafka import KafkaException, Producer
+    from confluent_kafka import Producer
 
     settings = {
         "linger.ms": 5,
@@ -38,15 +39,12 @@ def bench_producer(cluster: Cluster, on_delivery: Callable[[Any, Any], None], **
     }
     if "acks" not in {*cluster.settings.properties, *own}:
         settings["enable.idempotence"] = True  # The default of current clients.
-    try:
-        return Producer(cluster.settings.librdkafka(settings))
-    except KafkaException as error:
-        raise config_error(error) from None
+    return new_client(Producer, cluster.settings.librdkafka(settings))
 
 
 def bench_consumer(cluster: Cluster, *, group: str | None, from_latest: bool) -> Any:
     """A consumer; without a group it commits nothing. Raises ConfigError."""
-    from confluent_kafka import Consumer, KafkaException
+    from confluent_kafka import Consumer
 
     settings = {
         "group.id": group or "flowlog-bench",
@@ -56,10 +54,7 @@ def bench_consumer(cluster: Cluster, *, group: str | None, from_latest: bool) ->
         # With 100,000 records waiting librdkafka would fetch no more for a whole second.
         "fetch.queue.backoff.ms": 10,
     }
-    try:
-        return Consumer(cluster.settings.librdkafka(settings))
-    except KafkaException as error:
-        raise config_error(error) from None
+    return new_client(Consumer, cluster.settings.librdkafka(settings))
 
 
 POOL_COUNT: Final = 1000
