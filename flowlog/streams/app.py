@@ -80,6 +80,7 @@ class App:
         max_ahead: a record further ahead of both the clock and its stream does not move time, and
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.
+        replication_factor: of the topics that the app creates; the broker's default if None.
     """
 
     def __init__(
@@ -92,6 +93,7 @@ class App:
         version: int = 1,
         max_ahead: Duration | None = None,
         future_start: bool = True,
+        replication_factor: int | None = None,
     ) -> None:
         if processing not in ("exactly_once", "at_least_once"):
             raise ConfigError(
@@ -110,6 +112,13 @@ class App:
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
         self._time_rules = TimeRules(None if max_ahead is None else to_ms(max_ahead), future_start)
+        if replication_factor is not None and (
+            type(replication_factor) is not int or not 0 < replication_factor < 2**15
+        ):
+            raise ConfigError(
+                f"replication_factor={replication_factor!r}", hint="1, 2, 3 and so on"
+            )
+        self.replication_factor = replication_factor
         self._roots: dict[str, Root] = {}
         self._patterns: dict[str, SourceNode] = {}
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}

@@ -293,8 +293,8 @@ class ClusterView(Protocol):
         """What an app's tasks have committed."""
         ...
 
-    def open_reader(self, name: str, *, is_strict: bool = False) -> PartitionReader:
-        """A reader that the broker knows by this name.
+    def open_reader(self, *, is_strict: bool = False) -> PartitionReader:
+        """A reader outside the group.
 
         `is_strict`: its `poll` raises errors that may pass, instead of logging them.
         """

@@ -26,6 +26,11 @@ class RunnableApp(Protocol):
         """The partition count for topics that specify none."""
         ...
 
+    @property
+    def replication_factor(self) -> int | None:
+        """The replication factor of the topics that it creates."""
+        ...
+
     def topology(self) -> Topology:
         """The compiled topology."""
         ...

@@ -92,7 +92,7 @@ class Session:
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
         runner = stack.enter_context(closing(AsyncRunner(pulse)))
-        restorer = stack.enter_context(closing(Restorer(transport, links.view, topology.app)))
+        restorer = stack.enter_context(closing(Restorer(transport, links.view)))
         tasks = self.tasks = TaskSet(
             topology,
             options.open_store,

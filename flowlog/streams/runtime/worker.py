@@ -83,9 +83,13 @@ class Worker:
         """
         self._app = app
         self._name = app.topology().app
-        self._transport = KafkaTransport(
-            ClientSettings(bootstrap=bootstrap, properties=dict(client_config or {}))
+        settings = ClientSettings(
+            bootstrap=bootstrap,
+            properties=dict(client_config or {}),
+            reader_group=self._name,
+            replication_factor=app.replication_factor,
         )
+        self._transport = KafkaTransport(settings)
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )

@@ -11,11 +11,13 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
-from flowlog.client.topics import NewTopic, create_topic, topic_ids
+from flowlog.client.topics import id_of, request_descriptions, topic_ids
+from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import InternalTopic, Topology
 
+from .creating import ESSENTIAL, create, warn_of_single_replicas
 from .start_checks import check_partition_counts
 
 log: Final = logging.getLogger("flowlog.streams.topics")
@@ -27,10 +29,6 @@ RECHECK_AFTER_S: Final = 1.0  # a broker may not know a new topic yet, and is as
 _DOWN_MS: Final = str(7 * 86_400_000)
 """An app may be down for a week before it misses a table's rows, as it would miss a stream's records."""
 _TABLE_CONFIG: Final = {"cleanup.policy": "compact", "delete.retention.ms": _DOWN_MS}
-_ESSENTIAL: Final = ("cleanup.policy", "retention.ms", "message.timestamp.type")
-"""The settings of an internal topic that nobody may change."""
-_NEWER: Final = "message.timestamp.after.max.ms"
-"""Brokers before Kafka 3.6 neither support nor need this setting."""
 
 
 def prepare_topics(
@@ -60,10 +58,10 @@ def prepare_topics(
                 or partitions
                 or -1
             )
-            _create(cluster, topic.name, count, {**config, **topic.config})
+            create(cluster, topic.name, count, {**config, **topic.config}, declared=topic.config)
     for name in topology.dead_letter_topics:
         if name not in existing:
-            _create(cluster, name, partitions or -1, {})
+            create(cluster, name, partitions or -1, {})
     names = [topic.name for topic in topology.external_topics]
     existing = _wait_for(cluster, names)
     for name in tables:
@@ -74,10 +72,12 @@ def prepare_topics(
     for internal in topology.internal_topics:
         count = wanted[internal.name]
         if internal.name not in existing:
-            _create(cluster, internal.name, count, internal.config)
+            create(cluster, internal.name, count, internal.config)
         else:
             _check_settings(cluster, internal)
-    return _wait_for(cluster, [*names, *wanted]) | topology.matched_counts()
+    counts = _wait_for(cluster, [*names, *wanted])
+    warn_of_single_replicas(cluster, [topic.name for topic in topology.internal_topics])
+    return counts | topology.matched_counts()
 
 
 def _joined_count(topology: Topology, topic: str, existing: Mapping[str, int]) -> int | None:
@@ -100,9 +100,15 @@ def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:
 def _check_settings(cluster: Cluster, topic: InternalTopic) -> None:
     """Raises TopologyError if somebody else has given it settings that lose or change records."""
     settings = settings_of(cluster, topic.name)
+    if not settings:
+        log.warning(
+            "the cluster does not show the settings of %s (DescribeConfigs), so they are not checked",
+            topic.name,
+            extra=RARELY,
+        )
     wrong = {
         name: topic.config[name]
-        for name in _ESSENTIAL
+        for name in ESSENTIAL
         if name in topic.config and settings.get(name, topic.config[name]) != topic.config[name]
     }
     if wrong:
@@ -147,19 +153,7 @@ def create_internal_topic(
     cluster: Cluster, topic: InternalTopic, partitions: int, config: Mapping[str, str]
 ) -> None:
     """Create one topic ahead of `prepare_topics`, with more settings."""
-    _create(cluster, topic.name, partitions, {**topic.config, **config})
-
-
-def _create(cluster: Cluster, name: str, partitions: int, config: Mapping[str, str]) -> None:
-    try:
-        create_topic(cluster, NewTopic(name, partitions, -1, config))
-        log.info("topic %s created", name)
-    except ClientError as error:
-        if error.code == "INVALID_CONFIG" and _NEWER in config:
-            known = {key: value for key, value in config.items() if key != _NEWER}
-            _create(cluster, name, partitions, known)
-        elif error.code != "TOPIC_ALREADY_EXISTS":  # another worker was quicker
-            raise
+    create(cluster, topic.name, partitions, {**topic.config, **config})
 
 
 def _counts(cluster: Cluster) -> dict[str, int]:
@@ -234,7 +228,7 @@ class TopicWatch:
             TopologyError: PARTITIONS_CHANGED, and the tables do not fit them.
         """
         for is_final in (False, True):
-            self._pending = self._describe(self._watched)
+            self._pending = request_descriptions(self._cluster, self._watched)
             wait(self._pending.values())
             self._take_answers()
             if is_final or not self._missing:
@@ -248,7 +242,7 @@ class TopicWatch:
             if all(future.done() for future in self._pending.values()):
                 self._take_answers()
         elif time.monotonic() >= self._next_s:
-            self._pending = self._describe(self._watched)
+            self._pending = request_descriptions(self._cluster, self._watched)
 
     def take_growth(self) -> bool:
         """Whether there are new partitions since the last call."""
@@ -265,7 +259,7 @@ class TopicWatch:
         """
         if not all(future.done() for future in self._asked.values()):
             return
-        self._asked = self._describe(self._placed)
+        self._asked = request_descriptions(self._cluster, self._placed)
         wait(self._asked.values(), COUNTS_WAIT_S)
         for name, future in self._asked.items():
             is_known = future.done() and future.exception() is None
@@ -279,16 +273,6 @@ class TopicWatch:
             self._counts.update(counts)
             self._has_grown = True
 
-    def _describe(self, names: list[str]) -> Mapping[str, Future[Any]]:
-        from confluent_kafka import TopicCollection
-
-        if not names:
-            return {}
-        futures: Mapping[str, Future[Any]] = self._cluster.admin.describe_topics(
-            TopicCollection(names), request_timeout=self._cluster.timeout_s
-        )
-        return futures
-
     def _take_answers(self) -> None:
         pending, self._pending = self._pending, {}
         self._next_s = time.monotonic() + WATCH_S
@@ -297,7 +281,7 @@ class TopicWatch:
         for name, future in pending.items():
             error = future.exception()
             if error is None:
-                self._check_id(name, future.result().topic_id)
+                self._check_id(name, id_of(future.result()))
                 counts[name] = len(future.result().partitions)
             elif error.args[0].name() == "UNKNOWN_TOPIC_OR_PART":
                 missing = name
@@ -312,8 +296,8 @@ class TopicWatch:
         if missing:
             self._next_s = time.monotonic() + RECHECK_AFTER_S
 
-    def _check_id(self, name: str, topic_id: Any) -> None:
-        if self.ids.get(name) and str(topic_id) != self.ids[name]:
+    def _check_id(self, name: str, topic_id: str) -> None:
+        if topic_id and self.ids.get(name) and topic_id != self.ids[name]:
             raise replaced(self._app, name, self._cluster.settings.option)
 
 

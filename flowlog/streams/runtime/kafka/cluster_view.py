@@ -48,8 +48,8 @@ class KafkaView:
     def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
         return committed_positions(self._cluster, group)
 
-    def open_reader(self, name: str, *, is_strict: bool = False) -> KafkaPartitionReader:
-        return KafkaPartitionReader(self._cluster.settings, name, is_strict=is_strict)
+    def open_reader(self, *, is_strict: bool = False) -> KafkaPartitionReader:
+        return KafkaPartitionReader(self._cluster.settings, is_strict=is_strict)
 
     def close(self) -> None:
         while self._readers:

@@ -28,6 +28,13 @@ log: Final = logging.getLogger("flowlog.streams.group")
 
 ASSIGNOR: Final = "flowlog"
 _UPGRADING: Final = ("upgrade", "bidirectional")
+_REFUSALS: Final = (
+    NOT_ALLOWED,
+    "UNSUPPORTED_FEATURE",
+    "UNSUPPORTED_VERSION",
+    "INVALID_REQUEST",
+    "POLICY_VIOLATION",
+)
 
 # The time to detect a killed worker. Brokers require at least 6 seconds for classic groups.
 _CLASSIC: Final = {
@@ -99,9 +106,9 @@ def is_waiting_for(cluster: Cluster, group: str, member_id: str) -> bool:
 
 
 def _broker_settings(cluster: Cluster) -> dict[str, str]:
-    """The settings of the first broker that responds; empty if the user may not read them.
+    """The settings of the first broker that responds; empty if it does not show them.
 
-    A broker that denies access is not a flowlog broker.
+    A broker that denies access, or lacks the request, is not a flowlog broker.
     """
     numbers = sorted(cluster.metadata().brokers)
     for number in numbers:
@@ -109,7 +116,7 @@ def _broker_settings(cluster: Cluster) -> dict[str, str]:
             found = describe_settings(cluster, ResourceKind.BROKER, str(number))
             return {setting.name: setting.value or "" for setting in found}
         except ClientError as error:
-            if error.code == NOT_ALLOWED:
+            if error.code in _REFUSALS:
                 break
             if number == numbers[-1]:
                 raise
@@ -119,8 +126,7 @@ def _broker_settings(cluster: Cluster) -> dict[str, str]:
 def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str]) -> None:
     """Set the group's co-partitioned topics, session timeout and heartbeat interval."""
     wanted = {
-        f"consumer.{name}": str(_within_bounds(name, cluster.settings.properties, broker))
-        for name in _TIMES
+        f"consumer.{name}": str(_within_bounds(name, cluster.settings, broker)) for name in _TIMES
     }
     wanted["consumer.topics.together"] = ";".join(
         ",".join(sorted(names)) for names in topology.topic_sets()
@@ -132,9 +138,9 @@ def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str]) -> 
         alter_settings(cluster, ResourceKind.GROUP, topology.app, to_set=changes)
 
 
-def _within_bounds(name: str, properties: Mapping[str, str], broker: Mapping[str, str]) -> int:
+def _within_bounds(name: str, settings: ClientSettings, broker: Mapping[str, str]) -> int:
     """The configured time, or flowlog's default, clamped to the broker's bounds."""
-    wanted = int(properties.get(name, _TIMES[name]))
+    wanted = settings.number(name, _TIMES[name])
     low, high = (int(broker[f"group.consumer.{end}.{name}"]) for end in ("min", "max"))
     allowed = min(max(wanted, low), high)
     if allowed != wanted:

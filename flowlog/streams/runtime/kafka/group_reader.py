@@ -82,7 +82,6 @@ class GroupReader:
         rejects a commit for partitions that it has reassigned (KIP-1251)."""
         self._member_id = ""
         self.last_error_s = -inf
-        interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self._stop = stop
         self._group = topology.app
         self._log = ConsumerLog()
@@ -91,7 +90,7 @@ class GroupReader:
             self.consumer: Any = Consumer(protocol.librdkafka(settings, {**_SETTINGS, **own}))
         except KafkaException as error:
             raise client_error(error.args[0], "start the worker's consumer") from None
-        self.poll_interval_s = int(interval_ms) / 1000
+        self.poll_interval_s = settings.number("max.poll.interval.ms", POLL_INTERVAL_MS) / 1000
         self._quick_cluster = cluster.quick()
         self._leaders = LeaderWatch(cluster)
         self._starts = StartOffsets(topology)

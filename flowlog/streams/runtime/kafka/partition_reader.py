@@ -9,14 +9,13 @@ from itertools import groupby
 from typing import Any, Final
 
 from flowlog.client.errors import client_error
-from flowlog.client.settings import ClientSettings
+from flowlog.client.settings import ClientSettings, new_client
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import Polled, TopicPart
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 
 _SETTINGS: Final = {
-    "enable.auto.commit": False,
     "auto.offset.reset": "earliest",
     "enable.partition.eof": True,
     "isolation.level": "read_committed",
@@ -30,11 +29,10 @@ _SETTINGS: Final = {
 class KafkaPartitionReader:
     """See `PartitionReader`."""
 
-    def __init__(self, settings: ClientSettings, name: str, *, is_strict: bool) -> None:
-        """`name`: librdkafka needs a group id, although it joins no group."""
+    def __init__(self, settings: ClientSettings, *, is_strict: bool) -> None:
         from confluent_kafka import Consumer
 
-        self._consumer: Any = Consumer(settings.librdkafka({**_SETTINGS, "group.id": name}))
+        self._consumer: Any = new_client(Consumer, settings.for_reader(_SETTINGS))
         self._is_strict = is_strict
 
     def assign(self, offsets: Mapping[TopicPart, int]) -> None:

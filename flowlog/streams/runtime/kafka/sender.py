@@ -19,8 +19,17 @@ from typing import Any, Final
 from uuid import uuid4
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.client.settings import ClientSettings
+from flowlog.client.errors import (
+    CANNOT_CONNECT,
+    NOT_ALLOWED,
+    TIMED_OUT,
+    TOPIC_NOT_FOUND,
+    ClientError,
+    client_error,
+    code_of,
+    is_transient,
+)
+from flowlog.client.settings import ClientSettings, new_client
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.runtime.ports import (
@@ -32,6 +41,8 @@ from flowlog.streams.runtime.ports import (
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused
 from flowlog.streams.state.entry import ChangelogRow
 
+from .address_watch import AddressWatch
+from .commit_throttle import CommitThrottle
 from .topic_limits import TopicLimits, limits_of
 
 log: Final = logging.getLogger("flowlog.streams.commit")
@@ -50,8 +61,6 @@ _SETTINGS: Final = {
     "queue.buffering.max.messages": 2_000_000,
     "queue.buffering.max.kbytes": 256 << 10,
     "sticky.partitioning.linger.ms": 10,
-    # librdkafka 2.16 loses the coordinator for good if it bootstraps again within a transaction.
-    "metadata.recovery.strategy": "none",
 }
 TRANSACTION_TIMEOUT_MS: Final = 60_000
 """A dead worker's transaction is ended sooner, by the worker that takes over its tasks."""
@@ -107,11 +116,6 @@ class SendError(FlowlogError):
         super().__init__(message, code="SEND_FAILED")
 
 
-def _check_metadata_size(problem: Any) -> None:
-    if problem.name() == "OFFSET_METADATA_TOO_LARGE":
-        raise MetadataTooLargeError(problem.str())
-
-
 class KafkaSender:
     """One producer of a worker, used by the task thread only."""
 
@@ -127,6 +131,7 @@ class KafkaSender:
         """
         self._settings = settings
         self._cluster = Cluster(settings)
+        self._throttle = CommitThrottle()
         self._first_error: Any = None
         self._limits: dict[str, TopicLimits] = {}
         """The limits of topics that have rejected records."""
@@ -209,7 +214,7 @@ class KafkaSender:
             problem = self._commit_offsets(offsets, member.consumer)
             if problem is None:
                 return True
-            _check_metadata_size(problem)
+            self._note_refusal(problem)
             if problem.name() in _LOST or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit failed, retrying: %s", problem.str())
@@ -240,7 +245,7 @@ class KafkaSender:
 
         # Wait for an unreachable broker; commits block meanwhile.
         own = {**_SETTINGS, "batch.size": self._batch_bytes, "message.timeout.ms": 0}
-        return Producer(self._settings.librdkafka(own))
+        return new_client(Producer, self._settings.librdkafka(own))
 
     def _begin(self) -> None:
         """Called before anything is sent."""
@@ -257,11 +262,27 @@ class KafkaSender:
 
         if not offsets:
             return None
+        self._throttle.wait()
         try:
             committed = consumer.commit(offsets=to_client(offsets), asynchronous=False)
         except KafkaException as error:
             return error.args[0]
-        return next((part.error for part in committed if part.error), None)
+        problem = next((part.error for part in committed if part.error), None)
+        if problem is None:
+            self._throttle.note_success()
+        return problem
+
+    def _note_refusal(self, problem: Any) -> None:
+        """Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better."""
+        if problem.name() == "OFFSET_METADATA_TOO_LARGE":
+            raise MetadataTooLargeError(problem.str())
+        if code_of(problem) == NOT_ALLOWED:
+            raise client_error(problem, "commit")
+        if problem.name() == "POLICY_VIOLATION":
+            self._throttle.note_refusal()
+
+    def _note_stall(self) -> None:
+        """Called while the brokers do not respond. This producer finds them again by itself."""
 
     def _serve(self, call: Callable[[float], int], timeout_s: float) -> int:
         """Call the producer's `poll` or `flush`.
@@ -288,6 +309,7 @@ class KafkaSender:
             self._raise_error()
             if give_up():
                 return False
+            self._note_stall()
         self._raise_error()
         return True
 
@@ -315,6 +337,7 @@ class KafkaSender:
                     headers or [],
                 )
             except BufferError:
+                self._note_stall()
                 time.sleep(0.005)
             except Exception as error:
                 row = key, value, timestamp_ms, headers, None
@@ -391,6 +414,11 @@ class KafkaSender:
                 try:
                     known = self._limits[topic] = limits_of(self._cluster, topic)
                 except ClientError as error:
+                    if not is_transient(error) and error.code != TOPIC_NOT_FOUND:
+                        raise SendError(
+                            f"{topic} refuses a record for its size, timestamp or missing key,"
+                            f" and its limits are unknown: {error}"
+                        ) from None
                     log.warning("the limits of %s are not known yet: %s", topic, error)
                     continue
             self._batch_bytes = min(self._batch_bytes, known.batch_bytes)
@@ -416,6 +444,7 @@ class TransactionalSender(KafkaSender):
         self._is_open = False
         self._expiring_s = 0.0
         self._is_stopping = is_stopping
+        self._addresses = AddressWatch(settings)
         super().__init__(settings)
 
     def commit(self, offsets: Sequence[Committed], member: Any, give_up: GiveUp) -> bool:
@@ -435,6 +464,7 @@ class TransactionalSender(KafkaSender):
         librdkafka 2.16 ignores the timeout while it looks for the group's coordinator, and may stop
         looking. The next producer aborts the transaction.
         """
+        self._throttle.wait()
         producer, outcome = self._producer, Future[None]()
 
         def send() -> None:
@@ -450,6 +480,16 @@ class TransactionalSender(KafkaSender):
         except TimeoutError:
             self._is_broken = True
             raise CommitRefusedError("the group's coordinator does not respond") from None
+        self._throttle.note_success()
+
+    def _note_stall(self) -> None:
+        """Raises a transient `ClientError` if the brokers have moved.
+
+        The worker then starts again, as after a crash: the outcome of its last commit may be unknown.
+        """
+        if self._addresses.has_moved():
+            self._is_broken = True
+            raise ClientError("the brokers have moved to other addresses", code=CANNOT_CONNECT)
 
     def roll_back(self) -> None:
         if self._is_open:
@@ -511,12 +551,13 @@ class TransactionalSender(KafkaSender):
                 return True
             except KafkaException as error:
                 problem = error.args[0]
-            _check_metadata_size(problem)
+            self._note_refusal(problem)
             if not problem.retriable() or problem.txn_requires_abort() or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit delayed: %s", problem.str())
             if give_up():
                 return False
+            self._note_stall()
             time.sleep(_RETRY_PAUSE_S)
 
 
@@ -541,7 +582,7 @@ def to_client(offsets: Sequence[Committed]) -> list[Any]:
 
 
 def _timeout_ms(settings: ClientSettings) -> int:
-    return int(settings.properties.get("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS))
+    return settings.number("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS)
 
 
 def _transactional_producer(
@@ -562,14 +603,15 @@ def _transactional_producer(
     timeout_ms = _timeout_ms(settings)
     own = {
         **_SETTINGS,
-        "socket.timeout.ms": min(SILENT_BROKER_MS, timeout_ms),  # librdkafka refuses a longer one.
+        # librdkafka 2.16 loses the coordinator for good if it bootstraps again within a transaction.
+        "metadata.recovery.strategy": "none",
         "transactional.id": transactional_id,
         "transaction.timeout.ms": timeout_ms,
         "message.timeout.ms": timeout_ms,
         "linger.ms": TRANSACTION_LINGER_MS,
         **own,
     }
-    producer = Producer(settings.librdkafka(own))
+    producer = new_client(Producer, settings.librdkafka(own))
     deadline_s = time.monotonic() + START_WAIT_S
     while True:
         try:

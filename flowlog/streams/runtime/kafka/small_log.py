@@ -15,6 +15,8 @@ from flowlog.client.topics import NewTopic, create_topic, with_new_topic
 from flowlog.streams.formats import FORMAT, check_format
 
 _SETTINGS: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+_REPLICAS: Final = 3
+"""Whatever the broker's default: the topic is tiny, and no worker starts without it."""
 _FORMAT_HEADER: Final = "flowlog.format"
 
 
@@ -53,13 +55,20 @@ def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
     Raises:
         ClientError: the cluster rejects the record or does not respond.
     """
-    if topic not in cluster.metadata().topics:
-        try:
-            create_topic(cluster, NewTopic(topic, 1, -1, _SETTINGS))
-        except ClientError as error:
-            if error.code != "TOPIC_ALREADY_EXISTS":
-                raise
+    metadata = cluster.metadata()
+    if topic not in metadata.topics:
+        _create(cluster, topic, _REPLICAS if len(metadata.brokers) >= _REPLICAS else -1)
     with with_new_topic(cluster, lambda: RecordWriter(cluster, topic)) as writer:
         writer.write(OutgoingRecord(None, value, ((_FORMAT_HEADER, b"%d" % FORMAT),), partition=0))
     if writer.first_error is not None:
         raise writer.first_error
+
+
+def _create(cluster: Cluster, topic: str, replicas: int) -> None:
+    try:
+        create_topic(cluster, NewTopic(topic, 1, replicas, _SETTINGS))
+    except ClientError as error:
+        if replicas > 0 and error.code in ("POLICY_VIOLATION", "INVALID_REPLICATION_FACTOR"):
+            _create(cluster, topic, -1)
+        elif error.code != "TOPIC_ALREADY_EXISTS":
+            raise

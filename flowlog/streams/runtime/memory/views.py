@@ -56,7 +56,7 @@ class MemoryView:
             if (position := decode_position(entry.metadata, entry.offset)) is not None
         }
 
-    def open_reader(self, name: str, *, is_strict: bool = False) -> MemoryReader:
+    def open_reader(self, *, is_strict: bool = False) -> MemoryReader:
         return MemoryReader(self._cluster, self._machine)
 
     def close(self) -> None:

@@ -177,7 +177,7 @@ class GlobalReader:
         rows = GlobalRows(self._rows.tables)
         newest = _Newest(topics)
         next_poll_s = clock.monotonic_s() + POLL_INTERVAL_S
-        with closing(self._view.open_reader("flowlog-global")) as reader:
+        with closing(self._view.open_reader()) as reader:
             reader.assign(dict.fromkeys(loading, 0))
             while not self._is_closed:
                 for polled in reader.poll(POLL_S, limit=1), reader.poll(0, limit=BATCH_RECORDS):

@@ -63,10 +63,9 @@ class RestoreJob:
 class Restorer:
     """Runs restore jobs; `finished_jobs` returns the completed ones."""
 
-    def __init__(self, transport: Transport, view: ClusterView, group: str) -> None:
+    def __init__(self, transport: Transport, view: ClusterView) -> None:
         self._clock = transport.clock
         self._view = view
-        self._group = group
         self._waiting: deque[Sequence[RestoreJob] | None] = deque()
         self._done: deque[RestoreJob] = deque()
         self.has_busy_tasks = False
@@ -151,7 +150,7 @@ class Restorer:
             log.info("restored %d records in %.2f s (%.0f/s)", count, seconds, count / seconds)
 
     def _read(self, running: dict[TopicPart, _Running]) -> Work:
-        with closing(self._view.open_reader(f"{self._group}-restore", is_strict=True)) as reader:
+        with closing(self._view.open_reader(is_strict=True)) as reader:
             reader.assign({part: one.start_offset for part, one in running.items()})
             while running:
                 started_s = self._clock.thread_time_s()

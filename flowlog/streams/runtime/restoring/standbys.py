@@ -174,7 +174,7 @@ class Standbys:
     def _work(self) -> Work:
         app, next_poll_s = self._topology.app, self._clock.monotonic_s() + POLL_INTERVAL_S
         try:
-            with closing(self._view.open_reader(f"{app}-standby")) as reader:
+            with closing(self._view.open_reader()) as reader:
                 while not self._is_closed:
                     if self._clock.monotonic_s() >= next_poll_s:
                         self._refresh(reader)

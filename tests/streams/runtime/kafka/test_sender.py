@@ -52,6 +52,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Mock:
     client.consumer.commit.return_value = [SimpleNamespace(error=None)]
     monkeypatch.setattr("confluent_kafka.Producer", client.create)
     monkeypatch.setattr(module, "time", client)
+    monkeypatch.setattr(module, "AddressWatch", lambda _: Mock(has_moved=lambda: False))
     monkeypatch.setattr(topic_limits, "time", client)
     monkeypatch.setattr(topic_limits, "describe_settings", client.describe)
     return client

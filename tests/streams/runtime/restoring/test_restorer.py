@@ -76,7 +76,7 @@ def test_jobs_can_be_cancelled_while_a_changelog_is_unavailable() -> None:
         RestoreJob(TaskId(0, n), -1, [StoreToRestore(node, MemoryStore(), Partition("log", n))])
         for n in range(3)
     )
-    restorer = Restorer(KafkaTransport(ClientSettings()), Mock(offset_ranges=offset_ranges), "app")
+    restorer = Restorer(KafkaTransport(ClientSettings()), Mock(offset_ranges=offset_ranges))
     restorer.submit([stuck, beside])
     restorer.submit([behind])
     assert asked.wait(30)
