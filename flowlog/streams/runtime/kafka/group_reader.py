@@ -32,8 +32,8 @@ from flowlog.streams.topology.topology import Topology
 from .abandoned_commits import end_abandoned_commits
 from .group_protocol import GroupProtocol, is_waiting_for
 from .leader_watch import LeaderWatch
-from .partition_reader import seen_ends
 from .sender import SILENT_BROKER_MS
+from .watched_consumer import WatchedConsumer
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -87,10 +87,11 @@ class GroupReader:
         self._log = ConsumerLog()
         own = {"group.id": self._group, "error_cb": self._note_error, "logger": self._log}
         try:
-            self.consumer: Any = Consumer(protocol.librdkafka(settings, {**_SETTINGS, **own}))
+            consumer = Consumer(protocol.librdkafka(settings, {**_SETTINGS, **own}))
         except KafkaException as error:
             raise client_error(error.args[0], "start the worker's consumer") from None
         self.poll_interval_s = settings.number("max.poll.interval.ms", POLL_INTERVAL_MS) / 1000
+        self.consumer = WatchedConsumer(consumer, group_wait_s=self.poll_interval_s)
         self._quick_cluster = cluster.quick()
         self._leaders = LeaderWatch(cluster)
         self._starts = StartOffsets(topology)
@@ -167,7 +168,7 @@ class GroupReader:
                     raise client_error(error.args[0], f"read {part[0]} again") from None
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-        return seen_ends(self.consumer, parts)
+        return self.consumer.seen_ends(parts)
 
     def find_cut_off(self, parts: Collection[TopicPart], now_s: float) -> set[TopicPart]:
         return self._leaders.find_cut_off(parts, self.seen_ends(parts), now_s)
@@ -287,15 +288,16 @@ class GroupReader:
         """An exception must not get into librdkafka's callback; `poll` raises it afterwards."""
         self._is_in_callback = True
         try:
-            yield
+            with self.consumer.in_callback():
+                yield
         except Exception as error:
             self._callback_error = error
         finally:
             self._is_in_callback = False
 
-    def _assign(self, consumer: Any, partitions: Sequence[Any]) -> None:
+    def _assign(self, _consumer: Any, partitions: Sequence[Any]) -> None:
         with self._in_callback():
-            self.membership = consumer.consumer_group_metadata()
+            self.membership = self.consumer.consumer_group_metadata()
             self._note_member_id()
             new = _parts(partitions)
             assigned = [*map(self._starts.usable, self._wait_for_committed(new))]
@@ -303,9 +305,9 @@ class GroupReader:
             waiting = set(self._listener.on_assigned(assigned))
             starts = [self._start_position(p, committed.get(p, OFFSET_UNKNOWN)) for p in new]
             if self.is_incremental:
-                consumer.incremental_assign(starts)
+                self.consumer.incremental_assign(starts)
             else:
-                consumer.assign(starts)
+                self.consumer.assign(starts)
             self.pause([part for part in new if part in waiting or part not in committed])
             earlier = committed.keys() - set(new)
             self.read_again({part: committed[part] for part in earlier})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final
 
@@ -12,6 +11,8 @@ from flowlog.client.errors import client_error
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import Polled, TopicPart
+
+from .watched_consumer import WatchedConsumer
 
 log: Final = logging.getLogger("flowlog.streams.restore")
 
@@ -32,7 +33,7 @@ class KafkaPartitionReader:
     def __init__(self, settings: ClientSettings, *, is_strict: bool) -> None:
         from confluent_kafka import Consumer
 
-        self._consumer: Any = new_client(Consumer, settings.for_reader(_SETTINGS))
+        self._consumer = WatchedConsumer(new_client(Consumer, settings.for_reader(_SETTINGS)))
         self._is_strict = is_strict
 
     def assign(self, offsets: Mapping[TopicPart, int]) -> None:
@@ -60,7 +61,7 @@ class KafkaPartitionReader:
         return polled
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-        return seen_ends(self._consumer, parts)
+        return self._consumer.seen_ends(parts)
 
     def close(self) -> None:
         self._consumer.close()
@@ -73,16 +74,3 @@ class KafkaPartitionReader:
             raise client_error(error, f"read {part[0]}-{part[1]}")
         else:
             log.warning("%s", error.str(), extra=RARELY)
-
-
-def seen_ends(consumer: Any, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-    """The high watermarks that a consumer has cached. A failed fetch leaves none."""
-    from confluent_kafka import TopicPartition
-
-    ends = {}
-    for part in parts:
-        with suppress(Exception):  # the partition is being revoked
-            _, end = consumer.get_watermark_offsets(TopicPartition(*part), cached=True)
-            if end >= 0:
-                ends[part] = end
-    return ends
