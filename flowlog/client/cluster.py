@@ -67,12 +67,17 @@ class Cluster:
         self._brokers: list[str] = []
         """Their addresses, as of the last metadata."""
         self._metadata_s = inf
-        """How long the last metadata took."""
+        """The shortest time that metadata has taken. Some hosted clusters need seconds."""
         self._reported: list[KafkaError] = []
 
     @property
     def timeout_s(self) -> float:
         return self.settings.timeout_s
+
+    @property
+    def connect_s(self) -> float:
+        """How long a new client needs, as far as is known: it waits for metadata three times."""
+        return 3 * self._metadata_s if self._metadata_s < inf else 0.0
 
     @property
     def admin(self) -> Any:
@@ -88,7 +93,8 @@ class Cluster:
 
     def quick(self) -> Cluster:
         """The same cluster with a short timeout, for requests that the caller can do without."""
-        return Cluster(dataclasses.replace(self.settings, timeout_s=QUICK_TIMEOUT_S))
+        timeout_s = QUICK_TIMEOUT_S + self.connect_s
+        return Cluster(dataclasses.replace(self.settings, timeout_s=timeout_s))
 
     def new_admin(self) -> Any:
         """Another AdminClient, not yet connected. It can start from any broker seen so far.
@@ -222,7 +228,7 @@ class Cluster:
             reason = "no response"
             for request in done:
                 if (error := request.exception()) is None:
-                    self._metadata_s = waited_s
+                    self._metadata_s = min(self._metadata_s, waited_s)
                     found = request.result()
                     self._brokers = [str(Address(b.host, b.port)) for b in found.brokers.values()]
                     return found

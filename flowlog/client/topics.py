@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from .cluster import Cluster
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from .offsets import OffsetRange, Partition, offset_ranges
 
 T = TypeVar("T")
-
-_ZERO_ID: Final = "A" * 22  # 16 zero bytes in base 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,8 +139,17 @@ def request_descriptions(cluster: Cluster, names: list[str]) -> dict[str, Future
 
 def id_of(description: Any) -> str:
     """The id in confluent-kafka's TopicDescription; "" for the zero id, which means none."""
-    topic_id = str(description.topic_id or "")
-    return "" if topic_id == _ZERO_ID else topic_id
+    return known_id(str(description.topic_id or ""))
+
+
+def known_id(topic_id: str) -> str:
+    """Released versions have stored the zero id, or its start, as if it were one. It becomes ""."""
+    return topic_id if topic_id.strip("A") else ""  # "A" is zero in base 64.
+
+
+def ids_differ(first: str, second: str) -> bool:
+    """Whether two ids prove that a topic was recreated. A cluster may get ids only in an upgrade."""
+    return first != second and bool(known_id(first) and known_id(second))
 
 
 def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = False) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
-from flowlog.client.topics import id_of, request_descriptions, topic_ids
+from flowlog.client.topics import id_of, ids_differ, request_descriptions, topic_ids
 from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.topology.nodes import TableSourceNode
@@ -297,7 +297,7 @@ class TopicWatch:
             self._next_s = time.monotonic() + RECHECK_AFTER_S
 
     def _check_id(self, name: str, topic_id: str) -> None:
-        if topic_id and self.ids.get(name) and topic_id != self.ids[name]:
+        if ids_differ(topic_id, self.ids.get(name, "")):
             raise replaced(self._app, name, self._cluster.settings.option)
 
 

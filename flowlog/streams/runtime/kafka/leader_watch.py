@@ -91,18 +91,22 @@ class LeaderWatch:
         from confluent_kafka import TopicCollection
 
         admin, reconnect_s = self._cluster.new_admin(), inf
+        next_lookup_s = -inf
         for retries_late in cycle((True, False)):
             parts, now_s = set(self._seen_ends), time.monotonic()
             late = {p for p in parts if self._answers.get(p, (0, -inf))[1] < now_s - 2 * ASK_S}
             if now_s > reconnect_s:  # See `Cluster.reconnect`.
                 admin, reconnect_s = self._cluster.new_admin(), inf
-            reconnect_s = min(reconnect_s, now_s + RECONNECT_S) if late else inf
+            patience_s = RECONNECT_S + 2 * self._cluster.connect_s
+            reconnect_s = min(reconnect_s, now_s + patience_s) if late else inf
             self._ask(admin, parts - late)
             if late and retries_late:
                 for part in late:  # One silent leader holds up all answers to a request.
                     self._ask(admin, [part])
-                topics = TopicCollection(list({topic for topic, _ in late}))
-                admin.describe_topics(topics, request_timeout=TIMEOUT_S)  # for the new leaders
+                if now_s >= next_lookup_s:  # Slow metadata must not pile up before the answers.
+                    next_lookup_s = now_s + 2 * self._cluster.connect_s
+                    topics = TopicCollection(list({topic for topic, _ in late}))
+                    admin.describe_topics(topics, request_timeout=TIMEOUT_S)  # for the new leaders
             if self._stop.wait(ASK_S):
                 return
 
