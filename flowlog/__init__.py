@@ -95,7 +95,10 @@ def __getattr__(name: str) -> Any:
     """The public names, imported when they are first used: `import flowlog` itself is quick."""
     if name not in _HOMES:
         raise AttributeError(f"module 'flowlog' has no attribute {name!r}")
-    value = getattr(import_module(f"flowlog.{_HOMES[name]}"), name)
+    from flowlog.platforms import naming_platform
+
+    with naming_platform():
+        value = getattr(import_module(f"flowlog.{_HOMES[name]}"), name)
     globals()[name] = value
     return value
 

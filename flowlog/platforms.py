@@ -5,7 +5,11 @@ from __future__ import annotations
 import platform
 import sys
 import sysconfig
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
+
+from flowlog.errors import FlowlogError
 
 NEWEST_PYTHON: Final = (3, 14)
 SUPPORTED: Final = "flowlog runs on CPython 3.11 to 3.14, on Linux with glibc and on macOS"
@@ -28,3 +32,19 @@ def unsupported_reason() -> str | None:
         major, minor = sys.version_info[:2]
         return f"Python {major}.{minor} is not supported: rocksdict has no wheels for it"
     return None
+
+
+@contextmanager
+def naming_platform() -> Iterator[None]:
+    """For use as a library: an unexpected error gets a note if this platform is not supported.
+
+    Nothing is refused in advance, since parts of flowlog may work there.
+    """
+    try:
+        yield
+    except Exception as error:
+        if not isinstance(error, FlowlogError) and (reason := unsupported_reason()):
+            note = f"error[UNSUPPORTED_PLATFORM]: {reason}. {SUPPORTED}"
+            if note not in getattr(error, "__notes__", ()):
+                error.add_note(note)
+        raise

@@ -9,6 +9,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flowlog.errors import ConfigError
+from flowlog.platforms import naming_platform
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
 from flowlog.streams.durations import Duration, to_ms
@@ -802,6 +803,7 @@ class App:
             )
         return self._topology
 
+    @naming_platform()
     def test(self, *, partitions: int = 1) -> TopologyTestDriver:
         """Run the app without a broker: synchronous, with a clock that stands still.
 
@@ -812,6 +814,7 @@ class App:
 
         return TopologyTestDriver(self, partitions=partitions)
 
+    @naming_platform()
     def run(
         self,
         bootstrap: str | None = None,
@@ -836,6 +839,7 @@ class App:
             self, bootstrap=bootstrap, state_dir=state_dir, http=http, state_memory=state_memory
         )
 
+    @naming_platform()
     def start(
         self,
         bootstrap: str | None = None,
