@@ -3,8 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
-from flowlog.client.settings import Address, ClientSettings, parse_bootstrap, parse_property
+from flowlog.client.settings import (
+    Address,
+    ClientSettings,
+    new_client,
+    parse_bootstrap,
+    parse_property,
+)
 from flowlog.errors import ConfigError
 
 
@@ -52,3 +59,41 @@ def test_a_property_keeps_the_equals_signs_of_its_value() -> None:
 def test_a_property_without_key_or_value_is_refused(text: str) -> None:
     with pytest.raises(ConfigError):
         parse_property(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "number"), [("500", 500), (" 7 ", 7), ("0x10", 16), ("0.5", 0), ("5m", 5), ("", 9)]
+)
+def test_a_number_is_read_as_librdkafka_reads_it(text, number):
+    assert ClientSettings(properties={"linger.ms": text}).number("linger.ms", 9) == number
+
+
+def test_a_unit_gets_one_warning_and_is_passed_on(caplog):
+    settings = ClientSettings(properties={"linger.ms": "17m", "fetch.max.bytes": "0xA0000"})
+    assert [settings.librdkafka({})["linger.ms"] for _ in range(2)] == ["17m", "17m"]
+    assert caplog.messages == ["linger.ms=17m is read as 17: the name gives the unit"]
+
+
+@pytest.mark.parametrize(
+    "properties",
+    [{"max.poll.interval.ms": "long"}, {"retries": "many"}, {"no.such": "1"}, {"error_cb": "x"}],
+    ids=str,
+)
+def test_a_property_that_the_client_refuses_is_a_config_error(properties):
+    with pytest.raises(ConfigError):
+        new_client(AdminClient, ClientSettings("127.0.0.1:1", properties).librdkafka({}))
+
+
+@pytest.mark.parametrize("name", ["socket.timeout.ms", "message.timeout.ms", "delivery.timeout.ms"])
+def test_timeouts_are_capped_at_that_of_the_transaction(name):
+    own = {"transaction.timeout.ms": 60_000}
+    assert ClientSettings(properties={name: "120000"}).librdkafka(own)[name] == 60_000
+    assert ClientSettings(properties={name: "120000"}).librdkafka({})[name] == "120000"
+    longer = ClientSettings(properties={name: "120000", "transaction.timeout.ms": "200000"})
+    assert longer.librdkafka(own)[name] == "120000"
+
+
+def test_a_reader_in_the_apps_group_never_commits():
+    settings = ClientSettings(properties={"enable.auto.commit": "true"}, reader_group="shop")
+    config = settings.for_reader({})
+    assert (config["group.id"], config["enable.auto.commit"]) == ("shop", False)
