@@ -14,6 +14,7 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.client.topics import id_of, ids_differ, request_descriptions, topic_ids
 from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.runtime.refusals import replaced
 from flowlog.streams.topology.nodes import TableSourceNode
 from flowlog.streams.topology.topology import InternalTopic, Topology
 
@@ -299,18 +300,3 @@ class TopicWatch:
     def _check_id(self, name: str, topic_id: str) -> None:
         if ids_differ(topic_id, self.ids.get(name, "")):
             raise replaced(self._app, name, self._cluster.settings.option)
-
-
-def replaced(app: str, topic: str, option: str) -> StateError:
-    """The error for a recreated topic: the app's offsets refer to the old topic, or to both.
-
-    `option`: see `ClientSettings`.
-    """
-    return StateError(
-        f"topic {topic} was deleted and recreated while {app} was reading it: the offsets of {app}"
-        " are no longer valid",
-        code="TOPIC_REPLACED",
-        hint="keep the app's tables and read the topic from the start; or recompute them: flowlog"
-        f" app reset {app}{option}",
-        try_command=f"flowlog groups reset {app} -t {topic} --to start --force --execute",
-    )
