@@ -14,7 +14,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember, describe_group, list_groups
 from flowlog.client.offsets import Partition
-from flowlog.client.topics import describe_topics
+from flowlog.client.topics import describe_topics, known_id
 from flowlog.streams.runtime.kafka.positions import (
     TaskPosition,
     committed_positions,
@@ -86,7 +86,7 @@ class Inventory:
         name, topic_id = fingerprint(topic, ""), self.topic_ids.get(topic)
         for position in sorted(self.positions.values(), key=lambda one: -one.commit_number):
             for known in position.fingerprints:
-                if topic_id and known.startswith(name) and known != name:
+                if topic_id and known.startswith(name) and known_id(known.removeprefix(name)):
                     return known == fingerprint(topic, topic_id)
         return None
 

@@ -16,6 +16,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.groups import alter_offsets
 from flowlog.client.offsets import Partition, end_offsets, offset_ranges, partitions_of
+from flowlog.client.topics import ids_differ
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position, fingerprint
 from flowlog.streams.runtime.kafka.ranges import read_ranges
 from flowlog.streams.runtime.refusals import move_command
@@ -121,7 +122,9 @@ def _positions(
         times = [end.time_ms for name, end in known.items() if name not in is_timeless]
         for topic in sub_topology.topics:
             read = [end.inputs[topic] for end in known.values() if topic in end.inputs]
-            if offsets := [at for topic_id, at in read if topic_id == ids.get(topic)]:
+            if offsets := [
+                at for old, at in read if topic in ids and not ids_differ(old, ids[topic])
+            ]:
                 positions[Partition(topic, number)] = TaskPosition(
                     max(times, default=-1),
                     stores=tuple(n.name for t, n in changelogs.items() if t in ids),

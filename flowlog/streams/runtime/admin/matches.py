@@ -18,7 +18,7 @@ import msgspec
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.offsets import Partition, end_offsets
-from flowlog.client.topics import describe_topics
+from flowlog.client.topics import describe_topics, ids_differ
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 from flowlog.streams.runtime.ports import CommitRefusedError
@@ -48,12 +48,13 @@ def find_changes(cluster: Cluster, topology: Topology, matches: Matches) -> Chan
     counts = Counter(match.topic for match in matches if match is not None)
     names = {name for name in cluster.topic_names() if pattern_of(topology, name)}
     found = describe_topics(cluster, names | ids.keys())
-    deleted = {name: (ids[name], 0) for name in ids.keys() - found.keys()}
-    return deleted | {
-        name: (topic.topic_id, topic.partition_count)
-        for name, topic in found.items()
-        if topic.topic_id != ids.get(name) or topic.partition_count > counts[name]
-    }
+    changes = {name: (ids[name], 0) for name in ids.keys() - found.keys()}
+    for name, topic in found.items():
+        if name not in ids or ids_differ(topic.topic_id, ids[name]):
+            changes[name] = topic.topic_id, topic.partition_count
+        elif topic.partition_count > counts[name]:
+            changes[name] = ids[name], topic.partition_count
+    return changes
 
 
 def may_pass(error: Exception) -> bool:

@@ -19,7 +19,7 @@ from msgspec import structs
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import Partition
-from flowlog.client.topics import topic_ids
+from flowlog.client.topics import ids_differ, topic_ids
 from flowlog.logs import RARELY
 from flowlog.streams.errors import StateError
 from flowlog.streams.formats import FORMAT, UNNUMBERED, check_format
@@ -243,6 +243,6 @@ def unread_partitions(
     read = {
         Partition(*part)
         for part, position in commits.positions.items()
-        if position.topic_id in ("", ids[part[0]])
+        if not ids_differ(position.topic_id, ids[part[0]])
     }
     return set(partitions) - read - commits.foreign.keys()

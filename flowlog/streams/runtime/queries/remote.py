@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from flowlog.client.topics import ids_differ
 from flowlog.streams.errors import NotHereError, StoreClosedError, TableMovingError
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.topology import SubTopology, TaskId
@@ -88,7 +89,7 @@ class RoutedTables(LocalTables):
                 f"this is a worker of {self._worker.topology.app}, not {request.app}"
             )
         sub_topology, _ = self.node(request.query.table)
-        if request.topic_id != self._topic_id(sub_topology):
+        if ids_differ(request.topic_id, self._topic_id(sub_topology)):
             raise NotHereError(f"this worker of {request.app} is connected to another cluster")
         try:
             return self._read_own(request.query, request.partition, stale_ok=request.stale_ok)

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import structs
 
 from flowlog.client.errors import ClientError
+from flowlog.client.topics import ids_differ, known_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position
 from flowlog.streams.runtime.ports import Committed
@@ -99,7 +100,7 @@ class StateCheck:
                         code="OLD_WORKERS_RUN",
                         retriable=True,
                     )
-                if position.topic_id not in ("", self._topic_ids.get(part.topic, "")):
+                if ids_differ(position.topic_id, self._topic_ids.get(part.topic, "")):
                     raise replaced(self._topology.app, part.topic, self._cluster_option)
                 positions[part.topic] = position
         return positions
@@ -109,7 +110,7 @@ class StateCheck:
         changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
         adopt_first_store(node, store, changelog_id, self._wall_clock())
         position = store.position()
-        if position.changelog_id != changelog_id:
+        if known_id(position.changelog_id) != changelog_id:
             if position != StorePosition():
                 log.warning(
                     "table %s, partition %d: the local state belongs to another cluster, a deleted"
@@ -215,7 +216,7 @@ class StateCheck:
         """
         app = self._topology.app
         for topic, (topic_id, read_to) in read.items():
-            if not read_to or topic_id != self._topic_ids.get(topic, ""):
+            if not read_to or ids_differ(topic_id, self._topic_ids.get(topic, "")):
                 continue  # a recreated topic is read from its start
             offset = offsets.get(topic)
             if offset is not None and offset >= read_to:
@@ -235,7 +236,7 @@ class StateCheck:
     def _check_same_topic(self, topic: str, read: tuple[str, int]) -> None:
         """Raises StateError if a topic's table has the rows of an earlier topic of that name."""
         topic_id, read_to = read
-        if read_to and topic_id != self._topic_ids.get(topic, ""):
+        if read_to and ids_differ(topic_id, self._topic_ids.get(topic, "")):
             raise StateError(
                 f"topic {topic} was deleted and recreated, but its table still has the old rows",
                 code="TOPIC_REPLACED",
