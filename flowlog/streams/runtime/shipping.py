@@ -13,12 +13,14 @@ import struct
 import sys
 import typing
 from collections.abc import Mapping
+from types import FunctionType
 from typing import Any, Final
 
 import cloudpickle
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.streams.topology.functions import defined_annotations
 
 from .runnable import RunnableApp
 
@@ -77,6 +79,8 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
             if typing.is_typeddict(obj) and not _can_be_imported(obj):
                 required = vars(obj)["__required_keys__"]
                 return _typed_dict, (obj.__name__, typing.get_type_hints(obj), required)
+        if isinstance(obj, FunctionType) and (defined := defined_annotations(obj)) is not None:
+            obj.__annotations__ = defined  # cloudpickle would raise the others' NameError.
         return super().reducer_override(obj)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import functools
 import inspect
 import sys
 import types
@@ -156,9 +157,37 @@ def annotations_of(
 ) -> dict[str, Any]:
     """The annotations as types; none where a name in them cannot be found."""
     try:
-        return typing.get_type_hints(function, localns=dict(locals_ or {}))
+        return typing.get_type_hints(_without_undefined(function), localns=dict(locals_ or {}))
     except (NameError, TypeError, AttributeError):
         return {}
+
+
+def _without_undefined(function: Callable[..., Any]) -> Callable[..., Any]:
+    """From Python 3.14 one undefined name would hide the other annotations too."""
+    if (defined := defined_annotations(function)) is None:
+        return function
+    stand_in = functools.wraps(function, assigned=())(lambda: None)
+    stand_in.__annotations__ = defined
+    return stand_in
+
+
+def defined_annotations(function: Callable[..., Any]) -> dict[str, Any] | None:
+    """If some annotations fail for a name that is not defined, the others; else None."""
+    try:
+        getattr(function, "__annotations__", None)
+    except NameError:
+        signature = signature_of(function)
+        found = {name: one.annotation for name, one in signature.parameters.items()}
+        found["return"] = signature.return_annotation
+        return {name: one for name, one in found.items() if _is_defined(one)}
+    return None
+
+
+def _is_defined(annotation: Any) -> bool:
+    if annotation is inspect.Signature.empty or isinstance(annotation, typing.ForwardRef):
+        return False
+    parts = annotation if isinstance(annotation, list) else typing.get_args(annotation)
+    return all(map(_is_defined, parts))
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
