@@ -252,7 +252,8 @@ def query_worker(
 
 
 def _refused(error: HTTPError, address: str) -> FlowlogError:
-    body = error.read(65536)
+    with error:
+        body = error.read(65536)
     try:
         fields = json.loads(body)
     except ValueError:

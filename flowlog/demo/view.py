@@ -137,6 +137,7 @@ class Queries:
             ) as response:
                 answer = json.loads(response.read())
         except HTTPError as error:
+            error.close()
             if error.code == 404:  # no such key yet
                 return {}
             if error.code == 503:

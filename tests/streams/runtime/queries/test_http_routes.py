@@ -103,7 +103,7 @@ def test_bad_input_gets_a_clear_400(http, path, message):
 
 
 def test_a_forwarded_query_has_limits(http, monkeypatch):
-    deep = b"\x81\xa1x" + b"\x91" * 100_000
+    deep = b"\x81\xa1x" + b"\x91" * 2_000_000  # Python 3.14 goes as deep as the stack allows.
     assert request(http, "/v1/partitions", body=deep) == (400, "the request is nested too deeply")
     monkeypatch.setattr(http_routes, "BODY_BYTES_MAX", 10)
     assert request(http, "/v1/partitions", body=b"x" * 11)[1].endswith("longer than 10 bytes")
