@@ -1,12 +1,13 @@
 """`KafkaNode` and `MixedCluster`: Apache Kafka and flowlog as brokers of one cluster, for tests.
 
 FLOWLOG_KAFKA_SCRIPT names a program that, called with `path FOLDER`, puts a Kafka distribution there:
-`bin/kafka-run-class.sh` is what counts.
+`bin/kafka-run-class.sh` is what counts. `fetched_distribution` needs only Java and Maven.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import time
 from collections.abc import Mapping
@@ -19,6 +20,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.conformance.connection import ClosedError
 from tests.conformance.running import served_versions
+from tests.e2e.clients import cache
 
 CLUSTER_ID: Final = "AAAAAAAAQACAAAAAAAAAAA"
 CONTROLLER_ID: Final = 100
@@ -38,6 +40,23 @@ def distribution(script: Path, folder: Path) -> Path:
     """What looks like an unpacked Apache Kafka."""
     subprocess.run([str(script), "path", str(folder)], check=True, stdout=subprocess.DEVNULL)
     return folder
+
+
+def fetched_distribution() -> Path:
+    """A distribution with the broker alone, which Maven fetches once.
+
+    Raises:
+        UnavailableError: there is no Java or Maven, or the jars cannot be fetched.
+    """
+    sources = Path(__file__).parent / "kafka"
+
+    def fetch(folder: Path) -> None:
+        shutil.copytree(sources, folder / "bin")
+        command = ["mvn", "-B", "-q", "dependency:copy-dependencies", "-DincludeScope=runtime"]
+        cache.run([*command, "-DoutputDirectory=../libs"], folder / "bin", timeout_s=600)
+
+    cache.require("java", "mvn")
+    return cache.made("apache-kafka", sources.iterdir(), fetch)
 
 
 class KafkaNode(BrokerProcess):

@@ -1,0 +1,183 @@
+"""The ACLs of docs/operating/workers.md are enough on Apache Kafka, with a login."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from confluent_kafka import admin
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.offsets import Partition
+from flowlog.client.settings import ClientSettings
+from flowlog.ports import free_ports
+from flowlog.streams.runtime.kafka.small_log import append_to_log
+from flowlog.streams.runtime.kafka.upgrade_transaction import transaction
+from flowlog.streams.runtime.upgrading.key_spelling import spelling_topic
+from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+from tests.e2e.waiting import wait_until
+from tests.e2e.worker_process import WorkerProcess
+
+pytestmark = pytest.mark.kafka
+
+LOGIN = {
+    "security.protocol": "sasl_plaintext",
+    "sasl.mechanism": "PLAIN",
+    "sasl.username": "shop",
+    "sasl.password": "secret",
+}
+PAGE = Path(__file__).parents[2] / "docs/operating/workers.md"
+NAMED_TOPICS = ("orders", "rates", "copies")
+CODE = """
+import flowlog as fl
+
+app = fl.App("shop", version={version})
+orders = app.topic("orders", value=int)
+rates = app.global_table("rates", value=int)
+app.topics_matching("cop.*", value=int).to(orders)
+
+
+@app.table(orders, by=lambda order: "all")
+def totals(total: int, order: int) -> int:
+    return total + {version} * order
+"""
+
+
+@pytest.fixture
+def kafka(tmp_path):
+    """One node. Its plaintext listener is for the administrator; `.login_address` is the app's."""
+    port, login_port, controller_port = free_ports(3)
+    listeners = (
+        f"PLAINTEXT://127.0.0.1:{port},LOGIN://127.0.0.1:{login_port},"
+        f"CONTROLLER://127.0.0.1:{controller_port}"
+    )
+    properties = {
+        "node.id": "1",
+        "process.roles": "broker,controller",
+        "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
+        "listeners": listeners,
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "listener.name.login.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain"
+        '.PlainLoginModule required user_shop="secret";',
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": "User:ANONYMOUS",
+        "group.initial.rebalance.delay.ms": "0",
+        "offsets.topic.num.partitions": "1",
+        "offsets.topic.replication.factor": "1",
+        "transaction.state.log.num.partitions": "1",
+        "transaction.state.log.replication.factor": "1",
+        "transaction.state.log.min.isr": "1",
+    }
+    node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
+    node.port, node.login_address = port, f"127.0.0.1:{login_port}"
+    with node:
+        client = Cluster(ClientSettings(node.bootstrap, timeout_s=60)).admin
+        topics = [admin.NewTopic(name, 1, 1) for name in ("orders", "copies", "secrets")]
+        for futures in (client.create_acls(list(bindings())), client.create_topics(topics)):
+            for future in futures.values():
+                future.result()
+        yield node
+
+
+def bindings():
+    """The rows of the page's table."""
+    rows = re.findall(
+        r"^\| (topic|group|transactional id) \| (.*) \| (.*) \|$", PAGE.read_text(), re.M
+    )
+    assert len(rows) == 4
+    for kind, names, operations in rows:
+        for name in re.findall("`(.*?)`", names) or NAMED_TOPICS:
+            pattern = "PREFIXED" if name.endswith(("-", ".")) else "LITERAL"
+            for operation in re.findall(r"[A-Z]\w+", operations.replace("Configs", "_Configs")):
+                resource = kind.upper().replace(" ", "_"), name, pattern
+                yield admin.AclBinding(*resource, "User:shop", "*", operation.upper(), "ALLOW")
+
+
+def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
+    program = [sys.executable, "-m", "flowlog", "-b", kafka.login_address]
+    program += [part for item in LOGIN.items() for part in ("-X", "=".join(item))]
+
+    def flowlog(*arguments, stdin="", code=0):
+        done = subprocess.run(
+            [*program, *arguments], input=stdin, capture_output=True, text=True, timeout=120
+        )
+        assert done.returncode == code, done.stderr
+        return done.stderr if code else done.stdout
+
+    def start(version):
+        worker = WorkerProcess(
+            files[version], kafka.login_address, tmp_path, "w", LOGIN, standbys=True
+        )
+        running.enter_context(closing(worker)).start()
+        return worker
+
+    def wait_for(worker, total):
+        def is_reached():
+            return (worker.ask("/v1/tables/totals/all") or {}).get("value") == total
+
+        wait_until(is_reached, what=f"a total of {total}", deadline_s=120)
+
+    files = {version: str(tmp_path / f"shop_{version}.py") for version in (1, 2)}
+    for version in files:
+        (tmp_path / f"shop_{version}.py").write_text(CODE.format(version=version))
+    state = ["--state-dir", str(tmp_path / "w")]
+
+    flowlog("produce", "orders", stdin="1\n2\n")
+    assert flowlog("consume", "orders", "--exit-at-end").split() == ["1", "2"]
+    assert "NOT_ALLOWED" in flowlog("consume", "secrets", "--exit-at-end", code=1)
+    with ExitStack() as running:
+        worker = start(1)
+        wait_for(worker, 3)
+        assert (
+            json.loads(flowlog("state", "get", "totals", "all", "--http", worker.http))["value"]
+            == 3
+        )
+
+        worker.kill()
+        worker.lose_disk()
+        flowlog("produce", "orders", stdin="4\n")
+        worker.start()
+        wait_for(worker, 7)
+
+        [port] = free_ports(1)
+        options = ["-y", "--state-dir", str(tmp_path / "new"), "--http", f"127.0.0.1:{port}"]
+        with (tmp_path / "rebuild.log").open("w") as log:
+            rebuild = subprocess.Popen([*program, "app", "rebuild", files[2], *options], stderr=log)
+        running.enter_context(rebuild)
+        running.callback(rebuild.kill)
+        cluster = Cluster(ClientSettings(kafka.bootstrap))
+
+        def is_replaced():
+            is_done = not any(name.startswith("shop-") for name in cluster.topic_names())
+            assert is_done or rebuild.poll() is None, (tmp_path / "rebuild.log").read_text()
+            return is_done
+
+        wait_until(is_replaced, what="rebuilt", deadline_s=120)
+        rebuild.terminate()
+        rebuild.wait(60)
+        worker.close()
+
+        worker = start(2)
+        wait_for(worker, 14)
+        worker.stop()
+        flowlog("app", "reset", files[2], "-y", "--to", "end", *state)
+        flowlog("produce", "orders", stdin="5\n")
+        worker.start()
+        wait_for(worker, 10)
+        worker.stop()
+
+    # What the upgrade from the first format adds: its transaction, and the record of its keys.
+    cluster = Cluster(ClientSettings(kafka.login_address, LOGIN, timeout_s=60))
+    with transaction(cluster, "shop") as writes:
+        writes.write(Partition("orders", 0), None, b"1", 0)
+        writes.commit({Partition("orders", 0): (0, "")})
+    append_to_log(cluster, spelling_topic("shop"), b"{}")
+
+    denied = set(re.findall(r"is Denied .* on resource = (\S+)", kafka.log.read_text()))
+    assert {name for name in denied if name.startswith("Group")} == {"Group:LITERAL:flowlog-cli"}
