@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from flowlog.errors import FlowlogError
 from flowlog.streams.runtime.ports import TopicPart
 
 from .exit_timer import ExitTimer
@@ -26,10 +27,11 @@ PATIENCE_S: Final = 120.0
 PROBE_S: Final = 5.0
 TICK_S: Final = 1.0
 EXIT_CODE: Final = 1
-_STUCK: Final = (
-    "error[CLIENT_STUCK]: the Kafka client does not return from a call, so it has probably"
-    " deadlocked. The worker exits; start it again"
+_STUCK: Final = FlowlogError(
+    "a call into the Kafka client does not return, so it has probably deadlocked",
+    code="CLIENT_STUCK",
 )
+_LAST_WORDS: Final = f"error[{_STUCK.code}]: {_STUCK}. The worker exits; start it again"
 
 
 @dataclass(slots=True)
@@ -52,7 +54,7 @@ class WatchedConsumer:
         self._group_wait_s = group_wait_s
         self._call: _Call | None = None
         self._next_probe_s = time.monotonic() + PROBE_S
-        self._timer = ExitTimer(PATIENCE_S, _STUCK, EXIT_CODE)
+        self._timer = ExitTimer(PATIENCE_S, _LAST_WORDS, EXIT_CODE)
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="flowlog-client", daemon=True)
         self._thread.start()
@@ -121,7 +123,7 @@ class WatchedConsumer:
             if (call := self._call) is not None:
                 call.left_s -= TICK_S
                 if call.left_s < 0:
-                    log.critical(_STUCK)
+                    log.critical(_LAST_WORDS)
                     os._exit(EXIT_CODE)
 
 
