@@ -39,12 +39,14 @@ import flowlog as fl
 app = fl.App("shop", version={version})
 orders = app.topic("orders", value=int)
 rates = app.global_table("rates", value=int)
-app.topics_matching("cop.*", value=int).to(orders)
 
 
 @app.table(orders, by=lambda order: "all")
 def totals(total: int, order: int) -> int:
     return total + {version} * order
+"""
+PATTERN = """
+app.topics_matching("cop.*", value=int).to(orders)
 """
 
 
@@ -167,7 +169,8 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
         wait_for(worker, 14)
         worker.stop()
         flowlog("app", "reset", files[2], "-y", "--to", "end", *state)
-        flowlog("produce", "orders", stdin="5\n")
+        Path(files[2]).write_text(CODE.format(version=2) + PATTERN)
+        flowlog("produce", "copies", stdin="5\n")
         worker.start()
         wait_for(worker, 10)
         worker.stop()

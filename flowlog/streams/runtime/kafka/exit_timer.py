@@ -34,7 +34,7 @@ _OFF: Final = _Setting()
 
 
 class ExitTimer:
-    """Runs during a `with` block, which costs a few microseconds. Does nothing without timers."""
+    """Runs during a `with` block, which costs about 10 microseconds. Does nothing without timers."""
 
     def __init__(self, limit_s: float, message: str, exit_code: int) -> None:
         self._timers: list[tuple[ctypes.c_void_p, Any]] = []
