@@ -8,26 +8,21 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.windows.kinds import window_text
 
-from .nodes import FoldNode, StatefulNode, StoreNode, UserStateNode
+from .nodes import StoreNode, UserStateNode
 
 _PARTS: Final = ("keys", "values", "windows")
 _TEXTS: Final = {"int": 1, "str": 2, "bytes": 3}
 """Key types stored as text; each is a subset of the next."""
-_KINDS: Final = frozenset(
-    ("str", "bytes", "int", "float", "int32", "int64", "float64", "text", "json", "agg", "windowed")
-)
 
 
 def state_form(node: StoreNode) -> str:
     """The key, value and window types and the fields of a stored state; "" for other nodes."""
-    if not isinstance(node, UserStateNode) or (
-        isinstance(node, StatefulNode) and not node.is_table
-    ):
+    if not isinstance(node, UserStateNode) or not node.has_state_type:
         return ""
     value = _kind(node.state_serde)
     if value in ("int", "float"):  # the numeric type may change; decoding checks it
         value = "json"
-    window = window_text(node.window if isinstance(node, FoldNode) else None)
+    window = window_text(node.window)
     fields = (
         ",".join(sorted(field_names(node.state_serde.type))) if value in ("json", "agg") else ""
     )
@@ -62,5 +57,4 @@ def has_narrower_keys(before: str, now: str) -> bool:
 
 
 def _kind(serde: Serde[Any]) -> str:
-    kind = serde.name.partition(":")[0]
-    return kind if kind in _KINDS else "other"
+    return "other" if serde.format == "session" else serde.format
