@@ -14,6 +14,8 @@ from zlib import crc32
 
 import msgspec
 
+from flowlog.client.topics import known_id
+
 from .nodes import FoldNode
 from .state_forms import form_change, state_form
 from .topology import Topology
@@ -50,7 +52,7 @@ class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def is_same_topic(self, topic: str, topic_id: str) -> bool | None:
         """Whether the topic had this id; None if either id is unknown."""
-        known = self.topics.get(topic_checksum(topic))
+        known = known_id(self.topics.get(topic_checksum(topic), ""))
         return known == topic_id[:8] if known and topic_id else None
 
     def fits_state_of(self, other_id: str) -> bool:
