@@ -27,6 +27,7 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     if old is None or new is None:
         is_state = path.startswith("state")
         is_comparable = isinstance(after, _ATOMS) or (is_state and isinstance(after, _TYPED_ATOMS))
+        is_comparable |= is_state and isinstance(before, set) and isinstance(after, tuple)
         if is_comparable and not _is_same(before, after):
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
