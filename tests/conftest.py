@@ -35,7 +35,9 @@ settings.register_profile(
 settings.load_profile("default")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    # After `gc.freeze`, hypothesis cannot see who refers to its own random generator.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
     gc.set_threshold(20_000)  # With the default, collections take up to a fifth of the CPU time.
     # A shell that starts the suite in its background leaves it deaf to Ctrl-C, and what it starts.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
