@@ -18,7 +18,7 @@ from msgspec import structs
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.offsets import Partition
-from flowlog.client.topics import topic_ids
+from flowlog.client.topics import ids_differ, topic_ids
 from flowlog.streams.formats import FORMAT, UNNUMBERED, check_format
 from flowlog.streams.topology.definition import Definition, StoreDefinition
 
@@ -228,6 +228,6 @@ def unread_partitions(
     read = {
         Partition(*part)
         for part, position in commits.positions.items()
-        if position.topic_id in ("", ids[part[0]])
+        if not ids_differ(position.topic_id, ids[part[0]])
     }
     return set(partitions) - read - commits.foreign.keys()
