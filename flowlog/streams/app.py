@@ -5,12 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from pathlib import Path
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flowlog.errors import ConfigError
+from flowlog.platforms import naming_platform
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
+from flowlog.streams.connection.attached import connection_of, find_connection
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
@@ -51,6 +54,10 @@ from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 if TYPE_CHECKING:
+    import threading
+
+    from flowlog.streams.connection.connection import Connection
+    from flowlog.streams.connection.opening import Connecting
     from flowlog.streams.runtime.queries.local import QueryService
     from flowlog.streams.runtime.worker_processes import Workers
     from flowlog.streams.testing import TopologyTestDriver
@@ -80,6 +87,7 @@ class App:
         max_ahead: a record further ahead of both the clock and its stream does not move time, and
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.
+        replication_factor: of the topics that the app creates; the broker's default if None.
     """
 
     def __init__(
@@ -92,6 +100,7 @@ class App:
         version: int = 1,
         max_ahead: Duration | None = None,
         future_start: bool = True,
+        replication_factor: int | None = None,
     ) -> None:
         if processing not in ("exactly_once", "at_least_once"):
             raise ConfigError(
@@ -110,6 +119,13 @@ class App:
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
         self._time_rules = TimeRules(None if max_ahead is None else to_ms(max_ahead), future_start)
+        if replication_factor is not None and (
+            type(replication_factor) is not int or not 0 < replication_factor < 2**15
+        ):
+            raise ConfigError(
+                f"replication_factor={replication_factor!r}", hint="1, 2, 3 and so on"
+            )
+        self.replication_factor = replication_factor
         self._roots: dict[str, Root] = {}
         self._patterns: dict[str, SourceNode] = {}
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
@@ -794,6 +810,7 @@ class App:
             )
         return self._topology
 
+    @naming_platform()
     def test(self, *, partitions: int = 1) -> TopologyTestDriver:
         """Run the app without a broker: synchronous, with a clock that stands still.
 
@@ -804,6 +821,7 @@ class App:
 
         return TopologyTestDriver(self, partitions=partitions)
 
+    @naming_platform()
     def run(
         self,
         bootstrap: str | None = None,
@@ -811,8 +829,10 @@ class App:
         state_dir: str | None = None,
         http: str | None = None,
         state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+        stop: threading.Event | None = None,
     ) -> None:
-        """Run a worker in this process until Ctrl-C or SIGTERM.
+        """Run a worker in this process until Ctrl-C or SIGTERM. Beside other code, see `running`.
 
         Args:
             bootstrap: HOST:PORT,...; `FLOWLOG_BOOTSTRAP` or 127.0.0.1:9092 unless given.
@@ -821,13 +841,23 @@ class App:
                 default. Without it other workers cannot query this one's tables.
             state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB unless given.
+            settings: librdkafka's properties, as for `-X`; also callbacks such as `oauth_cb`.
+            stop: run until this is set instead. Logging and signal handlers are then left alone, as
+                they are in any thread but the main one.
         """
-        from flowlog.streams.runtime.worker import run_until_signal
+        from flowlog.streams.runtime import worker as workers
 
-        run_until_signal(
-            self, bootstrap=bootstrap, state_dir=state_dir, http=http, state_memory=state_memory
+        worker = workers.Worker(
+            self,
+            bootstrap=bootstrap or workers.default_bootstrap(),
+            state_dir=None if state_dir is None else Path(state_dir),
+            http=http,
+            client_config=workers.client_properties(settings),
+            state_memory=state_memory,
         )
+        workers.run_until_stopped(worker, stop)
 
+    @naming_platform()
     def start(
         self,
         bootstrap: str | None = None,
@@ -860,6 +890,47 @@ class App:
             http=http,
             state_memory=state_memory,
         )
+
+    def connect(
+        self, bootstrap: str | None = None, *, settings: Mapping[str, Any] | None = None
+    ) -> Connecting:
+        """Use the app's topics and tables from a program that runs no worker.
+
+        Inside `async with app.connect():`, use `send`, `subscribe`, `get`, `changes` and `caught_up`.
+        `with app.connect() as client:` gives their blocking twins. Entering creates the declared
+        topics that are missing. Leaving waits for the records that are being sent.
+
+        Args:
+            bootstrap, settings: as in `run`.
+        """
+        from flowlog.streams.connection.opening import Connecting
+
+        return Connecting(self, bootstrap, settings)
+
+    def running(
+        self,
+        bootstrap: str | None = None,
+        *,
+        state_dir: str | None = None,
+        http: str | None = "127.0.0.1:6066+",
+        state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
+    ) -> Connecting:
+        """Like `connect`, with a worker in a thread of this process. The block starts when it is ready.
+
+        If the worker fails, calls raise WORKER_FAILED, an `async with` block is cancelled, and
+        leaving the block raises the worker's error.
+
+        Args:
+            bootstrap, state_dir, http, state_memory, settings: as in `run`.
+        """
+        from flowlog.streams.connection.opening import Connecting, WorkerOptions
+
+        return Connecting(self, bootstrap, settings, WorkerOptions(state_dir, http, state_memory))
+
+    def lifespan(self, api: object = None) -> Connecting:
+        """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`."""
+        return self.running()
 
     # For the parts of an app
 
@@ -1003,13 +1074,19 @@ class App:
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)
 
+    def _connection(self) -> Connection:
+        return connection_of(self)
+
     def _queries(self) -> QueryService:
-        if self._query_service is None:
+        if self._query_service is not None:
+            return self._query_service
+        if find_connection(self) is None:
             raise ConfigError(
                 f"{self.name} does not run in this process",
-                hint="tables can be queried inside a worker, in app.test() and after app.start()",
+                hint="tables can be queried inside a worker, in app.connect(), app.running() and"
+                " app.test(), and after app.start()",
             )
-        return self._query_service
+        return self._connection().queries
 
     def _declared(self, source: str | Topic[Any, Any], key: Any, value: Any) -> Topic[Any, Any]:
         """The topic of a table; declare it if necessary."""

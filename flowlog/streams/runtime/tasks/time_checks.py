@@ -253,7 +253,9 @@ class TimeChecks:
             # With its own time, the topic would refuse it.
             headers = [(TIME_HEADER, b"%d" % time_ms)]
             encoded = _encoded(value, gate.serde, message)
-            task.pipeline.append_to(topic)((key, encoded, task.wall_clock(), headers, message))
+            task.pipeline.writer.append_to(topic)(
+                (key, encoded, task.wall_clock(), headers, message)
+            )
         identity = (message, None if message is not None else key, time_ms)
         if identity != self._last:  # It may be kept from several steps.
             self._last, self._is_kept = identity, False
@@ -264,12 +266,14 @@ class TimeChecks:
                 _record_text(message, key),
                 self._error(time_ms),
             )
-        default = task.pipeline.failures.default
+        default = task.pipeline.writer.failures.default
         steps = [step for step in gate.steps if isinstance(step.on_error or default, Dlq)]
         if steps and not gate.late_topics and not self._is_kept:
             self._is_kept = True
             row = key, value, time_ms
-            task.pipeline.failures.handle(self._error(time_ms), steps[0], message, row, gate.serde)
+            task.pipeline.writer.failures.handle(
+                self._error(time_ms), steps[0], message, row, gate.serde
+            )
 
     def _error(self, time_ms: int) -> TimeAheadError:
         return TimeAheadError(time_text(time_ms), to_text(self._rules.ahead_ms))
@@ -279,7 +283,7 @@ def _time_of(source: Source, message: Any) -> int:
     """A message's event time; -1 if it has none."""
     topic = source.topic
     if topic.timestamp_of is None or isinstance(source.node, TableSourceNode):
-        return message.timestamp()[1]  # type: ignore[no-any-return]
+        return int(message.timestamp()[1])
     with suppress(Exception):  # The step that reads it reports the error.
         return topic.timestamp_of(topic.value_serde.decode(message.value()))
     return -1
