@@ -77,6 +77,7 @@ class _Slot:
     due_s: float = -inf
     step_s: float = STEPS_S[0]
     is_in_step: bool = False
+    busy_since_s: float = inf
 
 
 class WorkerSimulation:
@@ -101,7 +102,7 @@ class WorkerSimulation:
         self._apps: list[RunnableApp] = []
         self._faults = faults or Faults()
         self._clock = self.cluster.clock
-        self._clock.on_sleep = self.run_for
+        self._clock.on_sleep = self._sleep
         self._slots: list[_Slot] = []
         self._current: _Slot | None = None
         self._fault_rate = 0.0
@@ -218,6 +219,13 @@ class WorkerSimulation:
             else:
                 heappop(self._planned)[2]()
 
+    def _sleep(self, duration_s: float) -> None:
+        """A worker waits within its step. One that waits for ever must not hang the test."""
+        slot = self._current
+        if slot is not None and self._clock.now_s > slot.busy_since_s + SETTLE_MAX_S:
+            raise NotSettledError(f"{slot.name} is stuck in a step")
+        self.run_for(duration_s)
+
     def _step(self, slot: _Slot) -> None:
         worker = slot.worker
         assert worker is not None
@@ -234,6 +242,7 @@ class WorkerSimulation:
 
     def _within(self, slot: _Slot, action: Callable[[], None]) -> None:
         before, self._current, slot.is_in_step = self._current, slot, True
+        slot.busy_since_s = self._clock.now_s
         self.on_switch(slot.worker)
         try:
             action()
