@@ -9,12 +9,12 @@ from pkgutil import resolve_name
 
 @dataclass(frozen=True)
 class Bug:
-    """`seed`: one that has found it. The search starts there."""
+    """`seed`: one that has found it. The search starts there. None: no seed is known."""
 
     function: str
     right: str
     wrong: str
-    seed: int = 0
+    seed: int | None = 0
 
     def compiled(self):
         """The function, and its code with the bug. Fails if the right code is gone."""
@@ -61,11 +61,14 @@ BUGS = {
         "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end"
     ),
     "a task resumes although another worker has run it": Bug(
-        "runtime.tasks.task_set:TaskSet._start", "suspended.committed_offsets == offsets", "True"
+        "runtime.tasks.task_set:TaskSet._start",
+        "suspended.committed_offsets == offsets",
+        "True",
+        None,
     ),
     # Progress
     "stale marks are trusted": Bug(
-        "runtime.tasks.backlogs:detect_backlogs", "task.progress.doubt(behind, own)", "pass"
+        "runtime.tasks.backlogs:detect_backlogs", "task.progress.doubt(behind, own)", "pass", 148
     ),
     "an open transaction counts as the end of the input": Bug(
         "progress.input_progress:InputProgress.sample",
@@ -73,7 +76,7 @@ BUGS = {
         "0",
     ),
     "a commit forgets which writer's records are processed": Bug(
-        "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
+        "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and", 443
     ),
     "records are sorted up to the fastest writer": Bug(
         "progress.writers:Writers._sum_up",
