@@ -25,6 +25,12 @@ if TYPE_CHECKING:
     from flowlog.streams.context import Ctx as Ctx
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
+    from flowlog.streams.event_sourcing import Aggregate as Aggregate
+    from flowlog.streams.connection.commands import Outcome as Outcome
+    from flowlog.streams.errors import Reject as Reject
+    from flowlog.streams.errors import VersionConflict as VersionConflict
+    from flowlog.streams.errors import CommandError as CommandError
+    from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.reading import Answer as Answer
     from flowlog.streams.reading import Window as Window
@@ -50,6 +56,12 @@ if TYPE_CHECKING:
     from flowlog.streams.windows.kinds import tumbling as tumbling
 
 _HOMES = {
+    "Aggregate": "streams.event_sourcing",
+    "Outcome": "streams.connection.commands",
+    "Reject": "streams.errors",
+    "VersionConflict": "streams.errors",
+    "CommandError": "streams.errors",
+    "OutcomeUnknown": "streams.errors",
     "Answer": "streams.reading",
     "App": "streams.app",
     "Broker": "broker.embedded",

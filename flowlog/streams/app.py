@@ -46,6 +46,7 @@ from .decorators import (
     add_window_rows,
 )
 from .deprecated import regroup_changes, warn_deprecated
+from .event_sourcing import Aggregate
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
@@ -535,6 +536,48 @@ class App:
             return TopicTable(self, source, options)
         decorator = TableDecorator if window is None else WindowedTableDecorator
         return decorator(self, source, options)
+
+    @overload
+    def aggregate(
+        self,
+        name: str,
+        *,
+        state: type[S],
+        init: Callable[[], S] | None = None,
+        remember: Duration = "7d",
+        partitions: int | None = None,
+    ) -> Aggregate[str, S]: ...
+    @overload
+    def aggregate(
+        self,
+        name: str,
+        *,
+        state: type[S],
+        key: type[K],
+        init: Callable[[], S] | None = None,
+        remember: Duration = "7d",
+        partitions: int | None = None,
+    ) -> Aggregate[K, S]: ...
+    def aggregate(
+        self,
+        name: str,
+        *,
+        state: type[S],
+        key: Any = str,
+        init: Callable[[], S] | None = None,
+        remember: Duration = "7d",
+        partitions: int | None = None,
+    ) -> Aggregate[Any, S]:
+        """Declare an event-sourced aggregate, with the topics APP-NAME-commands, -events and -outcomes.
+
+        Args:
+            state: the type of a key's state. A new key starts as `state()`, or as `init()`.
+            remember: for at least this long, a command with a known id gets its first outcome again.
+            partitions: the partition count of its topics, if they are created. It must never change.
+        """
+        return Aggregate(
+            self, name, state=state, key=key, init=init, remember=remember, partitions=partitions
+        )
 
     @overload
     def global_table(self, source: str, *, value: type[V]) -> GlobalTable[str, V]: ...

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any, Generic, NoReturn, Protocol, TypeVar
 
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.operators.command_records import is_replayed
 from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.records import (
     TIMESTAMP_MAX_MS,
@@ -33,6 +34,12 @@ class StepTimers(Protocol):
     def now_ms(self, name: str, timestamp_ms: int) -> int: ...
 
     def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None: ...
+
+
+class TakesCommands(Protocol):
+    """See `Aggregate`."""
+
+    def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]: ...
 
 
 def _refuse_to_send(*_: Any) -> NoReturn:
@@ -112,6 +119,25 @@ class Ctx:
         if self._sent is None:
             self._sent = []
         self._sent.append(self._send(topic, key, value, at_ms, headers, self._message))
+
+    def execute(
+        self,
+        aggregate: TakesCommands,
+        key: Any,
+        command: object,
+        *,
+        id: str | None = None,
+        expected_version: int | None = None,
+    ) -> None:
+        """Send a command to an aggregate; it commits with the current record, and is decided later.
+
+        It does nothing for an event that is replayed.
+        """
+        if key is None or command is None:
+            raise TypeError("ctx.execute needs a key and a command")
+        topic, headers = aggregate._command_record(id, expected_version)
+        if not is_replayed(self._message):
+            self.send(topic, command, key=key, headers=headers)
 
     def timer(
         self,

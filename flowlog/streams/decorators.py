@@ -317,7 +317,7 @@ def add_fold(
     node = _fold_node(app, parent, name, options)
     node.state_serde = node.value_serde = serde_for(state_type)
     node.function = function
-    node.init = _init(function, state_type, options.init)
+    node.init = first_state(function.__name__, state_type, options.init)
     node.takes_context = read.takes_context
     node.takes_deletes = read.takes_none(1) and options.window is None and not node.folds_rows
     return node
@@ -527,9 +527,7 @@ def _state_type(function: Callable[..., Any], read: Function) -> Any:
     return state_type
 
 
-def _init(
-    function: Callable[..., Any], state_type: Any, init: Callable[[], Any] | None
-) -> Callable[[], Any]:
+def first_state(step: str, state_type: Any, init: Callable[[], Any] | None) -> Callable[[], Any]:
     """The factory for a new key's state; tried here so that a mistake shows early."""
     if init is not None:
         if not callable(init):
@@ -537,7 +535,7 @@ def _init(
         first = init()
         if first is init() and not isinstance(first, Hashable):
             raise ConfigError(
-                f"{function.__name__}: init gives the same object each time, so all keys would share it",
+                f"{step}: init gives the same object each time, so all keys would share it",
                 hint="create a new one in each call, as init=lambda: [] does",
             )
         return init
@@ -545,7 +543,7 @@ def _init(
         state_type()
     except TypeError as error:
         raise ConfigError(
-            f"{function.__name__}: a new key cannot start from {state_type}(): {error}",
+            f"{step}: a new key cannot start from {state_type}(): {error}",
             hint="give its fields defaults, or pass init=",
         ) from None
     make: Callable[[], Any] = state_type

@@ -107,3 +107,45 @@ class KeyMissingError(FlowlogError):
             code="KEY_MISSING",
             hint="give the record a key with by= or fl.rec()",
         )
+
+
+class Reject(FlowlogError):  # noqa: N818  # A command's function says `raise fl.Reject(...)`.
+    """A command is refused. Its function raises this, and so does `execute`.
+
+    Attributes:
+        reason: the text that the function gave.
+    """
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason, code="COMMAND_REJECTED")
+        self.reason = str(reason)
+
+
+class VersionConflict(FlowlogError):  # noqa: N818  # the field's term
+    """The key does not have the `expected_version`.
+
+    Attributes:
+        version: the one that it has.
+    """
+
+    def __init__(self, message: str, version: int) -> None:
+        super().__init__(message, code="VERSION_CONFLICT", hint="read the state, and decide again")
+        self.version = version
+
+
+class CommandError(FlowlogError):
+    """No function takes a command, or its function has failed. Nothing has changed."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, code="COMMAND_FAILED")
+
+
+class OutcomeUnknown(FlowlogError, TimeoutError):  # noqa: N818  # It says what the caller knows.
+    """No outcome came in time. The command may have been decided, or may be later."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(
+            message,
+            code="OUTCOME_UNKNOWN",
+            hint="is a worker running? Send it again with the same id=, which decides nothing twice",
+        )

@@ -340,6 +340,7 @@ def _sub_topology(
         root: _moves_time(readers.get(root, root) if isinstance(root, SourceNode) else root, nodes)
         for root in roots
     }
+    _check_aggregate_alone(roots, nodes)
     if not all(moves_time.values()):
         _warn_of_borrowed_time(nodes)
     sources = tuple(
@@ -368,6 +369,16 @@ def _sub_topology(
     )
 
 
+def _check_aggregate_alone(roots: Sequence[Root], nodes: Sequence[Node]) -> None:
+    """An aggregate's topics are not read in the order of time, which a join would need."""
+    owners = {root.owner if isinstance(root, SourceNode) else None for root in roots}
+    for node in (one for one in nodes if one.replays and owners != {one}):
+        raise TopologyError(
+            f"the events of {node.name} are combined with other input in the same task",
+            hint=f'use {node.name}.events.repartition(name="...") there',
+        )
+
+
 def _with_side_stores(nodes: Iterable[Node]) -> Iterator[Node]:
     """The steps, each followed by its other stores."""
     for node in nodes:
@@ -380,6 +391,8 @@ def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
 
     A table is loaded first. Customers that were written today would make all older orders late.
     """
+    if isinstance(origin, SourceNode) and origin.owner is not None:
+        return False
     return _has_stream(origin) or not any(map(_has_stream, nodes))
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from flowlog.logs import RARELY
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.operators.command_records import is_replayed
 from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
@@ -216,6 +217,8 @@ class Fuser(CodeWriter):
         self._open("try:")
         key_serde = node.given_key_serde
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
+        if node.replays:
+            self._line("late_at = stream_time = max(stream_time, time)")
         self._after_function(node, cursor)
         self._end_of_record(self._fail)
         self._end_of_run()
@@ -236,6 +239,8 @@ class Fuser(CodeWriter):
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
             with self._on_exception(self._fail if later else None):
+                if node.replays and not _has_state(child):
+                    self._open(f"if not {self._constant('is_replayed', is_replayed)}(message):")
                 self._child(child, replace(cursor, is_shared=is_shared))
 
     def _child(self, child: Node, cursor: Cursor) -> None:
@@ -717,6 +722,11 @@ class Fuser(CodeWriter):
         row = f"{cursor.key}, {cursor.value}, {cursor.time}, {cursor.message}"
         self._line(f"if {cursor.is_ahead}: set_aside({gate}, {row})")
         self._open("else:")
+
+
+def _has_state(node: Node) -> bool:
+    """Whether a step, or any after it, has a store."""
+    return isinstance(node, StoreNode) or any(map(_has_state, node.children))
 
 
 def _answers_for(sink: SinkNode) -> Node:

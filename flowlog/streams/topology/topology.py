@@ -13,6 +13,8 @@ from flowlog.streams.on_error import OnError
 from .delays import reaches
 from .horizon import TimeRules
 from .names import changelog_topic
+from flowlog.streams.operators.command_records import AggregateTopics
+
 from .nodes import (
     GlobalTableNode,
     MapNode,
@@ -240,13 +242,19 @@ class Topology:
         return tuple(topic for sub in self.sub_topologies for topic in sub.topics)
 
     def stream_topics(self) -> set[str]:
-        """The external topics that are read as streams, not as tables."""
+        """The external topics that are read as streams, not as tables or by an aggregate."""
         return {
             source.topic.name
             for sub in self.sub_topologies
             for source in sub.sources
-            if isinstance(source.node, SourceNode) and not source.is_repartition
+            if isinstance(source.node, SourceNode)
+            and not source.is_repartition
+            and source.node.owner is None
         }
+
+    def aggregate_topics(self) -> list[AggregateTopics]:
+        """The topics of each of its aggregates."""
+        return [node.model.topics for _, node in self.stores() if isinstance(node, DeciderNode)]
 
     def joined_table_topics(self) -> set[str]:
         """The topics of tables that meet a stream, whose records need each row as of their time."""

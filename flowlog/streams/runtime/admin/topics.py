@@ -70,6 +70,8 @@ def prepare_topics(
     for name in tables:
         _warn_of_retention(cluster, name)
     for topic in topology.external_topics:
+        if topic.name in (one.events for one in topology.aggregate_topics()):
+            _check_settings(cluster, topic.name, topic.config)
         _warn_of_other_settings(cluster, topic.name, topic.config)
     wanted = check_partition_counts(topology, existing)
     for internal in topology.internal_topics:
@@ -77,7 +79,7 @@ def prepare_topics(
         if internal.name not in existing:
             _create(cluster, internal.name, count, internal.config)
         else:
-            _check_settings(cluster, internal)
+            _check_settings(cluster, internal.name, internal.config)
     return _wait_for(cluster, [*names, *wanted]) | topology.matched_counts()
 
 
@@ -98,21 +100,21 @@ def _source_topics(topology: Topology) -> tuple[set[str], set[str]]:
     return tables, streams
 
 
-def _check_settings(cluster: Cluster, topic: InternalTopic) -> None:
+def _check_settings(cluster: Cluster, topic: str, config: Mapping[str, str]) -> None:
     """Raises TopologyError if somebody else has given it settings that lose or change records."""
-    settings = settings_of(cluster, topic.name)
+    settings = settings_of(cluster, topic)
     wrong = {
-        name: topic.config[name]
+        name: config[name]
         for name in _ESSENTIAL
-        if name in topic.config and settings.get(name, topic.config[name]) != topic.config[name]
+        if name in config and settings.get(name, config[name]) != config[name]
     }
     if wrong:
         options = " ".join(f"-s {name}={value}" for name, value in wrong.items())
         raise TopologyError(
-            f"{topic.name} has {', '.join(f'{name}={settings[name]}' for name in wrong)}, so its"
+            f"{topic} has {', '.join(f'{name}={settings[name]}' for name in wrong)}, so its"
             " records would be lost or changed",
             code="TOPIC_MISCONFIGURED",
-            try_command=f"flowlog topics alter {topic.name} {options}{cluster.settings.option}",
+            try_command=f"flowlog topics alter {topic} {options}{cluster.settings.option}",
         )
 
 

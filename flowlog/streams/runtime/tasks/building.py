@@ -51,6 +51,7 @@ class OperatorStages:
             pulse=pulse,
             wall_clock=wall_clock,
             expects_records=expects_records,
+            partition_of=pipeline.partition_of,
             stores=pipeline.stores,
             delays_ms=self._delays_ms,
             operators=lambda node: self.of(node).operator,

@@ -13,6 +13,7 @@ from flowlog.streams.context import Ctx
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.records import Headers, Tombstone
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
@@ -291,6 +292,10 @@ class Pipeline:
         else:
             self.outputs.append_at(topic, partition, row)
         return lambda: self.outputs.remove(topic, row)
+
+    def partition_of(self, topic: str, key: bytes) -> int:
+        """Where Kafka's default partitioner puts a key."""
+        return partition_of(key, self._partition_counts[topic])
 
     def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic. It raises if the topic's partitioner does."""

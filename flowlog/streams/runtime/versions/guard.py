@@ -123,7 +123,11 @@ class VersionGuard:
         self._app, self._version = name_and_version(topology.app)
         self._log = transport.open_versions(self._app)
         self._own_topics = {topic.name for topic in topology.internal_topics}
-        self._sources = set(topology.source_topics()) - self._own_topics
+        aggregates = topology.aggregate_topics()
+        self._commands = {one.commands for one in aggregates}
+        self._echoes = {topic for one in aggregates for topic in (one.events, one.outcomes)}
+        """What aggregates write and read again. The live version reads it to the end."""
+        self._sources = set(topology.source_topics()) - self._own_topics - self._echoes
         self._uses_wall_clock = bool(wall_clock_steps(topology))
         self._role = VersionRole()
         self._applied_versions: Versions | None = None
@@ -163,9 +167,10 @@ class VersionGuard:
                     raise unfinished_reset(live)
                 self._log.append(versions.settled(live=self._version))
         self._update_role()
-        if not self._role.is_live and not self._transport.settings.reads_from_start:
+        needs_all = self._commands or not self._role.is_live
+        if needs_all and not self._transport.settings.reads_from_start:
             raise ConfigError(
-                "the tables of a new version are computed from the first record on",
+                "aggregates and the tables of a new version are computed from the first record on",
                 hint="leave out -X auto.offset.reset",
             )
 
@@ -197,6 +202,10 @@ class VersionGuard:
         if not self._held and not self._role.followed and not self._role.drain_request:
             return polled
         admitted = self._held.admit(polled, self.limit, has_task)
+        if not self._role.is_live:  # The live version has decided these commands.
+            for part in [part for part in admitted.batches if part[0] in self._commands]:
+                skipped_end = admitted.batches.pop(part)[-1].offset() + 1
+                admitted.ends.setdefault(part, skipped_end)
         for part in admitted.ends.keys() - self._has_limit:
             if part[0] in self._role.followed and part in self._held:
                 del admitted.ends[part]  # A table would count as loaded while it is still empty.
@@ -250,6 +259,10 @@ class VersionGuard:
             return None
         if part[0] in self._role.followed:
             return self._limits.setdefault(part, 0)
+        if part[0] in self._echoes:
+            return None
+        if part[0] in self._commands and not self._role.is_live:
+            return 0
         return self._stop_offsets.get(part, 0) if self._role.drain_request else None
 
     def _follow(self) -> None:
@@ -297,7 +310,7 @@ class VersionGuard:
             except ClientError as error:
                 raise CommitRefusedError(str(error)) from None  # the work is done again
             self._update_role()
-        if not self._role.is_live and topic in self._sources:
+        if not self._role.is_live and topic in self._sources - self._commands:
             raise reads_what_it_writes(topic)
         return self._role.is_live
 

@@ -6,7 +6,7 @@ For the sequence, and why no result is lost or duplicated, see docs/decisions, 0
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -18,6 +18,7 @@ from flowlog.client.errors import GROUP_NOT_FOUND, ClientError, is_transient
 from flowlog.client.groups import describe_group
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.streams.errors import StateError
+from flowlog.streams.operators.command_records import AggregateTopics
 from flowlog.streams.runtime.admin.inventory import members_of, take_inventory
 from flowlog.streams.runtime.admin.reset import delete_resources, state_folders
 from flowlog.streams.runtime.kafka.definition_log import read_definitions
@@ -68,7 +69,8 @@ class Progress:
     finished: see `TaskPosition.finished`.
     times: the stream time of the task that reads each partition.
     ends: the end offsets, fetched after the committed offsets.
-    own: the repartition topics that its workers write.
+    own: the topics that its workers write for themselves: repartition topics, events, outcomes.
+    commands: the topics that a version being built does not read.
     """
 
     offsets: Mapping[Partition, int] = field(default_factory=dict)
@@ -76,6 +78,7 @@ class Progress:
     times: Mapping[Partition, int] = field(default_factory=dict)
     ends: Mapping[Partition, int] = field(default_factory=dict)
     own: frozenset[str] = frozenset()
+    commands: frozenset[str] = frozenset()
 
     def has_read(self, goal: Mapping[Partition, int]) -> bool:
         """Whether these offsets are reached."""
@@ -107,7 +110,8 @@ class ProgressPair:
     def goal(self, followed: tuple[str, ...]) -> dict[Partition, int]:
         """How far the new version may read."""
         ends = {part: end for part, end in self.new.ends.items() if part.topic not in followed}
-        return ends | self.shared(followed)
+        goal = ends | self.shared(followed)
+        return {part: at for part, at in goal.items() if part.topic not in self.new.commands}
 
     def is_level(self, number: int, followed: tuple[str, ...]) -> bool:
         """Whether both have finished at the same offsets."""
@@ -178,7 +182,7 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
     }
 
 
-def progress_of(cluster: Cluster, group: str) -> Progress:
+def progress_of(cluster: Cluster, group: str, aggregates: Sequence[AggregateTopics] = ()) -> Progress:
     """Fetch a group's progress from the cluster.
 
     Raises:
@@ -195,7 +199,7 @@ def progress_of(cluster: Cluster, group: str) -> Progress:
     offsets = {part: 0 for member in found.members for part in member.partitions}
     finished: dict[Partition, int] = {}
     times: dict[Partition, int] = {}
-    own: set[str] = set()
+    own = {topic for one in aggregates for topic in (one.events, one.outcomes)}
     for entry in committed_entries(cluster, group):
         part = Partition(entry.topic, entry.partition)
         position = decode_position(entry.metadata)
@@ -204,7 +208,7 @@ def progress_of(cluster: Cluster, group: str) -> Progress:
             finished[part] = position.finished
             times[part] = position.stream_time_ms
             own.update(position.sent)
-    return Progress(offsets, finished, times, end_offsets(cluster, offsets), frozenset(own))
+    return Progress(offsets, finished, times, end_offsets(cluster, offsets), frozenset(own), frozenset(one.commands for one in aggregates))
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,8 +400,10 @@ class Rebuild:
             waited_s: the time spent in the current step.
         """
         live = application_id(self.app, versions.live)
+        aggregates = self._topology.aggregate_topics()
         now = ProgressPair(
-            progress_of(self._cluster, live), progress_of(self._cluster, self._topology.app)
+            progress_of(self._cluster, live, aggregates),
+            progress_of(self._cluster, self._topology.app, aggregates),
         )
         if -versions.number in now.live.finished.values():
             raise StateError(

@@ -11,6 +11,7 @@ from .base import (
     StoreNode,
     UserStateNode,
 )
+from .decider import CommandIdsNode, DeciderNode
 from .folds import (
     CLOSES_AFTER,
     ExpiringFoldNode,
@@ -42,6 +43,8 @@ __all__ = [
     "CONCURRENCY",
     "HOLDS_FOR",
     "AsOfJoinNode",
+    "CommandIdsNode",
+    "DeciderNode",
     "ExpiringFoldNode",
     "FilterNode",
     "FoldNode",

@@ -99,6 +99,14 @@ class Node:
         return False
 
     @property
+    def replays(self) -> bool:
+        """Whether it emits its earlier results again when it starts without state, as an aggregate.
+
+        Its results move stream time, and its topics do not. So a replay sees the same times.
+        """
+        return False
+
+    @property
     def given_key_serde(self) -> Serde[Any] | None:
         """The serde of the keys that it gets."""
         return self.key_serde

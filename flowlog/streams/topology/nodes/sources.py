@@ -15,9 +15,13 @@ from .step_context import StepContext
 
 @dataclass(eq=False, kw_only=True)
 class SourceNode(Node):
-    """Reads a topic."""
+    """Reads a topic.
+
+    owner: the step that `replays`, if this is one of its own topics.
+    """
 
     topic: Topic[Any, Any]
+    owner: Node | None = None
 
 
 @dataclass(eq=False, kw_only=True)

@@ -40,6 +40,7 @@ class StepContext:
     now_ms: the step's time as of the last commit; -1 before any record.
     goes_on: whether the step goes on after a record has failed.
     expects_records: whether records in flight may still need the current rows of the task's tables.
+    partition_of: returns the partition of a key in a topic.
     stores: the task's, by name.
     delays_ms: `Stage.delay_ms` of each of the task's stages.
     """
@@ -54,6 +55,7 @@ class StepContext:
     pulse: Pulse
     wall_clock: Callable[[], int]
     expects_records: Callable[[], bool]
+    partition_of: Callable[[str, bytes], int]
     stores: Mapping[str, Store]
     delays_ms: Mapping[Node, int | None]
     operators: Callable[[OperatorNode], Operator]

@@ -1,0 +1,76 @@
+"""The records of an aggregate's three topics. **Boundary:** other Kafka clients read and write them.
+
+All have the aggregate's key. Numbers in headers are decimal text.
+
+| topic | value | headers |
+|---|---|---|
+| commands | tagged JSON | optional: `ID`, `EXPECTED_VERSION`, `REPLY` |
+| events | tagged JSON | `VERSION`, `COMMAND_OFFSET`, and `ID` if the command had one |
+| outcomes | `Verdict` as JSON | `COMMAND_OFFSET`, the command's `ID` and `REPLY`, each `EVENT`, `STATE` |
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, Literal, NamedTuple
+
+import msgspec
+
+from flowlog.streams.records import Headers
+
+ID: Final = "flowlog.command-id"
+EXPECTED_VERSION: Final = "flowlog.expected-version"
+REPLY: Final = "flowlog.reply"
+"""Any token. Its presence says that a caller waits for the outcome that carries the same."""
+VERSION: Final = "flowlog.version"
+COMMAND_OFFSET: Final = "flowlog.command-offset"
+EVENT: Final = "flowlog.event"
+STATE: Final = "flowlog.state"
+REPLAYED: Final = "flowlog.replayed"
+"""On its way through the app, an event that was read from the topic and not just decided."""
+
+RECORD_BYTES_MAX: Final = 900_000
+"""For all events of a command: they fit one outcome under Kafka's default `max.message.bytes`."""
+
+Status = Literal["accepted", "rejected", "conflict", "invalid", "failed"]
+
+
+class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of an outcome. `version` is the key's, after the command."""
+
+    status: Status
+    version: int
+    reason: str = ""
+    repeated: bool = False
+
+
+class AggregateTopics(NamedTuple):
+    """The names of an aggregate's topics. They belong to all versions of its app."""
+
+    commands: str
+    events: str
+    outcomes: str
+
+
+encode_verdict: Final = msgspec.json.Encoder().encode
+decode_verdict: Final = msgspec.json.Decoder(Verdict).decode
+
+
+def command_headers(
+    *, id: str | None, expected_version: int | None, reply: bytes | None = None
+) -> Headers:
+    """Raises TypeError or ValueError for an id or a version that cannot be one."""
+    headers: Headers = [] if reply is None else [(REPLY, reply)]
+    if id is not None:
+        if not isinstance(id, str) or not id:
+            raise TypeError(f"id={id!r}: a command's id is a text that is not empty")
+        headers.append((ID, id.encode()))
+    if expected_version is not None:
+        if type(expected_version) is not int or expected_version < 0:
+            raise ValueError(f"expected_version={expected_version!r}: 0 for a new key, or more")
+        headers.append((EXPECTED_VERSION, b"%d" % expected_version))
+    return headers
+
+
+def is_replayed(message: Any) -> bool:
+    """Whether the record in a step comes from an event that the app has acted on before."""
+    return message is not None and any(name == REPLAYED for name, _ in message.headers() or ())

@@ -1,0 +1,361 @@
+"""One partition of an aggregate: decides commands, and applies events.
+
+It reads its own events and outcomes too, and both to their end before any command. Usually it knows
+them already. After a reset and in a rebuild it does not, and they bring back its states, the ids that it
+remembers, and which commands it has decided. For the topics see `command_records`.
+
+A state is stored as a `Snapshot`:
+
+    format, uint8 | version, uint64 | last command's offset, int64 | oldest id's time, int64 | JSON
+
+The side store is a `StateMaps`. For each remembered id it has `_BY_ID` + id, with the outcome, and
+`_BY_TIME` + time + id, which orders them for expiry.
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from flowlog.logs import RARELY
+from flowlog.streams.errors import Reject, StateError
+from flowlog.streams.formats import FORMAT, NewerFormatError
+from flowlog.streams.records import UNSET, Headers
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.tagged import Tagged
+from flowlog.streams.state.entry import Entry, Flushed
+from flowlog.streams.state.store import Store
+
+from . import command_records as records
+from .command_records import AggregateTopics, Verdict
+from .fold import Fold
+from .keyed_table import KeyedStates
+from .rows import LEFT, OnFailure, Record
+from .state_maps import StateMaps
+
+log: Final = logging.getLogger("flowlog.streams.aggregates")
+
+REASON_MAX: Final = 2_000
+_HEAD: Final = struct.Struct(">BQqq")
+_NEVER: Final = 2**63 - 1
+_BY_ID: Final = b"i"
+_BY_TIME: Final = b"t"
+_DECIDED: Final = "accepted", "rejected", "conflict"
+"""Outcomes that a command with the same id gets again. After the others it may be tried anew."""
+_UNHEARD: Final = "%s: a command for %r that nobody waits for is %s: %s"
+_SKIPS: Final = "%s skips commands that it has decided before"
+
+
+class Snapshot(NamedTuple):
+    """What is stored for a key. `state` is encoded, so no function can change it by accident."""
+
+    version: int
+    command_offset: int
+    oldest_id_ms: int
+    state: bytes
+
+
+def _unpack(stored: bytes) -> Snapshot:
+    stored_format, version, command_offset, oldest_id_ms = _HEAD.unpack_from(stored)
+    if stored_format > FORMAT:
+        raise NewerFormatError("the state of an aggregate", stored_format)
+    return Snapshot(version, command_offset, oldest_id_ms, stored[_HEAD.size :])
+
+
+SNAPSHOTS: Final[Serde[Snapshot]] = Serde(
+    "snapshot",
+    Snapshot,
+    lambda snapshot: _HEAD.pack(FORMAT, *snapshot[:3]) + snapshot.state,
+    _unpack,
+    is_immutable=True,
+)
+
+
+@dataclass(slots=True)
+class Model:
+    """The user's part of an aggregate. The decorators fill it."""
+
+    name: str
+    topics: AggregateTopics
+    init: Callable[[], Any]
+    commands: Tagged
+    events: Tagged
+    deciders: dict[type, Callable[[Any, Any], Any]]
+    appliers: dict[type, Callable[[Any, Any], Any]]
+    remember_ms: int
+
+    def apply(self, state: Any, event: Any) -> Any:
+        """The state after an event. The function may change the state that it is given."""
+        function = self.appliers[type(event)]
+        if (after := function(state, event)) is None:
+            raise TypeError(f"{function.__name__} returned None: return the next state")
+        return after
+
+
+class Outlet(NamedTuple):
+    """How a decider reaches its task.
+
+    send: topic, key, value, time, headers and the source message.
+    is_own_key: whether a key belongs to this partition.
+    """
+
+    send: Callable[[str, bytes, bytes, int, Headers | None, Any], object]
+    is_own_key: Callable[[bytes], bool]
+    wall_clock: Callable[[], int]
+    on_failure: OnFailure
+
+
+class _Outcome(NamedTuple):
+    verdict: Verdict
+    events: Sequence[bytes] = ()
+    state: bytes | None = None
+
+
+_encode_outcome: Final = msgspec.msgpack.Encoder().encode
+_decode_outcome: Final = msgspec.msgpack.Decoder(_Outcome).decode
+
+
+class EventMessage:
+    """An event as later steps see it: `ctx.headers`, dead letters and late records show the event."""
+
+    __slots__ = ("_headers", "_source", "_value")
+
+    def __init__(self, source: Any, value: bytes, headers: Headers) -> None:
+        self._source, self._value, self._headers = source, value, headers
+
+    def value(self) -> bytes:
+        return self._value
+
+    def headers(self) -> Headers:
+        return self._headers
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._source, name)
+
+
+class Decider(KeyedStates):
+    """Gets the raw records of all three topics, and emits events."""
+
+    def __init__(
+        self,
+        model: Model,
+        store: Store,
+        state_serde: Serde[Any],
+        ids: StateMaps,
+        outlet: Outlet,
+        *,
+        skips_failures: bool,
+        cache_entries: int,
+    ) -> None:
+        """`skips_failures`: whether to go on after a function has raised, and no caller hears of it."""
+        fold = Fold(model.name, lambda state, _: state, lambda: None, needs_guard=False, bind=None)
+        super().__init__(
+            store, SNAPSHOTS, fold, on_failure=outlet.on_failure, cache_entries=cache_entries
+        )
+        self._model = model
+        self._state_serde = state_serde
+        self._ids = ids
+        self._outlet = outlet
+        self._skips_failures = skips_failures
+        self._new = Snapshot(0, -1, _NEVER, state_serde.encode(model.init()))
+        topics = model.topics
+        self._handlers = {
+            topics.commands: self._on_command,
+            topics.events: self._on_event,
+            topics.outcomes: self._on_outcome,
+        }
+
+    def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record]:
+        results: list[Record] = []
+        for key, raw, time_ms, message, stream_time_ms, headers in rows:
+            if key is None:
+                self.dropped_count += 1
+                continue
+            entry = self._young.get(key) or self._load(key)
+            try:
+                for event, seen in self._handlers[message.topic()](
+                    entry, raw, time_ms, message, dict(headers or ())
+                ):
+                    results.append((key, event, time_ms, seen, stream_time_ms, seen.headers()))
+            except StateError:
+                raise
+            except Exception as error:
+                self._on_failure(error, (key, raw, time_ms, message, stream_time_ms))
+        return results
+
+    def flush(self) -> Flushed:
+        flushed = super().flush()
+        flushed.updates.clear()
+        return flushed
+
+    # Commands
+
+    def _on_command(
+        self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
+    ) -> Iterator[tuple[Any, EventMessage]]:
+        key, send, topics = entry.key, self._outlet.send, self._model.topics
+        if entry.value is UNSET and not self._outlet.is_own_key(key):  # another partitioner
+            send(topics.commands, key, raw, time_ms, message.headers(), message)
+            return
+        before = self._snapshot(entry)
+        # The time tells a topic that was created anew, whose offsets begin again.
+        if message.offset() <= before.command_offset and time_ms <= entry.timestamp_ms:
+            log.info(_SKIPS, self._model.name, extra=RARELY)
+            return
+        command_id, events = headers.get(records.ID), []
+        self._ids.begin(key, time_ms)
+        if command_id and (first := self._ids.get(_BY_ID + command_id)) is not UNSET:
+            outcome = _decode_outcome(first)
+            outcome = outcome._replace(verdict=replace(outcome.verdict, repeated=True))
+            after = before
+        else:
+            outcome, events = self._decide(before, raw, headers)
+            after = self._remember(before, command_id, outcome, self._outlet.wall_clock())
+            if outcome.state is not None:
+                after = after._replace(version=outcome.verdict.version, state=outcome.state)
+        self._keep(entry, after._replace(command_offset=message.offset()), time_ms)
+
+        origin: Headers = [(records.COMMAND_OFFSET, b"%d" % message.offset())]
+        origin += [(records.ID, command_id)] if command_id else []
+        for at, event in enumerate(events):
+            tags = [(records.VERSION, b"%d" % (before.version + 1 + at)), *origin]
+            send(topics.events, key, outcome.events[at], time_ms, tags, message)
+            yield event, EventMessage(message, outcome.events[at], tags)
+        self._answer(key, outcome, origin, headers.get(records.REPLY), message)
+
+    def _decide(
+        self, before: Snapshot, raw: bytes, headers: Mapping[str, Any]
+    ) -> tuple[_Outcome, list[Any]]:
+        """The outcome, and the events as objects."""
+        model, version = self._model, before.version
+        try:
+            command = model.commands.decode(raw)
+            expected = int(headers.get(records.EXPECTED_VERSION) or version)
+        except Exception as error:
+            return _Outcome(Verdict("invalid", version, str(error))), []
+        if expected != version:
+            reason = f"expected version {expected}, but it is {version}"
+            return _Outcome(Verdict("conflict", version, reason)), []
+        state = self._state_serde.decode(before.state)
+        try:
+            events = _as_list(model.deciders[type(command)](state, command))
+            encoded = [model.events.encode(event) for event in events]
+            if sum(map(len, encoded)) > records.RECORD_BYTES_MAX:
+                raise ValueError(f"its events take more than {records.RECORD_BYTES_MAX} bytes")
+            after = self._applied(before.state, encoded)
+        except Reject as rejection:
+            return _Outcome(Verdict("rejected", version, rejection.reason)), []
+        except Exception as error:
+            if records.REPLY not in headers and not self._skips_failures:
+                raise
+            name = type(command).__name__
+            log.error("%s failed on %s", model.name, name, exc_info=error, extra=RARELY)
+            return _Outcome(Verdict("failed", version, f"{type(error).__name__}: {error}")), []
+        return _Outcome(Verdict("accepted", version + len(events)), encoded, after), events
+
+    def _applied(self, stored: bytes, events: Sequence[bytes]) -> bytes:
+        """Events are applied as they are read back, so a replay gives the same state."""
+        model, state = self._model, self._state_serde.decode(stored)
+        for event in events:
+            state = model.apply(state, model.events.decode(event))
+        return self._state_serde.encode(state)
+
+    def _answer(
+        self, key: bytes, outcome: _Outcome, origin: Headers, reply: bytes | None, message: Any
+    ) -> None:
+        verdict, tags = outcome.verdict, list(origin)
+        if reply is not None:
+            tags.append((records.REPLY, reply))
+        elif verdict.status in ("rejected", "conflict", "invalid"):
+            name = self._model.name
+            log.warning(_UNHEARD, name, key, verdict.status, verdict.reason, extra=RARELY)
+        if len(tags) > 1:  # A caller waits, or the outcome is remembered.
+            tags += ((records.EVENT, event) for event in outcome.events)
+            size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
+            if outcome.state is not None and size_bytes <= records.RECORD_BYTES_MAX:
+                tags.append((records.STATE, outcome.state))
+        value = records.encode_verdict(replace(verdict, reason=verdict.reason[:REASON_MAX]))
+        now_ms = max(self._outlet.wall_clock(), message.timestamp()[1])
+        self._outlet.send(self._model.topics.outcomes, key, value, now_ms, tags, message)
+
+    def _remember(
+        self, snapshot: Snapshot, command_id: bytes | None, outcome: _Outcome, now_ms: int
+    ) -> Snapshot:
+        """Keep the outcome under its id, and forget the key's ids that have expired."""
+        ids, oldest_ms = self._ids, snapshot.oldest_id_ms
+        if oldest_ms < (expired_ms := now_ms - self._model.remember_ms):
+            oldest_ms = _NEVER
+            for name in ids.keys(_BY_TIME, None):
+                if (at_ms := int.from_bytes(name[1:9])) >= expired_ms:
+                    oldest_ms = at_ms
+                    break
+                ids.put(name, UNSET)
+                ids.put(_BY_ID + name[9:], UNSET)
+        if command_id and outcome.verdict.status in _DECIDED:
+            size_bytes = sum(map(len, outcome.events)) + len(outcome.state or b"")
+            if size_bytes > records.RECORD_BYTES_MAX:
+                outcome = outcome._replace(state=None)
+            ids.put(_BY_ID + command_id, _encode_outcome(outcome))
+            ids.put(_BY_TIME + now_ms.to_bytes(8) + command_id, b"")
+            oldest_ms = min(oldest_ms, now_ms)
+        ids.apply(ids.changes())
+        return snapshot._replace(oldest_id_ms=oldest_ms)
+
+    # Its own records
+
+    def _on_event(
+        self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
+    ) -> Iterator[tuple[Any, EventMessage]]:
+        before, given = self._snapshot(entry), headers.get(records.VERSION) or b""
+        if given.isdigit() and int(given) <= before.version:
+            return
+        if given != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
+            raise StateError(
+                f"{message.topic()}-{message.partition()} at offset {message.offset()} does not"
+                f" hold version {before.version + 1} of key {entry.key!r}",
+                code="EVENTS_BROKEN",
+                hint="only the aggregate may write this topic, and none of its records may be deleted",
+            )
+        offset = max(before.command_offset, int(headers.get(records.COMMAND_OFFSET) or -1))
+        after = Snapshot(int(given), offset, before.oldest_id_ms, self._applied(before.state, [raw]))
+        self._keep(entry, after, time_ms)
+        tags = [*message.headers(), (records.REPLAYED, b"")]
+        yield self._model.events.decode(raw), EventMessage(message, raw, tags)
+
+    def _on_outcome(
+        self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
+    ) -> Iterator[tuple[Any, EventMessage]]:
+        before, command_id = self._snapshot(entry), headers.get(records.ID)
+        offset = int(headers[records.COMMAND_OFFSET])
+        after = before._replace(command_offset=max(before.command_offset, offset))
+        self._ids.begin(entry.key, time_ms)
+        if command_id and self._ids.get(_BY_ID + command_id) is UNSET:
+            verdict = records.decode_verdict(raw)
+            events = [value for name, value in message.headers() if name == records.EVENT]
+            outcome = _Outcome(verdict, events, headers.get(records.STATE))
+            after = self._remember(after, command_id, outcome, time_ms)
+        if after != before:
+            self._keep(entry, after, time_ms)
+        return iter(())
+
+    def _snapshot(self, entry: Entry) -> Snapshot:
+        snapshot: Snapshot = self._new if entry.value is UNSET else entry.value
+        return snapshot
+
+    def _keep(self, entry: Entry, snapshot: Snapshot, time_ms: int) -> None:
+        entry.value, entry.timestamp_ms = snapshot, max(entry.timestamp_ms, time_ms)
+        if not entry.is_dirty:
+            entry.is_dirty = True
+            self._dirty.append(entry)
+
+
+def _as_list(decided: Any) -> list[Any]:
+    if decided is None:
+        return []
+    return list(decided) if isinstance(decided, list | tuple | Iterator) else [decided]

@@ -1,0 +1,121 @@
+"""Values of several classes in one topic: JSON objects whose field "type" names the class.
+
+Classes are added one by one, and may be dataclasses, Structs and pydantic models side by side.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from dataclasses import is_dataclass
+from functools import reduce
+from operator import or_
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.errors import ConfigError
+
+from .round_trip import with_round_trips
+from .serde import Serde
+from .typed_json import field_types, json_serde, models_in
+
+TAG: Final = "type"
+_FIRST_TAG: Final = re.compile(rb'\s*\{\s*"type"\s*:\s*"([^"\\]+)"\s*,?')
+
+
+class Tagged:
+    """The classes of one topic."""
+
+    def __init__(self, what: str, owner: str) -> None:
+        """For errors, `what` is "event" or "command", and `owner` is its aggregate."""
+        self._what = what
+        self._owner = owner
+        self._by_class: dict[type, tuple[bytes, Serde[Any]]] = {}
+        self._by_tag: dict[bytes, Serde[Any]] = {}
+        self._upcasts: dict[type, Callable[[Any], Any]] = {}
+
+    def __contains__(self, kind: object) -> bool:
+        return kind in self._by_class
+
+    def add(self, kind: Any, upcast: Callable[[Any], Any] | None = None) -> None:
+        """With `upcast`, values of this class are only read, and turned into what it returns.
+
+        Raises:
+            ConfigError: it cannot be tagged, or its tag is taken.
+        """
+        tag = _tag_of(kind, self._what)
+        if tag in self._by_tag:
+            is_same = self._by_tag[tag].type is kind
+            raise ConfigError(
+                f"{self._owner} has two "
+                + (f"functions for {kind.__name__}" if is_same else f"classes named {tag.decode()}"),
+                hint=f"each {self._what} has one function, and is stored under its class's name",
+            )
+        serde = self._by_tag[tag] = with_round_trips(json_serde(kind), self._what, self._owner)
+        if upcast is None:
+            self._by_class[kind] = b'{"type":"%s"' % tag, serde
+        else:
+            self._upcasts[kind] = upcast
+
+    def serde(self) -> Serde[Any]:
+        """Its type is the union of the classes so far; its functions know later ones too."""
+        union = reduce(or_, self._by_class) if self._by_class else Any
+        return Serde(f"{self._what}s of {self._owner}", union, self.encode, self.decode, "json")
+
+    def encode(self, value: Any) -> bytes:
+        """Raises TypeError for another class, and NotStorableError for a value that would change."""
+        if (found := self._by_class.get(type(value))) is None:
+            raise TypeError(self._unknown(type(value).__name__))
+        head, serde = found
+        body = serde.encode(value)
+        if body.startswith(head):  # A Struct with a tag.
+            return body
+        return head + (b"}" if body == b"{}" else b"," + body[1:])
+
+    def decode(self, data: bytes) -> Any:
+        """Raises ValueError if the data has no known tag, and whatever its class's serde raises."""
+        tag, body = _split(data)
+        if (serde := self._by_tag.get(tag)) is None:
+            raise ValueError(self._unknown(tag.decode(errors="replace")))
+        value = serde.decode(body)
+        for _ in self._upcasts:  # Each at most once.
+            if (upcast := self._upcasts.get(type(value))) is None:
+                break
+            value = upcast(value)
+        if type(value) not in self._by_class:
+            raise ValueError(f"after an upcast, {self._unknown(type(value).__name__)}")
+        return value
+
+    def _unknown(self, name: str) -> str:
+        known = ", ".join(kind.__name__ for kind in self._by_class) or "none"
+        return f"no function of {self._owner} takes the {self._what} {name!r}; it has {known}"
+
+
+def _tag_of(kind: Any, what: str) -> bytes:
+    is_struct = isinstance(kind, type) and issubclass(kind, msgspec.Struct)
+    if not (isinstance(kind, type) and (is_struct or is_dataclass(kind) or kind in models_in(kind))):
+        raise ConfigError(
+            f"{getattr(kind, '__name__', kind)} cannot be an {what}".replace("an c", "a c"),
+            hint="use a dataclass, a msgspec.Struct or a pydantic model",
+        )
+    config = kind.__struct_config__ if is_struct else None
+    if TAG in field_types(kind) or (config is not None and config.array_like):
+        raise ConfigError(
+            f'{kind.__name__} is stored as a JSON object whose field "type" names its class',
+            hint="rename its field type; a Struct must not be array_like",
+        )
+    has_tag = config is not None and config.tag_field == TAG
+    return str(config.tag if config is not None and has_tag else kind.__name__).encode()
+
+
+def _split(data: bytes) -> tuple[bytes, bytes]:
+    """The tag, and the object without it: a class may refuse unknown fields."""
+    if match := _FIRST_TAG.match(data):
+        return match[1], b"{" + data[match.end() :]
+    fields = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+    tag = json.loads(bytes(fields.pop(TAG, b"null")))
+    if not isinstance(tag, str):
+        raise ValueError('the JSON object has no field "type" that names its class')
+    return tag.encode(), msgspec.json.encode(fields)
