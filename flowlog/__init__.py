@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.app import App as App
+    from flowlog.streams.connection.commands import Outcome as Outcome
     from flowlog.streams.context import Ctx as Ctx
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
-    from flowlog.streams.event_sourcing import Aggregate as Aggregate
-    from flowlog.streams.connection.commands import Outcome as Outcome
-    from flowlog.streams.errors import Reject as Reject
-    from flowlog.streams.errors import VersionConflict as VersionConflict
     from flowlog.streams.errors import CommandError as CommandError
     from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
+    from flowlog.streams.errors import Reject as Reject
+    from flowlog.streams.errors import VersionConflict as VersionConflict
+    from flowlog.streams.event_sourcing import Aggregate as Aggregate
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.reading import Answer as Answer
     from flowlog.streams.reading import Window as Window
@@ -110,7 +110,10 @@ def __getattr__(name: str) -> Any:
         return import_module("flowlog.testing")
     if name not in _HOMES:
         raise AttributeError(f"module 'flowlog' has no attribute {name!r}")
-    value = getattr(import_module(f"flowlog.{_HOMES[name]}"), name)
+    from flowlog.platforms import naming_platform
+
+    with naming_platform():
+        value = getattr(import_module(f"flowlog.{_HOMES[name]}"), name)
     globals()[name] = value
     return value
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.text_files import BINARY, read_lines, read_text, user_path
+from flowlog.text_files import BINARY, data_path, read_lines, read_text, user_path
 
 ENCODINGS = ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"]
 
@@ -85,6 +85,14 @@ def test_binary_lines_keep_their_bytes():
     assert lines_of(data, encoding=BINARY) == [b"\xff\xfea\0\rb", b"\xef\xbb\xbf\xe9"]
 
 
+def test_invalid_bytes_can_be_kept_while_text_is_still_converted():
+    assert lines_of(b"\x80\ra\r\nb\n", keep_invalid=True) == [b"\x80\ra", b"b"]
+    assert lines_of(b"a\nb\xc3", b"\nc\r\xe9", keep_invalid=True) == [b"a", b"b\xc3", b"c\r\xe9"]
+    for encoding in ENCODINGS:
+        data = "\ufeffZoë\rAda\r".encode(encoding)
+        assert lines_of(data, keep_invalid=True) == ["Zoë".encode(), b"Ada"]
+
+
 def test_another_encoding_is_refused_at_its_line_unless_it_is_named(tmp_path):
     path = tmp_path / "names.txt"
     path.write_bytes("Ada\r\nZoë €\r\n".encode("cp1252"))
@@ -124,3 +132,11 @@ def test_a_tilde_is_the_home_directory(tmp_path, monkeypatch):
     assert str(user_path("~$book.txt")) == "~$book.txt"
     with pytest.raises(ConfigError, match="empty"):
         user_path("")
+
+
+def test_data_in_a_folder_named_tilde_stays_in_use(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "~/old").mkdir(parents=True)
+    assert data_path("~/old").absolute() == tmp_path / "~/old"
+    assert data_path("~/new") == tmp_path / "home/new"

@@ -39,7 +39,9 @@ class StepTimers(Protocol):
 class TakesCommands(Protocol):
     """See `Aggregate`."""
 
-    def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]: ...
+    def _command_record(
+        self, id: str | None, expected_version: int | None
+    ) -> tuple[Any, Headers]: ...
 
 
 def _refuse_to_send(*_: Any) -> NoReturn:

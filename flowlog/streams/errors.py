@@ -109,7 +109,7 @@ class KeyMissingError(FlowlogError):
         )
 
 
-class Reject(FlowlogError):  # noqa: N818  # A command's function says `raise fl.Reject(...)`.
+class Reject(FlowlogError):  # A command's function says `raise fl.Reject(...)`.
     """A command is refused. Its function raises this, and so does `execute`.
 
     Attributes:
@@ -121,7 +121,7 @@ class Reject(FlowlogError):  # noqa: N818  # A command's function says `raise fl
         self.reason = str(reason)
 
 
-class VersionConflict(FlowlogError):  # noqa: N818  # the field's term
+class VersionConflict(FlowlogError):  # the field's term
     """The key does not have the `expected_version`.
 
     Attributes:
@@ -140,7 +140,7 @@ class CommandError(FlowlogError):
         super().__init__(message, code="COMMAND_FAILED")
 
 
-class OutcomeUnknown(FlowlogError, TimeoutError):  # noqa: N818  # It says what the caller knows.
+class OutcomeUnknown(FlowlogError, TimeoutError):  # It says what the caller knows.
     """No outcome came in time. The command may have been decided, or may be later."""
 
     def __init__(self, message: str) -> None:

@@ -5,18 +5,22 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import AsyncIterator, Callable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+import anyio.to_thread
+
 from flowlog.errors import ConfigError
-from flowlog.streams.connection import commands as calls
-from flowlog.streams.connection.commands import Entry, Outcome
+from flowlog.streams.connection.attached import find_connection
+from flowlog.streams.connection.commands import Commands, Entry, Outcome, commands_of, stored_state
+from flowlog.streams.connection.waiting import in_background, result_of
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.command_records import AggregateTopics, command_headers
 from flowlog.streams.operators.decider import Model
-from flowlog.streams.reading import Time
 from flowlog.streams.records import UNSET, Headers
+from flowlog.streams.runtime.queries.texts import Time, time_span
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.serdes.tagged import Tagged
@@ -43,6 +47,8 @@ EVENTS_CONFIG: Final = {
     "retention.bytes": "-1",
     "message.timestamp.type": "CreateTime",
 }
+TIMEOUT: Final = "30s"
+ENTRIES_AT_A_TIME: Final = 100
 KEPT_MIN_MS: Final = 7 * 86_400_000
 """Commands and outcomes are kept at least this long, for workers that are down."""
 
@@ -191,7 +197,7 @@ class Aggregate(Generic[K, S]):
         *,
         id: str | None = None,
         expected_version: int | None = None,
-        timeout: Duration = calls.TIMEOUT,
+        timeout: Duration = TIMEOUT,  # noqa: ASYNC109  # The error says what the caller has to do.
     ) -> Outcome[S]:
         """Send a command, and return once its events are committed.
 
@@ -205,25 +211,44 @@ class Aggregate(Generic[K, S]):
             CommandError: no function takes the command, or its function failed. Nothing changed.
             OutcomeUnknown: no outcome came in time. The command may still be decided.
         """
-        request = self._request(key, command, id, expected_version)
-        return await calls.execute(self._app, self._node, request, to_ms(timeout) / 1000)
+        calls = self._calls()
+        request = calls.request(key, command, id, expected_version)
+        return await calls.execute_async(request, to_ms(timeout) / 1000)
 
     async def get(self, key: K, *, at: Time | None = None, version: int | None = None) -> S:
         """The key's state: now, after its events up to a time, or after so many of them.
 
         A key without events has the first state. `at=` and `version=` read as `history` does.
         """
-        return typing.cast(S, await calls.get(self._app, self._node, key, at=at, version=version))
+        return await anyio.to_thread.run_sync(self._get, key, at, version, abandon_on_cancel=True)
 
-    def history(self, key: K) -> AsyncIterator[Entry]:
+    async def history(self, key: K) -> AsyncIterator[Entry]:
         """The key's events, oldest first. It reads the key's whole partition of the events topic."""
-        return calls.history(self._app, self._node, key)
+        entries = self._calls().history(key)
 
-    def _request(
-        self, key: K, command: object, id: str | None, expected_version: int | None
-    ) -> calls.Request:
-        headers = command_headers(id=id, expected_version=expected_version)
-        return calls.Request.of(self._node, key, command, headers)
+        def some() -> list[Entry]:
+            return list(islice(entries, ENTRIES_AT_A_TIME))
+
+        while found := await result_of(in_background(some, "flowlog-history")):
+            for entry in found:
+                yield entry
+
+    def _get(self, key: K, at: Time | None, version: int | None) -> S:
+        state: S
+        if at is not None and version is not None:
+            raise ConfigError("at= and version= exclude each other")
+        if at is not None or version is not None:
+            now_ms = self._app._connection().now_ms()
+            at_ms = None if at is None else time_span(at, None, now_ms)[0]
+            state = self._calls().state_at(key, at_ms=at_ms, version=version)
+        elif find_connection(self._app) is None:  # in a worker's step
+            _, state = stored_state(self._node, key, self._app._queries())
+        else:
+            state = self._calls().state(key, self._app._queries())
+        return state
+
+    def _calls(self) -> Commands:
+        return commands_of(self._app._connection(), self._node)
 
     def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]:
         """For `ctx.execute`: the topic and the headers."""
@@ -246,6 +271,7 @@ def _classes_in(annotation: Any) -> Iterator[type]:
     if arguments := typing.get_args(annotation):
         for argument in arguments:
             yield from _classes_in(argument)
-    elif isinstance(annotation, type) and annotation.__module__ not in ("builtins", "typing"):
-        if not annotation.__subclasses__():  # A base class stands for its subclasses.
-            yield annotation
+        return
+    is_own = isinstance(annotation, type) and annotation.__module__ not in ("builtins", "typing")
+    if is_own and not annotation.__subclasses__():  # A base class stands for its subclasses.
+        yield annotation

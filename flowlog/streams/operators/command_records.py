@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
+from flowlog.streams.errors import StateError
 from flowlog.streams.records import Headers
 
 ID: Final = "flowlog.command-id"
@@ -57,9 +58,9 @@ decode_verdict: Final = msgspec.json.Decoder(Verdict).decode
 
 def command_headers(
     *, id: str | None, expected_version: int | None, reply: bytes | None = None
-) -> Headers:
+) -> tuple[tuple[str, bytes], ...]:
     """Raises TypeError or ValueError for an id or a version that cannot be one."""
-    headers: Headers = [] if reply is None else [(REPLY, reply)]
+    headers = [] if reply is None else [(REPLY, reply)]
     if id is not None:
         if not isinstance(id, str) or not id:
             raise TypeError(f"id={id!r}: a command's id is a text that is not empty")
@@ -68,9 +69,20 @@ def command_headers(
         if type(expected_version) is not int or expected_version < 0:
             raise ValueError(f"expected_version={expected_version!r}: 0 for a new key, or more")
         headers.append((EXPECTED_VERSION, b"%d" % expected_version))
-    return headers
+    return tuple(headers)
 
 
 def is_replayed(message: Any) -> bool:
     """Whether the record in a step comes from an event that the app has acted on before."""
     return message is not None and any(name == REPLAYED for name, _ in message.headers() or ())
+
+
+def broken_events(
+    topic: str, partition: int, offset: int, key: bytes | None, version: int
+) -> StateError:
+    """The error for a record that is not the next event of its key."""
+    return StateError(
+        f"{topic}-{partition} does not hold version {version} of key {key!r} at offset {offset}",
+        code="EVENTS_BROKEN",
+        hint="only the aggregate may write this topic, and none of its records may be deleted",
+    )

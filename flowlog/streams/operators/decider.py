@@ -208,7 +208,7 @@ class Decider(KeyedStates):
         if message.offset() <= before.command_offset and time_ms <= entry.timestamp_ms:
             log.info(_SKIPS, self._model.name, extra=RARELY)
             return
-        command_id, events = headers.get(records.ID), []
+        command_id, events = headers.get(records.ID), list[Any]()
         self._ids.begin(key, time_ms)
         if command_id and (first := self._ids.get(_BY_ID + command_id)) is not UNSET:
             outcome = _decode_outcome(first)
@@ -221,7 +221,7 @@ class Decider(KeyedStates):
                 after = after._replace(version=outcome.verdict.version, state=outcome.state)
         self._keep(entry, after._replace(command_offset=message.offset()), time_ms)
 
-        origin: Headers = [(records.COMMAND_OFFSET, b"%d" % message.offset())]
+        origin = [(records.COMMAND_OFFSET, b"%d" % message.offset())]
         origin += [(records.ID, command_id)] if command_id else []
         for at, event in enumerate(events):
             tags = [(records.VERSION, b"%d" % (before.version + 1 + at)), *origin]
@@ -316,14 +316,12 @@ class Decider(KeyedStates):
         if given.isdigit() and int(given) <= before.version:
             return
         if given != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
-            raise StateError(
-                f"{message.topic()}-{message.partition()} at offset {message.offset()} does not"
-                f" hold version {before.version + 1} of key {entry.key!r}",
-                code="EVENTS_BROKEN",
-                hint="only the aggregate may write this topic, and none of its records may be deleted",
-            )
+            where = message.topic(), message.partition(), message.offset()
+            raise records.broken_events(*where, entry.key, before.version + 1)
         offset = max(before.command_offset, int(headers.get(records.COMMAND_OFFSET) or -1))
-        after = Snapshot(int(given), offset, before.oldest_id_ms, self._applied(before.state, [raw]))
+        after = Snapshot(
+            int(given), offset, before.oldest_id_ms, self._applied(before.state, [raw])
+        )
         self._keep(entry, after, time_ms)
         tags = [*message.headers(), (records.REPLAYED, b"")]
         yield self._model.events.decode(raw), EventMessage(message, raw, tags)

@@ -50,7 +50,9 @@ class Tagged:
             is_same = self._by_tag[tag].type is kind
             raise ConfigError(
                 f"{self._owner} has two "
-                + (f"functions for {kind.__name__}" if is_same else f"classes named {tag.decode()}"),
+                + (
+                    f"functions for {kind.__name__}" if is_same else f"classes named {tag.decode()}"
+                ),
                 hint=f"each {self._what} has one function, and is stored under its class's name",
             )
         serde = self._by_tag[tag] = with_round_trips(json_serde(kind), self._what, self._owner)
@@ -95,12 +97,14 @@ class Tagged:
 
 def _tag_of(kind: Any, what: str) -> bytes:
     is_struct = isinstance(kind, type) and issubclass(kind, msgspec.Struct)
-    if not (isinstance(kind, type) and (is_struct or is_dataclass(kind) or kind in models_in(kind))):
+    if not (
+        isinstance(kind, type) and (is_struct or is_dataclass(kind) or kind in models_in(kind))
+    ):
         raise ConfigError(
             f"{getattr(kind, '__name__', kind)} cannot be an {what}".replace("an c", "a c"),
             hint="use a dataclass, a msgspec.Struct or a pydantic model",
         )
-    config = kind.__struct_config__ if is_struct else None
+    config = getattr(kind, "__struct_config__", None)
     if TAG in field_types(kind) or (config is not None and config.array_like):
         raise ConfigError(
             f'{kind.__name__} is stored as a JSON object whose field "type" names its class',

@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.command_records import AggregateTopics
 
 from .delays import reaches
 from .horizon import TimeRules
 from .names import changelog_topic
-from flowlog.streams.operators.command_records import AggregateTopics
-
 from .nodes import (
+    DeciderNode,
     GlobalTableNode,
     MapNode,
     Node,

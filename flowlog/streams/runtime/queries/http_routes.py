@@ -4,7 +4,7 @@
     GET /v1/tables/{table}          the rows of a table, from all workers
     GET /v1/tables/{table}/{key}    a key's value, or its windows
     GET /v1/topology                the app's steps, topics and stores
-    GET /v1/tasks                   running and restoring tasks
+    GET /v1/tasks                   running and restoring tasks, with what each step has counted
     GET /healthz, /readyz           200, or 503 with the reason
     POST /v1/partitions             queries between workers, in msgpack; not for other clients
 
@@ -29,6 +29,10 @@ Table scans also accept:
 
 An answer has `warnings` if a parameter was ignored or windows may be missing. If `since` reaches
 past the retention, `complete_since` is the time from which none is.
+
+A running task has counts of what it has committed in this worker, in all and for each of its `steps`:
+`records`, `late`, `set_aside`, `dropped` (no key or no value), `skipped` and `dead_letters`. A step's
+`records` is null unless it is a table, has state or windows, or is async.
 
 400: invalid query. 403: the request's host name is not allowed; see `--http-allow-host`.
 404: no such table or key. 410: the whole time range is past the retention.

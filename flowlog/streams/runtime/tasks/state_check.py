@@ -14,10 +14,10 @@ from typing import Final
 from msgspec import structs
 
 from flowlog.client.errors import ClientError
+from flowlog.client.topics import ids_differ, known_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, decode_position, last_definition
 from flowlog.streams.runtime.ports import Committed
-from flowlog.streams.runtime.queries.query import keys_of
 from flowlog.streams.runtime.refusals import offsets_moved, replaced
 from flowlog.streams.runtime.restoring.changelog import start_over
 from flowlog.streams.runtime.upgrading.first_stores import adopt_first_store
@@ -25,6 +25,7 @@ from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
+    DeciderNode,
     FoldNode,
     StatefulNode,
     StoreNode,
@@ -102,7 +103,7 @@ class StateCheck:
                         code="OLD_WORKERS_RUN",
                         retriable=True,
                     )
-                if position.topic_id not in ("", self._topic_ids.get(part.topic, "")):
+                if ids_differ(position.topic_id, self._topic_ids.get(part.topic, "")):
                     raise replaced(self._topology.app, part.topic, self._cluster_option)
                 positions[part.topic] = position
         return positions
@@ -117,7 +118,7 @@ class StateCheck:
         changelog_id = self._topic_ids.get(self._topology.changelog_of(node), "")
         adopt_first_store(node, store, changelog_id, self._wall_clock())
         position = store.position()
-        if position.changelog_id != changelog_id:
+        if known_id(position.changelog_id) != changelog_id:
             if position != StorePosition():
                 log.warning(
                     "table %s, partition %d: the local state belongs to another cluster, a deleted"
@@ -161,10 +162,19 @@ class StateCheck:
                     self._topology.app,
                     self._cluster_option,
                 )
+            if isinstance(node, DeciderNode):
+                self._check_replay(node, start)
             if isinstance(node, UserStateNode):
                 self._check_type(node, store)
             if isinstance(node, FoldNode | StatefulNode):
                 self._check_keys(node, store, start.forms.get(node.name, ""))
+
+    def _check_replay(self, node: DeciderNode, start: Start) -> None:
+        """An aggregate without state has to read all its events."""
+        topic = node.model.topics.events
+        if start.offsets.get(topic) and node.name not in (start.position.stores if start.position else ()):
+            message = f"{node.name} has no state, and would skip the first events of {topic}"
+            raise offsets_moved(self._topology.app, message, topic)
 
     def _check_type(self, node: UserStateNode, store: Store) -> None:
         """Decode one state, to detect a type change before there is work to lose.
@@ -196,7 +206,7 @@ class StateCheck:
         if not has_narrower_keys(form, state_form(node)):
             return
         serde = node.state_key_serde
-        for key in keys_of(store, node):
+        for key in node.keys_in(store):
             try:
                 is_same = serde.encode(serde.decode(key)) == key
             except ValueError:
@@ -220,7 +230,7 @@ class StateCheck:
         """
         app = self._topology.app
         for topic, (topic_id, read_to) in read.items():
-            if not read_to or topic_id != self._topic_ids.get(topic, ""):
+            if not read_to or ids_differ(topic_id, self._topic_ids.get(topic, "")):
                 continue  # a recreated topic is read from its start
             offset = offsets.get(topic)
             if offset is not None and offset >= read_to:
@@ -240,7 +250,7 @@ class StateCheck:
     def _check_same_topic(self, topic: str, read: tuple[str, int]) -> None:
         """Raises StateError if a topic's table has the rows of an earlier topic of that name."""
         topic_id, read_to = read
-        if read_to and topic_id != self._topic_ids.get(topic, ""):
+        if read_to and ids_differ(topic_id, self._topic_ids.get(topic, "")):
             raise StateError(
                 f"topic {topic} was deleted and recreated, but its table still has the old rows",
                 code="TOPIC_REPLACED",

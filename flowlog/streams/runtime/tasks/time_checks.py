@@ -188,7 +188,9 @@ class TimeChecks:
         def clock() -> int:
             if name is None:
                 return task.stream_time_ms
-            return task.marks.sent[name].time_ms if name in task.marks.sent else -1
+            return (
+                task.progress.marks.sent[name].time_ms if name in task.progress.marks.sent else -1
+            )
 
         if key not in self.checks:
             self.checks[key] = AheadCheck(task, key, self._rules, clock)
@@ -206,7 +208,7 @@ class TimeChecks:
 
     def is_reported(self, name: str) -> bool:
         """Whether to log a start in the future: if a step depends on time, and not for a step."""
-        is_clock = not name or name in self._task.marks.sent
+        is_clock = not name or name in self._task.progress.marks.sent
         return is_clock and self._is_needed and not self._rules.expects_future
 
     def may_close(self, step: Node, time_ms: int) -> bool:
@@ -251,7 +253,9 @@ class TimeChecks:
             # With its own time, the topic would refuse it.
             headers = [(TIME_HEADER, b"%d" % time_ms)]
             encoded = _encoded(value, gate.serde, message)
-            task.pipeline.append_to(topic)((key, encoded, task.wall_clock(), headers, message))
+            task.pipeline.writer.append_to(topic)(
+                (key, encoded, task.wall_clock(), headers, message)
+            )
         identity = (message, None if message is not None else key, time_ms)
         if identity != self._last:  # It may be kept from several steps.
             self._last, self._is_kept = identity, False
@@ -262,12 +266,14 @@ class TimeChecks:
                 _record_text(message, key),
                 self._error(time_ms),
             )
-        default = task.pipeline.failures.default
+        default = task.pipeline.writer.failures.default
         steps = [step for step in gate.steps if isinstance(step.on_error or default, Dlq)]
         if steps and not gate.late_topics and not self._is_kept:
             self._is_kept = True
             row = key, value, time_ms
-            task.pipeline.failures.handle(self._error(time_ms), steps[0], message, row, gate.serde)
+            task.pipeline.writer.failures.handle(
+                self._error(time_ms), steps[0], message, row, gate.serde
+            )
 
     def _error(self, time_ms: int) -> TimeAheadError:
         return TimeAheadError(time_text(time_ms), to_text(self._rules.ahead_ms))
@@ -277,7 +283,7 @@ def _time_of(source: Source, message: Any) -> int:
     """A message's event time; -1 if it has none."""
     topic = source.topic
     if topic.timestamp_of is None or isinstance(source.node, TableSourceNode):
-        return message.timestamp()[1]  # type: ignore[no-any-return]
+        return int(message.timestamp()[1])
     with suppress(Exception):  # The step that reads it reports the error.
         return topic.timestamp_of(topic.value_serde.decode(message.value()))
     return -1

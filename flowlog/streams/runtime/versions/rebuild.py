@@ -38,7 +38,7 @@ from flowlog.streams.topology.names import (
     name_and_version,
     reset_topic,
 )
-from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR, FoldNode, StreamJoinNode
+from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
 from flowlog.streams.topology.topology import Topology
 
 from .guard import reads_what_it_writes, wall_clock_steps
@@ -173,16 +173,13 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
         else source.topic.name
         for sub_topology in topology.sub_topologies
         for source in sub_topology.sources
-        if any(
-            isinstance(node, StreamJoinNode)
-            or node.schedule is not None
-            or (isinstance(node, FoldNode) and (node.window or node.ttl_ms) is not None)
-            for node in sub_topology.stores
-        )
+        if any(node.depends_on_time for node in sub_topology.stores)
     }
 
 
-def progress_of(cluster: Cluster, group: str, aggregates: Sequence[AggregateTopics] = ()) -> Progress:
+def progress_of(
+    cluster: Cluster, group: str, aggregates: Sequence[AggregateTopics] = ()
+) -> Progress:
     """Fetch a group's progress from the cluster.
 
     Raises:
@@ -208,7 +205,14 @@ def progress_of(cluster: Cluster, group: str, aggregates: Sequence[AggregateTopi
             finished[part] = position.finished
             times[part] = position.stream_time_ms
             own.update(position.sent)
-    return Progress(offsets, finished, times, end_offsets(cluster, offsets), frozenset(own), frozenset(one.commands for one in aggregates))
+    return Progress(
+        offsets,
+        finished,
+        times,
+        end_offsets(cluster, offsets),
+        frozenset(own),
+        frozenset(one.commands for one in aggregates),
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,9 +77,13 @@ class DeciderNode(UserStateNode):
         snapshot = SNAPSHOTS.decode(state)
         return b'{"version":%d,"state":%s}' % (snapshot.version, without_shape(snapshot.state))
 
+    def user_serde(self, app: str) -> Serde[Any]:
+        """For the state in a snapshot or an outcome."""
+        return super().stored_serde(app)
+
     def stored_serde(self, app: str) -> Serde[Any]:
         """Reads the state in a snapshot; for the check of its type."""
-        inner = super().stored_serde(app)
+        inner = self.user_serde(app)
         return replace(inner, decode=lambda stored: inner.decode(SNAPSHOTS.decode(stored).state))
 
     def check(self) -> None:
@@ -109,7 +113,7 @@ class DeciderNode(UserStateNode):
         return Decider(
             self.model,
             context.stores[self.name],
-            context.pulse.before_serde(super().stored_serde(context.app)),
+            context.pulse.before_serde(self.user_serde(context.app)),
             context.operator_of(self.ids, StateMaps),
             Outlet(send, is_own_key, context.wall_clock, context.on_failure),
             skips_failures=self.skips_failures,
