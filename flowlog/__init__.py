@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.app import App as App
+    from flowlog.streams.connection.client import Client as Client
+    from flowlog.streams.connection.feeds import Feed as Feed
+    from flowlog.streams.connection.records import Record as Record
     from flowlog.streams.context import Ctx as Ctx
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
@@ -53,9 +56,12 @@ _HOMES = {
     "Answer": "streams.reading",
     "App": "streams.app",
     "Broker": "broker.embedded",
+    "Client": "streams.connection.client",
     "Ctx": "streams.context",
+    "Feed": "streams.connection.feeds",
     "GlobalTable": "streams.table",
     "Rec": "streams.records",
+    "Record": "streams.connection.records",
     "State": "streams.context",
     "StateMap": "streams.context",
     "Stream": "streams.stream",

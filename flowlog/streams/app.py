@@ -853,6 +853,7 @@ class App:
         state_dir: str | None = None,
         http: str = "127.0.0.1:6066+",
         state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
     ) -> Workers:
         """Run workers in background processes, for example from a notebook.
 
@@ -861,7 +862,7 @@ class App:
 
         Args:
             processes: how many; they share the partitions.
-            bootstrap, state_dir, http, state_memory: as in `run`.
+            bootstrap, state_dir, http, state_memory, settings: as in `run`.
 
         Raises:
             ConfigError: the app uses something that cannot be sent to another process.
@@ -876,6 +877,7 @@ class App:
             state_dir=state_dir,
             http=http,
             state_memory=state_memory,
+            settings=settings,
         )
 
     def connect(
@@ -918,6 +920,20 @@ class App:
     def lifespan(self, api: object = None) -> Connecting:
         """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`."""
         return self.running()
+
+    async def caught_up(self, *, timeout: Duration = "1m") -> None:  # noqa: ASYNC109 - it names what is missing
+        """Wait until all that was written to the app's topics before this call is processed and committed.
+
+        That includes what it leads to in repartition topics and in the app's own inputs.
+
+        Raises:
+            ClientError: TIMED_OUT; the message names the partitions that are behind.
+            StateError: another version of the app is live.
+        """
+        from flowlog.streams.connection import calls
+
+        calls.refuse_in_step("app.caught_up()", "it would wait for itself")
+        await calls.caught_up(self._connection(), self._queries(), timeout)
 
     # For the parts of an app
 

@@ -55,6 +55,13 @@ from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
 from flowlog.streams.windows.kinds import WindowKind
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
+    from flowlog.streams.connection.feeds import Feed
+    from flowlog.streams.connection.records import Record, Sent
+    from flowlog.streams.records import Headers, Tombstone
+    from flowlog.streams.runtime.queries.texts import Time
+
     from .app import App
     from .table import Table, WindowedTable
 
@@ -298,6 +305,35 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
 
     def _as_node(self) -> SourceNode:
         return self._app._source_of(self)
+
+    async def send(
+        self,
+        value: V | type[Tombstone],
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+    ) -> Sent:
+        """Write a record from outside the app's steps; return when the broker has acknowledged it.
+
+        Raises:
+            ConfigError: a part of the record has the wrong type. Nothing is sent.
+            ClientError: the broker refuses it, or is away for 30 s.
+        """
+        from flowlog.streams.connection import calls
+
+        calls.refuse_in_step("topic.send()", "ctx.send() commits a record with the step's input")
+        return await calls.send(self._app._connection(), self, value, key, timestamp, headers)
+
+    def subscribe(self, *, start: Time = "now") -> Feed[Record[K, V]]:
+        """The committed records of all partitions, for `async for`.
+
+        Args:
+            start: "now", "earliest", or a time: "-1h", a datetime, ms since 1970.
+        """
+        from flowlog.streams.connection import calls
+
+        return calls.subscribe(self._app._connection(), self, start)
 
 
 def read_mapper(

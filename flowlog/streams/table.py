@@ -39,6 +39,8 @@ from .reading import (
 from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
 
 if TYPE_CHECKING:
+    from flowlog.streams.connection.feeds import Feed
+
     from .app import App
 
 P = ParamSpec("P")
@@ -68,6 +70,18 @@ class _TableBase(StreamLike[K, V]):
 
     def _reader(self) -> Reader[Any, V]:
         return Reader(self._as_node(), self._app._queries())
+
+    def changes(self, *, snapshot: bool = False) -> Feed[tuple[K, V | None]]:
+        """Key and value of each committed change from now on, for `async for`; None is a delete.
+
+        A window is deleted when its retention ends, or when its session is merged into another.
+
+        Args:
+            snapshot: first yield all rows. They are held in memory until they are yielded.
+        """
+        from flowlog.streams.connection import calls
+
+        return calls.changes(self._app._connection(), self._as_node(), snapshot=snapshot)
 
     def _set_undo(self, function: Callable[..., Any]) -> None:
         node = self._as_node()

@@ -2,9 +2,31 @@
 
 from __future__ import annotations
 
-from flowlog.streams.runtime.runnable import RunnableApp
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from flowlog.errors import ConfigError
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.reading import WAIT, Reader, read_options
+from flowlog.streams.records import Headers, Tombstone, Windowed
+from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.runtime.queries.texts import Time
+from flowlog.streams.stream import Topic
+from flowlog.streams.table import Table, WindowedTable
+
+from .calls import catching_up
 from .connection import Connection
+from .feeds import BlockingFeed
+from .kafka import KafkaConnection
+from .records import Record, Sent
+from .sending import encode_record, send_record
+from .sources import TableChanges, TopicRecords
+
+if TYPE_CHECKING:
+    from flowlog.streams.runtime.runnable import RunnableApp
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 class Client:
@@ -13,3 +35,71 @@ class Client:
     def __init__(self, app: RunnableApp, connection: Connection) -> None:
         self._app = app
         self._connection = connection
+
+    def send(
+        self,
+        topic: Topic[K, V],
+        value: V | type[Tombstone],
+        *,
+        key: K | None = None,
+        timestamp: int | datetime | None = None,
+        headers: Headers | None = None,
+    ) -> Sent:
+        """See `Topic.send`."""
+        self._check(topic, Topic, "a topic")
+        record = encode_record(topic, value, key, timestamp, headers)
+        return send_record(self._connection, topic, record).result()
+
+    def caught_up(self, *, timeout: Duration = "1m") -> None:
+        """See `App.caught_up`."""
+        self._connection.check_open()
+        timeout_s = to_ms(timeout) / 1000
+        if isinstance(self._connection, KafkaConnection):
+            with catching_up(self._connection, self._queries(), timeout_s) as done:
+                done.result(timeout_s)
+
+    def get(
+        self, table: Table[K, V], key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> V | None:
+        """See `Table.get`."""
+        self._check(table, Table, "a table without windows")
+        reader = Reader[K, V](table._as_node(), self._queries())
+        row = next(reader.queries.find(reader.query(key), read_options(wait, stale_ok)), None)
+        return None if row is None else reader.value(row)
+
+    def subscribe(
+        self, topic: Topic[K, V], *, start: Time = "now", timeout: Duration | None = None
+    ) -> BlockingFeed[Record[K, V]]:
+        """See `Topic.subscribe`. After `timeout` without a record, `next` raises TimeoutError."""
+        self._check(topic, Topic, "a topic")
+        source = TopicRecords(topic, start, self._connection.now_ms())
+        return BlockingFeed(self._connection, source, source.decode, timeout)
+
+    @overload
+    def changes(
+        self, table: Table[K, V], *, snapshot: bool = False, timeout: Duration | None = None
+    ) -> BlockingFeed[tuple[K, V | None]]: ...
+    @overload
+    def changes(
+        self, table: WindowedTable[K, V], *, snapshot: bool = False, timeout: Duration | None = None
+    ) -> BlockingFeed[tuple[Windowed[K], V | None]]: ...
+    def changes(
+        self,
+        table: Table[Any, Any] | WindowedTable[Any, Any],
+        *,
+        snapshot: bool = False,
+        timeout: Duration | None = None,
+    ) -> BlockingFeed[Any]:
+        """See `Table.changes`; `timeout` is as in `subscribe`."""
+        self._check(table, Table | WindowedTable, "a table")
+        source = TableChanges(self._connection, table._as_node(), snapshot=snapshot)
+        return BlockingFeed(self._connection, source, source.decode, timeout)
+
+    def _queries(self) -> QueryService:
+        """A worker in this process may be the only way to its tables."""
+        return getattr(self._app, "_query_service", None) or self._connection.queries
+
+    def _check(self, given: Any, kind: Any, what: str) -> None:
+        self._connection.check_open()
+        if not isinstance(given, kind) or given._app is not self._app:
+            raise ConfigError(f"{given!r} is not {what} of {self._app.name}")

@@ -25,7 +25,7 @@ from flowlog.streams.topology.topology import Topology
 from .attached import not_connected_error
 from .following import POLL_S, Batch, Cursor, Follower, Offsets
 from .records import Sent
-from .waiting import new_future
+from .waiting import in_background, new_future
 
 Start = Literal["now", "earliest"] | int | Mapping[Partition, int]
 """An int is a time in ms since 1970. Partitions that a mapping lacks are read from their start."""
@@ -46,6 +46,7 @@ class Connection(ABC):
         self._process_id = os.getpid()
         self._lock = threading.RLock()
         self._followers: set[Follower] = set()
+        self._starting: set[Future[None]] = set()
 
     # What a cluster provides
 
@@ -124,6 +125,19 @@ class Connection(ABC):
                 follower.stop(self.closed.result())
             follower.begin()
         return follower
+
+    def begin_feed(self, start: Callable[[], None]) -> Future[None]:
+        """Run a feed's blocking start in a thread; does not block."""
+        pinned: Future[None] = new_future()
+        self._starting.add(pinned)
+        pinned.add_done_callback(self._starting.discard)
+        started = in_background(start, "flowlog-subscribe")
+        started.add_done_callback(lambda _: pinned.set_result(None))
+        return started
+
+    def starting_feeds(self) -> list[Future[None]]:
+        """For each feed whose start is not yet pinned, a future that never fails."""
+        return list(self._starting)
 
     def read(
         self, part: Partition, start: int | None = None, end: int | None = None

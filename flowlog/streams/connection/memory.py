@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from itertools import count
 from typing import Any, Final, Literal, Protocol
@@ -80,6 +80,12 @@ class MemoryConnection(Connection):
 
     def open_cursor(self, offsets: Offsets) -> _MemoryCursor:
         return _MemoryCursor(self._driver, self._changed, dict(offsets))
+
+    def begin_feed(self, start: Callable[[], None]) -> Future[None]:
+        """At once, so that the feed also gets what the test's driver sends next."""
+        started = super().begin_feed(start)
+        started.exception()
+        return started
 
     def now_ms(self) -> int:
         return self._driver.now_ms

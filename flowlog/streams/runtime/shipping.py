@@ -37,7 +37,7 @@ _STRUCT_OPTIONS: Final = (
 )
 
 
-def pack_app(app: RunnableApp) -> bytes:
+def pack_app(app: RunnableApp, properties: Mapping[str, Any] | None = None) -> bytes:
     """The app for `unpack_app` in another process of this machine.
 
     Raises:
@@ -46,7 +46,7 @@ def pack_app(app: RunnableApp) -> bytes:
     packed = io.BytesIO()
     try:
         pickle.dump(sys.path, packed)  # First: the app's imports need it.
-        _Packer(packed).dump(app)
+        _Packer(packed).dump((app, dict(properties or {})))
     except (pickle.PicklingError, TypeError, ValueError, RecursionError) as error:
         raise ConfigError(
             f"{app.name} cannot be sent to other processes: {error}",
@@ -57,11 +57,16 @@ def pack_app(app: RunnableApp) -> bytes:
 
 
 def unpack_app(packed: bytes) -> RunnableApp:
-    """Restore `sys.path`, then unpickle the app."""
+    """The app alone; see `unpack_with_properties`."""
+    return unpack_with_properties(packed)[0]
+
+
+def unpack_with_properties(packed: bytes) -> tuple[RunnableApp, dict[str, Any]]:
+    """Restore `sys.path`, then unpickle the app and its client properties."""
     stream = io.BytesIO(packed)
     sys.path[:] = pickle.load(stream)
-    app: RunnableApp = pickle.load(stream)
-    return app
+    app, properties = pickle.load(stream)
+    return app, properties
 
 
 class _Packer(cloudpickle.Pickler):  # type: ignore[misc]

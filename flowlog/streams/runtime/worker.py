@@ -13,7 +13,7 @@ import threading
 from collections.abc import Mapping
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
@@ -43,6 +43,9 @@ from .readiness import is_stuck, unready_reason
 from .runnable import RunnableApp
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
+
+if TYPE_CHECKING:
+    from flowlog.streams.connection.connection import Connection
 
 log: Final = logging.getLogger("flowlog.streams.worker")
 
@@ -257,6 +260,12 @@ class Worker:
     def unready_reason(self) -> str | None:
         """Why the worker is not ready; None if it is."""
         return unready_reason(self._session)
+
+    def connect(self) -> Connection:
+        """A new connection to the worker's cluster."""
+        from flowlog.streams.connection.kafka import KafkaConnection
+
+        return KafkaConnection(self._app, self._transport.settings)
 
     def is_ready(self) -> bool:
         """Like `unready_reason`; it may also be called before the worker has started."""

@@ -13,10 +13,11 @@ import subprocess
 import sys
 import threading
 from collections import deque
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Final, Self
+from typing import IO, Any, Final, Self
 
 import msgspec
 
@@ -28,8 +29,8 @@ from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
 
 from .runnable import RunnableApp
-from .shipping import pack_app, unpack_app
-from .worker import DEFAULT_STATE_DIR, Worker, default_bootstrap
+from .shipping import pack_app, unpack_with_properties
+from .worker import DEFAULT_STATE_DIR, Worker, client_properties, default_bootstrap
 
 CHILD: Final = "from flowlog.streams.runtime.worker_processes import work; work()"
 READY: Final = b"ready\n"
@@ -59,6 +60,7 @@ class Workers:
         state_dir: str | None,
         http: str,
         state_memory: str | None,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
         """Block until all workers are ready; this process can then query the app's tables.
 
@@ -67,7 +69,8 @@ class Workers:
             FlowlogError: a worker ended before it was ready.
         """
         bootstrap = bootstrap or default_bootstrap()
-        packed = pack_app(app)
+        properties = client_properties(settings)
+        packed = pack_app(app, properties)
         folder = Path(state_dir or DEFAULT_STATE_DIR).absolute()
         self._app = app
         self._children: list[_Child] = []
@@ -81,7 +84,7 @@ class Workers:
         except BaseException:
             self._stop()
             raise
-        cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+        cluster = Cluster(ClientSettings(bootstrap=bootstrap, properties=properties))
         app.set_query_service(RoutedTables(QueryClient(cluster, app.topology())))
 
     def close(self) -> None:
@@ -178,8 +181,10 @@ def work() -> None:
     stop, ready = threading.Event(), os.fdopen(os.dup(1), "wb", buffering=0)
     os.dup2(2, 1)  # Keep the app's output out of the readiness pipe.
     try:
+        app, properties = unpack_with_properties(_read_part())
         worker = Worker(
-            unpack_app(_read_part()),
+            app,
+            client_config=properties,
             bootstrap=order.bootstrap,
             state_dir=Path(order.state_dir),
             http=order.http,

@@ -3,6 +3,7 @@
     GET /v1/tables                  the tables, and which partitions are here
     GET /v1/tables/{table}          the rows of a table, from all workers
     GET /v1/tables/{table}/{key}    a key's value, or its windows
+    GET /v1/tables/{table}/changes  server-sent events, given `snapshot=` or `Accept: text/event-stream`
     GET /v1/topology                the app's steps, topics and stores
     GET /v1/tasks                   running and restoring tasks
     GET /healthz, /readyz           200, or 503 with the reason
@@ -27,6 +28,11 @@ Table scans also accept:
     from_key=, to_key=  keys in between; `to_key` itself is left out
     local=true          only what this worker has
 
+`changes` sends a message with the row for each committed change; its `value` is null for a delete. With
+`snapshot=true` the event `reset` and all rows come first. The event `ready` precedes the changes.
+`Last-Event-ID` resumes on any worker; if changes may be missing since, the feed begins with a snapshot.
+The event `failed` ends a feed, and says why.
+
 An answer has `warnings` if a parameter was ignored or windows may be missing. If `since` reaches
 past the retention, `complete_since` is the time from which none is.
 
@@ -49,9 +55,10 @@ import msgspec
 from starlette.applications import Starlette
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
+from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.durations import to_ms
 from flowlog.streams.errors import NotHereError
@@ -70,6 +77,7 @@ from .retention import incomplete_text
 from .texts import key_field, key_from_text, time_span, value_field
 
 if TYPE_CHECKING:
+    from flowlog.streams.connection.events import ChangeEvents
     from flowlog.streams.runtime.worker import Worker
 
 LIMIT_DEFAULT: Final = 100
@@ -93,9 +101,11 @@ class _KeyConvertor(PathConvertor):
 register_url_convertor("flowlog_key", _KeyConvertor())
 
 
-def build_asgi(worker: Worker, tables: RoutedTables) -> Starlette:
+def build_asgi(
+    worker: Worker, tables: RoutedTables, events: ChangeEvents | None = None
+) -> Starlette:
     """The worker's ASGI application."""
-    routes = _Routes(worker, tables)
+    routes = _Routes(worker, tables, events)
     return Starlette(
         routes=[
             Route("/v1/tables", routes.list_tables),
@@ -125,7 +135,8 @@ class _Threads:
 
 
 class _Routes:
-    def __init__(self, worker: Worker, tables: RoutedTables) -> None:
+    def __init__(self, worker: Worker, tables: RoutedTables, events: ChangeEvents | None) -> None:
+        self._events = events
         self._worker = worker
         self._tables = tables
         self._client_threads = _Threads(CLIENT_THREADS)
@@ -151,7 +162,19 @@ class _Routes:
 
     async def get(self, request: Request) -> Response:
         """A key's value, or its windows."""
-        return await self._client_threads.run(lambda: _refusing(self._get, request))
+        handle = self._changes if _asks_for_changes(request) else self._get
+        return await self._client_threads.run(lambda: _refusing(handle, request))
+
+    def _changes(self, request: Request) -> Response:
+        assert self._events is not None
+        node, snapshot = self._table(request), _Parameters(request, ["snapshot"]).flag("snapshot")
+        last_id = request.headers.get("last-event-id", "")
+        try:
+            events = self._events.open(node, snapshot=snapshot, last_id=last_id)
+        except ClientError as error:
+            raise NotHereError(str(error)) from error
+        headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+        return StreamingResponse(events, headers=headers, media_type="text/event-stream")
 
     def _scan(self, request: Request) -> Response:
         node = self._table(request)
@@ -340,6 +363,14 @@ class _Parameters:
         if text not in ("true", "false"):
             raise ConfigError(f"{name}={text} is neither true nor false")
         return bool(text == "true")
+
+
+def _asks_for_changes(request: Request) -> bool:
+    """Otherwise `changes` is a key like any other."""
+    return request.path_params["key"] == "changes" and (
+        "text/event-stream" in request.headers.get("accept", "")
+        or "snapshot" in request.query_params
+    )
 
 
 def _take(found: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None]:

@@ -15,6 +15,7 @@ from flowlog.client.settings import Address
 from flowlog.errors import ConfigError
 
 if TYPE_CHECKING:
+    from flowlog.streams.connection.events import ChangeEvents
     from flowlog.streams.runtime.worker import Worker
 
     from .remote import RoutedTables
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 log: Final = logging.getLogger("flowlog.streams.http")
 
 STOP_WAIT_S: Final = 5.0
+_THREAD: Final = "flowlog-http"
 PORTS_TRIED: Final = 100
 ANY_ADDRESS: Final = ("0.0.0.0", "::")
 ALLOW_HOSTS: Final = "FLOWLOG_HTTP_ALLOW_HOSTS"
@@ -54,35 +56,41 @@ class HttpServer:
         self._worker = worker
         self._tables = tables
         self._server: Any = None
+        self._events: ChangeEvents | None = None
         self._thread: threading.Thread | None = None
 
     def start(self) -> str:
         """Serve; return HOST:PORT."""
         import uvicorn
 
+        from flowlog.streams.connection.events import ChangeEvents
+
         from .http_guard import Guard
         from .http_routes import build_asgi
 
-        routes = build_asgi(self._worker, self._tables)
+        self._events = ChangeEvents(lambda: self._worker.connect())
+        routes = build_asgi(self._worker, self._tables, self._events)
+        for name in ("uvicorn.error", "uvicorn.access"):
+            logging.getLogger(name).addFilter(_is_worth_logging)
         allowed = os.environ.get(ALLOW_HOSTS, "").replace(",", " ").split()
         config = uvicorn.Config(
             Guard(routes, own_name=self._own_name, allowed=allowed),
             h11_max_incomplete_event_size=HEAD_BYTES_MAX,
-            log_config=None,  # use the process's logging configuration
-            log_level="warning",
-            access_log=False,
+            log_config=None,  # Nor a level: the host program may run a uvicorn of its own.
             lifespan="off",
             loop="asyncio",
         )
         self._server = uvicorn.Server(config)
         self._thread = threading.Thread(
-            target=self._server.run, args=([self._socket],), name="flowlog-http", daemon=True
+            target=self._server.run, args=([self._socket],), name=_THREAD, daemon=True
         )
         self._thread.start()
         return self.address
 
     def stop(self) -> None:
         """Finish in-flight requests, then close."""
+        if self._events is not None:
+            self._events.close()
         if self._thread is not None:
             self._server.should_exit = True
             self._thread.join(STOP_WAIT_S)
@@ -94,6 +102,11 @@ class HttpServer:
     def close_socket(self) -> None:
         """Close this process's listening socket."""
         self._socket.close()
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """This server logs only its warnings. The lines of other servers all pass."""
+    return record.levelno >= logging.WARNING or record.threadName != _THREAD
 
 
 def parse_http(text: str) -> tuple[str, int, bool]:

@@ -1,0 +1,88 @@
+"""The async methods of apps, topics and tables that need a connection. `Client` has their twins."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from flowlog.errors import ConfigError
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.records import Headers
+from flowlog.streams.runtime.queries.texts import Time
+from flowlog.streams.runtime.tasks.call_pool import is_in_step
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topics import Topic
+
+from .catching_up import CatchUp
+from .connection import Connection
+from .feeds import Feed
+from .kafka import KafkaConnection
+from .records import Record, Sent
+from .sending import encode_record, send_record
+from .sources import TableChanges, TopicRecords
+from .waiting import in_background, result_of
+
+if TYPE_CHECKING:
+    from flowlog.streams.runtime.queries.local import QueryService
+
+
+def refuse_in_step(call: str, hint: str) -> None:
+    """Raises ConfigError if the caller is an async step."""
+    if is_in_step():
+        raise ConfigError(f"a step cannot call {call}", hint=hint)
+
+
+async def send(
+    connection: Connection,
+    topic: Topic[Any, Any],
+    value: Any,
+    key: Any,
+    timestamp: int | datetime | None,
+    headers: Headers | None,
+) -> Sent:
+    """See `Topic.send`."""
+    record = encode_record(topic, value, key, timestamp, headers)
+    for pinned in connection.starting_feeds():  # A feed gets what is sent after `subscribe()`.
+        await result_of(pinned)
+    return await result_of(send_record(connection, topic, record))
+
+
+def subscribe(
+    connection: Connection, topic: Topic[Any, Any], start: Time
+) -> Feed[Record[Any, Any]]:
+    """See `Topic.subscribe`."""
+    source = TopicRecords(topic, start, connection.now_ms())
+    return Feed(connection, source, source.decode)
+
+
+def changes(connection: Connection, node: StoreNode, *, snapshot: bool) -> Feed[tuple[Any, Any]]:
+    """See `Table.changes`."""
+    source = TableChanges(connection, node, snapshot=snapshot)
+    return Feed(connection, source, source.decode)
+
+
+async def caught_up(connection: Connection, queries: QueryService, within: Duration) -> None:
+    """See `App.caught_up`."""
+    timeout_s = to_ms(within) / 1000
+    if isinstance(connection, KafkaConnection):  # A test has processed all that was sent.
+        with catching_up(connection, queries, timeout_s) as done, anyio.fail_after(timeout_s):
+            await result_of(done)
+
+
+@contextmanager
+def catching_up(
+    connection: KafkaConnection, queries: QueryService, timeout_s: float
+) -> Iterator[Future[None]]:
+    """Wait in a thread, which a silent broker may hold up. The block's TimeoutError gets a reason."""
+    wait = CatchUp(connection, queries, timeout_s)
+    try:
+        yield in_background(wait.run, "flowlog-catch-up")
+    except TimeoutError:
+        raise wait.timeout_error() from None
+    finally:
+        wait.cancelled.set()

@@ -1,0 +1,217 @@
+"""`app.caught_up`: waits until the app's commits have passed the ends of its topics.
+
+It works in rounds. Once the input is committed, its results are in the repartition topics and in the
+app's own inputs, so their ends are the next round's. A loop ends when a round finds nothing new.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from contextlib import closing
+from typing import Final
+
+from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
+from flowlog.client.offsets import Partition
+from flowlog.errors import FlowlogError
+from flowlog.streams.errors import NotHereError
+from flowlog.streams.runtime.kafka.cluster_view import KafkaView
+from flowlog.streams.runtime.kafka.version_log import VersionLog
+from flowlog.streams.runtime.queries.local import QueryService, ReadOptions
+from flowlog.streams.runtime.queries.query import Query
+from flowlog.streams.runtime.versions.log import role_of
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.patterns import pattern_of
+
+from .following import Cursor, Offsets
+from .kafka import KafkaConnection
+
+PAUSE_S: Final = 0.01
+GAP_MAX: Final = 1_000
+VERSION_CHECK_S: Final = 2.0
+NAMED_MAX: Final = 3
+
+
+class CatchUp:
+    """One wait; `run` blocks."""
+
+    def __init__(
+        self, connection: KafkaConnection, queries: QueryService, timeout_s: float
+    ) -> None:
+        self.cancelled = threading.Event()
+        self.waits_for = "the cluster to respond"
+        self._connection = connection
+        self._topology = connection.topology
+        self._queries = queries
+        self._timeout_s = timeout_s
+        self._view = KafkaView(connection.cluster)
+        self._committed: Offsets = {}
+        self._next_check_s = 0.0
+
+    def timeout_error(self) -> ClientError:
+        """It names what is missing."""
+        return ClientError(
+            f"{self._topology.app} has not caught up in {self._timeout_s:g} s: waiting for"
+            f" {self.waits_for}",
+            code=TIMED_OUT,
+            hint="is a worker running? To wait longer, pass timeout=",
+        )
+
+    def run(self) -> None:
+        """Return when the app has caught up, or soon after `cancelled` is set.
+
+        Raises:
+            FlowlogError: another version is live, the connection has closed, or the cluster refuses.
+        """
+        with closing(self._view):
+            while not self.cancelled.is_set():
+                try:
+                    return self._catch_up()
+                except ClientError as error:
+                    if not is_transient(error):
+                        raise
+                    self.waits_for = f"the cluster ({error})"
+                    self.cancelled.wait(10 * PAUSE_S)
+
+    def _catch_up(self) -> None:
+        self._until(self._missing_topics)
+        writes = self._writes()
+        topics, passed = set(writes), Offsets()
+        while topics and not self.cancelled.is_set():
+            ends = self._view.end_offsets(self._partitions(topics))
+            ends = {part: end for part, end in ends.items() if end > passed.get(part, 0)}
+            with closing(_Gaps(self._connection, ends)) as gaps:
+                self._until(lambda: self._uncommitted(ends, gaps))  # noqa: B023 - called at once
+            passed |= ends
+            topics = {written for part in ends for written in writes[part.topic]}
+        changelogs = [self._topology.changelog_of(node) for _, node in self._topology.tables()]
+        ends = self._view.end_offsets(self._partitions(changelogs))
+        self._until(lambda: self._open_transaction(ends))
+        self._until(self._unwritten_table)
+
+    def _until(self, missing: Callable[[], str]) -> None:
+        """Wait until the function names nothing to wait for."""
+        while not self.cancelled.is_set():
+            self._connection.check_open()
+            self._maybe_check_version()
+            if not (found := missing()):
+                return
+            self.waits_for = found
+            self.cancelled.wait(PAUSE_S)
+
+    def _maybe_check_version(self) -> None:
+        if time.monotonic() >= self._next_check_s:
+            name, version = name_and_version(self._topology.app)
+            with closing(VersionLog(self._connection.cluster, name)) as log:
+                role_of(name, version, log.refresh())
+            self._next_check_s = time.monotonic() + VERSION_CHECK_S
+
+    def _partitions(self, topics: Collection[str]) -> list[Partition]:
+        found = self._view.describe_topics(topics)
+        return [Partition(name, n) for name in found for n in range(found[name].partition_count)]
+
+    def _writes(self) -> dict[str, set[str]]:
+        """For each topic that the app reads, those of them that its records may lead to."""
+        topology = self._topology
+        read_as = {topic: topic for topic in topology.source_topics()}
+        for topic in self._view.topic_names() if topology.patterns else ():
+            if pattern := pattern_of(topology, topic):
+                read_as[topic] = pattern.name
+        written: dict[str, set[str]] = {}
+        for part in topology.describe()["sub_topologies"]:
+            is_unknown = any(step.get("may_write_more") for step in part["steps"])
+            sinks = set(read_as) if is_unknown else read_as.keys() & part["sinks"]
+            written |= dict.fromkeys(part["sources"], sinks)
+        return {topic: written[source] for topic, source in read_as.items()}
+
+    def _missing_topics(self) -> str:
+        names = {topic.name for topic in self._topology.internal_topics}
+        missing = names.difference(self._view.topic_names()) if names else ()
+        return f"a worker to create topic {min(missing)}" if missing else ""
+
+    def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
+        for one in self._view.commits(self._topology.app, [(p.topic, p.number) for p in ends]):
+            self._committed[Partition(one.topic, one.partition)] = one.offset
+        behind = [
+            f"{part} (at offset {self._committed.get(part, 0)} of {ends[part]})"
+            for part in sorted(gaps.unprocessed(self._committed))
+        ]
+        more = f" and {len(behind) - NAMED_MAX} more" if len(behind) > NAMED_MAX else ""
+        return ", ".join(behind[:NAMED_MAX]) + more
+
+    def _open_transaction(self, ends: Offsets) -> str:
+        """A commit's markers reach its partitions one by one."""
+        stable = self._view.stable_offsets(ends)
+        return next((f"a transaction in {p} to end" for p in ends if stable[p] < ends[p]), "")
+
+    def _unwritten_table(self) -> str:
+        """A worker writes its stores just after the commit."""
+        committed = {str(part): offset for part, offset in self._committed.items()}
+        for node in {part.number: node for part, node in self._topology.tables()}.values():
+            try:
+                rows = self._queries.scan(Query(node.name, limit=1), ReadOptions(wait_s=0))
+                next(rows, None)
+            except NotHereError:
+                continue  # Nor can a query reach it; a new owner restores it first.
+            for page in rows.pages.values():
+                if any(at < committed.get(part, 0) for part, at in page.position.items()):
+                    return f"partition {page.partition} of table {node.name} to be written"
+        return ""
+
+
+class _Gaps:
+    """Reads from the committed offsets to the ends: markers and aborted records need no commit."""
+
+    def __init__(self, connection: KafkaConnection, ends: Offsets) -> None:
+        self._connection = connection
+        self._ends = ends
+        self._starts = connection.offsets(ends, "earliest")
+        self._cursor: Cursor | None = None
+        self._read: Offsets = {}
+        self._last_records: Offsets = {}
+
+    def unprocessed(self, committed: Offsets) -> list[Partition]:
+        """The partitions that may have a record between these offsets and their ends."""
+        at = {part: max(committed.get(part, 0), self._starts[part]) for part in self._ends}
+        behind = [part for part, end in self._ends.items() if at[part] < end]
+        near = {
+            p: at[p] for p in behind if self._ends[p] - at[p] <= GAP_MAX and p not in self._read
+        }
+        if behind:
+            self._read_on(near)
+        return [
+            part
+            for part in behind
+            if self._read.get(part, 0) < self._ends[part]
+            or self._last_records.get(part, -1) >= at[part]
+        ]
+
+    def close(self) -> None:
+        """Close the connections."""
+        if self._cursor is not None:
+            self._cursor.close()
+        self._cursor, self._read = None, {}
+
+    def _read_on(self, added: Offsets) -> None:
+        if added and self._cursor is None:
+            self._cursor = self._connection.open_cursor(added)
+        elif added and self._cursor is not None:
+            self._cursor.add(added)
+        self._read |= added
+        try:
+            while self._is_reading and self._cursor and (batch := self._cursor.poll(0)).offsets:
+                self._read |= batch.offsets
+                for record in batch.records:
+                    part = Partition(record.topic, record.partition)
+                    if record.offset < self._ends[part]:
+                        self._last_records[part] = record.offset
+        except FlowlogError as error:
+            if error.code != "FEED_OVERTAKEN":
+                raise
+            self.close()  # A worker has trimmed its repartition topic.
+            self._starts = self._connection.offsets(self._ends, "earliest")
+
+    @property
+    def _is_reading(self) -> bool:
+        return any(offset < self._ends[part] for part, offset in self._read.items())

@@ -1,0 +1,211 @@
+"""What `subscribe` and `changes` return: a follower's batches, one item at a time.
+
+Only a few batches are buffered. A slow reader pauses its follower and misses nothing.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.durations import Duration, to_ms
+
+from .connection import Connection, Start
+from .following import POLL_S, Batch, Follower, Offsets
+from .waiting import new_future, result_of
+
+T = TypeVar("T")
+
+CHUNKS_MAX: Final = 4
+
+
+class Chunk(NamedTuple):
+    """Items that are not yet decoded, and the offsets that have advanced with them."""
+
+    items: Sequence[Any]
+    offsets: Offsets
+
+
+class Source(Protocol):
+    """What a feed reads."""
+
+    topic: str
+    behind_max_ms: float
+    """A reader that stays behind for longer may miss something."""
+
+    def start(self, connection: Connection) -> Start:
+        """Where to read from; may block."""
+        ...
+
+    def take(self, batch: Batch) -> Chunk | None:
+        """What the reader gets of a batch. The first one is empty, and has the start offsets."""
+        ...
+
+
+class Pipe:
+    """Chunks on their way from a follower's thread to one reader."""
+
+    def __init__(self, connection: Connection, source: Source) -> None:
+        self._connection = connection
+        self._source = source
+        self._chunks: deque[Chunk] = deque()
+        self._lock = threading.Condition()
+        self._arrival: Future[None] = new_future()
+        self._error: Exception | None = None
+        self._is_closed = False
+        self._is_begun = threading.Event()
+        self._behind_since_ms: int | None = None
+        self._follower: Follower | None = None
+        self.started = connection.begin_feed(self._start)
+        """Done when the start is pinned, or has failed."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the reader has closed it."""
+        return self._is_closed
+
+    def take(self) -> Chunk | Future[None]:
+        """The next chunk, or what to wait for. After the last chunk, raises what ended the feed."""
+        with self._lock:
+            if self._chunks:
+                self._lock.notify()
+                return self._chunks.popleft()
+            if self._error is not None:
+                raise self._error
+            self._behind_since_ms = None
+            if self._arrival.done() and not self._is_closed:
+                self._arrival = new_future()
+            return self._arrival
+
+    def close(self) -> None:
+        """Stop reading; does not block."""
+        self._is_closed = True
+        if self._follower is not None:
+            self._follower.stop()
+        self._announce()
+
+    def _start(self) -> None:
+        try:
+            start = self._source.start(self._connection)
+            topics = [self._source.topic]
+            self._follower = self._connection.follow(
+                topics, self._on_batch, self._fail, start=start
+            )
+            self._put(self._source.take(Batch([], dict(self._follower.start))))
+        except Exception as error:
+            self._fail(error)
+            raise
+        finally:
+            self._is_begun.set()
+        if self._is_closed:
+            self._follower.stop()
+
+    def _on_batch(self, batch: Batch) -> None:
+        self._is_begun.wait()
+        with self._lock:
+            while len(self._chunks) >= CHUNKS_MAX and not self._is_closed:
+                self._connection.check_open()
+                self._behind_since_ms = self._behind_since_ms or self._connection.now_ms()
+                self._lock.wait(POLL_S)
+            since_ms = self._behind_since_ms
+        if since_ms and self._connection.now_ms() - since_ms > self._source.behind_max_ms:
+            raise FlowlogError(
+                f"the reader of {self._source.topic} is so far behind that it may miss deletes",
+                code="FEED_OVERTAKEN",
+                hint="start again with snapshot=True",
+            )
+        self._put(self._source.take(batch))
+
+    def _put(self, chunk: Chunk | None) -> None:
+        if chunk is not None:
+            self._chunks.append(chunk)
+            self._announce()
+
+    def _fail(self, error: Exception) -> None:
+        self._error = error
+        self._announce()
+
+    def _announce(self) -> None:
+        with self._lock:
+            if not self._arrival.done():
+                self._arrival.set_result(None)
+
+
+class _Items(Generic[T]):
+    def __init__(self, connection: Connection, source: Source, decode: Callable[[Any], T]) -> None:
+        self._pipe = Pipe(connection, source)
+        self._decode = decode
+        self._items: deque[Any] = deque()
+        weakref.finalize(self, self._pipe.close)  # A loop that is left by `break` drops its feed.
+
+    def close(self) -> None:
+        """End the feed, and a loop over it."""
+        self._pipe.close()
+
+    def _fill(self) -> Future[None] | None:
+        """What to wait for; None if there is an item or the feed is closed."""
+        while not self._items and not self._pipe.is_closed:
+            found = self._pipe.take()
+            if isinstance(found, Future):
+                return found
+            self._items.extend(found.items)
+        return None
+
+
+class Feed(_Items[T], AsyncIterator[T]):
+    """For `async for`. `async with` waits until its start is pinned, and closes it at the end.
+
+    An item that cannot be decoded raises; the next call goes on behind it.
+    """
+
+    async def __anext__(self) -> T:
+        while arrival := self._fill():
+            await result_of(arrival)
+        if self._pipe.is_closed:
+            raise StopAsyncIteration
+        return self._decode(self._items.popleft())
+
+    async def __aenter__(self) -> Self:
+        await result_of(self._pipe.started)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+class BlockingFeed(_Items[T], Iterator[T]):
+    """Like `Feed`, for `for` and `with`."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        source: Source,
+        decode: Callable[[Any], T],
+        timeout: Duration | None,
+    ) -> None:
+        """`timeout`: a wait for the next item raises TimeoutError after this long."""
+        self._timeout_s = None if timeout is None else to_ms(timeout) / 1000
+        super().__init__(connection, source, decode)
+        self._pipe.started.result()
+
+    def __next__(self) -> T:
+        deadline_s = None if self._timeout_s is None else time.monotonic() + self._timeout_s
+        while arrival := self._fill():
+            left_s = None if deadline_s is None else max(0.0, deadline_s - time.monotonic())
+            if not wait([arrival], left_s).done:
+                raise TimeoutError(f"the feed had nothing new for {self._timeout_s:g} s")
+        if self._pipe.is_closed:
+            raise StopIteration
+        return self._decode(self._items.popleft())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

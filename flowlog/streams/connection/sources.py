@@ -1,0 +1,163 @@
+"""What feeds read: the records of a topic, or a table's rows from its changelog."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any, NamedTuple
+
+from flowlog.client.offsets import Partition
+from flowlog.client.records import ReceivedRecord
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.errors import StateError
+from flowlog.streams.records import Windowed
+from flowlog.streams.runtime.queries.query import window_of
+from flowlog.streams.runtime.queries.texts import Time, time_span
+from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, STALE_AFTER_MS
+from flowlog.streams.state.entry import pack_value
+from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.topics import Topic
+from flowlog.streams.windows.keys import WINDOWS_END, split_span_store_key, split_store_key
+from flowlog.streams.windows.kinds import SpanWindow
+from flowlog.streams.windows.stored import restored_key
+
+from .connection import Connection, Start
+from .feeds import Chunk
+from .following import Batch, Offsets
+from .records import Record
+
+
+class TopicRecords:
+    """See `Source`."""
+
+    behind_max_ms = inf
+
+    def __init__(self, topic: Topic[Any, Any], start: Time, now_ms: int) -> None:
+        """Raises ConfigError if `start` cannot be read."""
+        self.topic = topic.name
+        self._declared = topic
+        self._start: Start
+        if start == "now":
+            self._start = "now"
+        elif start == "earliest":
+            self._start = "earliest"
+        elif isinstance(start, Time):
+            self._start = time_span(start, None, now_ms)[0]
+        else:
+            raise ConfigError(f"start={start!r}", hint='"now", "earliest", or a time such as "-1h"')
+
+    def start(self, connection: Connection) -> Start:
+        return self._start
+
+    def take(self, batch: Batch) -> Chunk | None:
+        return Chunk(batch.records, batch.offsets) if batch.records else None
+
+    def decode(self, raw: ReceivedRecord) -> Record[Any, Any]:
+        """Raises VALUE_INVALID for a record that is not of the topic's types."""
+        topic = self._declared
+        try:
+            key = None if raw.key is None else topic.key_serde_or_text.decode(raw.key)
+            value = None if raw.value is None else topic.value_serde.decode(raw.value)
+        except Exception as error:  # a serde may raise anything on invalid input
+            raise FlowlogError(
+                f"cannot read offset {raw.offset} of {raw.topic}-{raw.partition}: {error}",
+                code="VALUE_INVALID",
+                hint="a producer wrote something else there; the feed goes on with the next record",
+            ) from error
+        return Record(key, value, raw.timestamp_ms, list(raw.headers), raw.partition, raw.offset)
+
+
+class Change(NamedTuple):
+    """A row as readers see it; `value` is None for a delete, `window` for a table without any."""
+
+    key: bytes
+    value: bytes | None
+    timestamp_ms: int
+    window: tuple[int, int] | None
+
+
+class TableChanges:
+    """See `Source`. With a snapshot, the first chunk has all rows and no deletes."""
+
+    behind_max_ms: float = STALE_AFTER_MS
+
+    def __init__(
+        self,
+        connection: Connection,
+        node: StoreNode,
+        *,
+        snapshot: bool,
+        after: Offsets | None = None,
+    ) -> None:
+        """`after`: where an earlier feed has stopped."""
+        self.topic = connection.topology.changelog_of(node)
+        self._node = node
+        self._window = window_of(node)
+        self._head = node.stored_key(b"")
+        self._after = after
+        self._rows: dict[tuple[int, bytes | None], ReceivedRecord] | None = {} if snapshot else None
+        self._ends: Offsets = {}
+        self._read: Offsets = {}
+
+    def start(self, connection: Connection) -> Start:
+        if self._rows is None:
+            return self._after or "now"
+        self._ends = connection.offsets(connection.partitions([self.topic]), "now")
+        return "earliest"
+
+    def take(self, batch: Batch) -> Chunk | None:
+        records = [record for record in batch.records if self._is_row(record.key)]
+        if self._rows is None:
+            return Chunk(records, batch.offsets)
+        for record in records:
+            if record.value is None:
+                self._rows.pop((record.partition, record.key), None)
+            else:
+                self._rows[record.partition, record.key] = record
+        self._read |= batch.offsets
+        if any(self._read[part] < end for part, end in self._ends.items()):
+            return None
+        rows, self._rows = self._rows, None
+        return Chunk(list(rows.values()), self._read)
+
+    def change(self, record: ReceivedRecord) -> Change:
+        """The row in a record of a chunk."""
+        key, state, at_ms, window = record.key, record.value, record.timestamp_ms, self._window
+        assert key is not None, record
+        if window is None:
+            value = None if state is None else self._node.stored_value(pack_value(0, state))[1]
+            return Change(key[len(self._head) :], value, at_ms, None)
+        if isinstance(window, SpanWindow):
+            start_ms, end_ms, key = split_span_store_key(restored_key(window)(key))
+        else:
+            start_ms, key = split_store_key(restored_key(window)(key))
+            end_ms = window.end_of(start_ms)
+        value = None if state is None else self._node.result_of(state)
+        return Change(key, value, at_ms, (start_ms, end_ms))
+
+    def decode(self, record: ReceivedRecord) -> tuple[Any, Any]:
+        """Key and value. Raises ROW_UNREADABLE."""
+        try:
+            change = self.change(record)
+            key = self._node.state_key_serde.decode(change.key)
+            value = None if change.value is None else self._node.result_serde.decode(change.value)
+        except Exception as error:  # a serde may raise anything on invalid input
+            raise StateError(
+                f"table {self._node.name} has a row that cannot be read, of key {record.key!r}:"
+                f" {error}",
+                code="ROW_UNREADABLE",
+                hint="a producer wrote something else there; the feed goes on with the next row",
+            ) from error
+        return key if change.window is None else Windowed(key, *change.window), value
+
+    def _is_row(self, key: bytes | None) -> bool:
+        """A changelog also has its operator's own entries."""
+        if key is None or key == INPUTS_KEY:
+            return False
+        if self._window is None:
+            return key.startswith(self._head)
+        return restored_key(self._window)(key) < WINDOWS_END
+
+
+def offsets_of(topic: str, offsets: list[int]) -> Offsets:
+    """From a list with each partition's offset."""
+    return {Partition(topic, number): offset for number, offset in enumerate(offsets)}

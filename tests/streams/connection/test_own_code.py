@@ -1,0 +1,297 @@
+"""`send`, `caught_up`, `get`, `subscribe` and `changes`, as a user's program calls them."""
+
+import asyncio
+import gc
+import json
+import logging
+import signal
+import threading
+from contextlib import closing
+from dataclasses import dataclass
+from http.client import HTTPConnection
+
+import pytest
+from confluent_kafka import Producer
+
+import flowlog as fl
+from flowlog.client.offsets import Partition
+from flowlog.client.records import OutgoingRecord
+from flowlog.client.topics import delete_records
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.ports import free_port
+from flowlog.streams.errors import ProcessingError
+from flowlog.testing.broker_process import BrokerProcess
+
+WAIT = "30s"
+
+
+@dataclass
+class View:
+    page: str
+
+
+@dataclass
+class Other:
+    page: str
+
+
+@pytest.fixture
+def views(app):
+    return app.topic(f"{app.name}-views", value=View)
+
+
+@pytest.fixture
+def totals(views):
+    return views.group_by(lambda view: view.page, name="by-page").count(name="totals")
+
+
+@pytest.fixture
+def running(app, flowlog_broker, tmp_path):
+    return lambda http=None: app.running(
+        flowlog_broker.bootstrap, state_dir=str(tmp_path), http=http
+    )
+
+
+def run(work):
+    return asyncio.run(asyncio.wait_for(work, 60))
+
+
+@pytest.mark.parametrize("is_test", [True, pytest.param(False, marks=pytest.mark.thorough)])
+def test_a_program_sends_waits_reads_and_follows(app, views, totals, running, is_test):
+    async def program():
+        async with running():
+            records, changes = views.subscribe(), totals.changes()
+            sent = await views.send(View("/a"), key="ada", headers=[("h", b"1")])
+            record = await anext(records)
+            assert (record.key, record.value, record.headers) == ("ada", View("/a"), [("h", b"1")])
+            assert (record.partition, record.offset) == sent
+            assert await anext(changes) == ("/a", 1)
+            for count in 1, 2, 3:
+                await asyncio.gather(*(views.send(View("/b"), key=str(n)) for n in range(20)))
+                await app.caught_up()
+                assert await totals.get("/b") == 20 * count
+            async with totals.changes(snapshot=True) as rows:
+                assert {await anext(rows), await anext(rows)} == {("/a", 1), ("/b", 60)}
+                await views.send(View("/a"))
+                assert await anext(rows) == ("/a", 2)
+
+    if is_test:
+        with app.test(partitions=2):
+            run(program())
+    else:
+        run(program())
+
+
+def test_deletes_and_windows_are_changes(app, views):
+    users = app.topic("users", value=str)
+    table = app.table(users)
+    minutes = views.count(name="minutes", window=fl.tumbling("1m"))
+    with app.test(), app.connect() as client:
+        rows, windows = (client.changes(one, timeout=WAIT) for one in (table, minutes))
+        client.send(users, "Ada", key="a")
+        client.send(users, fl.Tombstone, key="a")
+        client.send(users, "Bob", key="b")
+        client.send(views, View("/"), key="a", timestamp=61_000)
+        assert [next(rows), next(rows)] == [("a", "Ada"), ("a", None)]
+        assert next(windows) == (fl.Windowed("a", 60_000, 120_000), 1)
+        assert next(client.changes(table, snapshot=True, timeout=WAIT)) == ("b", "Bob")
+        assert (client.get(table, "a"), client.get(table, "b")) == (None, "Bob")
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"value": "/"},
+        {"value": {"page": "/"}},
+        {"value": Other("/")},
+        {"value": View(7)},
+        {"value": None},
+        {"key": 7},
+        {"timestamp": 1.5},
+        {"timestamp": -1},
+        {"headers": {"h": b"1"}},
+        {"headers": [("h", 1)]},
+    ],
+)
+def test_a_wrong_record_is_refused_and_not_sent(app, views, totals, wrong):
+    with app.test() as test:
+        with pytest.raises(ConfigError):
+            run(views.send(**{"value": View("/"), **wrong}))
+        assert test.read(views) == []
+
+
+def test_send_uses_the_topics_partitioner(app, connect):
+    topic = app.topic(f"{app.name}-n", value=int, partitioner=lambda key, value, n: value % n)
+    topic.to(f"{app.name}-copy")
+    with connect():
+        assert [run(topic.send(n, key="k")).partition for n in range(4)] == [0, 1, 0, 1]
+
+
+def test_an_unreadable_record_raises_and_the_feed_goes_on(app, views, totals, flowlog_broker):
+    with app.connect(flowlog_broker.bootstrap) as client:
+        feed = client.subscribe(views, timeout=WAIT)
+        app._connection().send(views.name, OutgoingRecord(b"k", b"not JSON"))
+        client.send(views, View("/"), key="k")
+        with pytest.raises(FlowlogError, match="cannot read offset 0"):
+            next(feed)
+        assert next(feed).value == View("/")
+    for call in lambda: next(feed), client.caught_up, lambda: client.get(totals, "/"):
+        with pytest.raises(FlowlogError, match="has closed its connection"):
+            call()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_a_slow_subscriber_gets_everything_or_an_error(app, flowlog_broker, is_trimmed):
+    topic = app.topic(f"{app.name}-big", value=bytes, partitions=1)
+    topic.count(name="counts")
+    with app.connect(flowlog_broker.bootstrap) as client:
+        feed = client.subscribe(topic, timeout=WAIT)
+        for _ in range(300):
+            client.send(topic, bytes(100_000))
+        if not is_trimmed:
+            assert [next(feed).offset for _ in range(300)] == list(range(300))
+            return
+        delete_records(app._connection().cluster, {Partition(topic.name, 0): 299})
+        offsets = []
+        with pytest.raises(FlowlogError) as raised:
+            offsets.extend(record.offset for record in feed)
+        assert (raised.value.code, offsets) == ("FEED_OVERTAKEN", list(range(len(offsets))))
+
+
+def test_caught_up_names_what_it_waits_for(app, views, flowlog_broker):
+    views.to(f"{app.name}-copy")
+    with app.connect(flowlog_broker.bootstrap) as client:
+        sent = client.send(views, View("/"))
+        with pytest.raises(FlowlogError, match=rf"views-{sent.partition} \(at offset 0 of 1\)"):
+            client.caught_up(timeout="1500ms")
+
+
+@pytest.mark.thorough
+def test_caught_up_follows_a_loop_and_waits_for_a_transaction(app, running, flowlog_broker):
+    numbers = app.topic(f"{app.name}-n", value=int)
+
+    @app.stream(numbers, to=numbers)
+    def down(number: int) -> int | None:
+        return number - 1 if number else None
+
+    seen = numbers.group_by(lambda number: "all", name="all").count(name="seen")
+    producer = Producer(
+        {"bootstrap.servers": flowlog_broker.bootstrap, "transactional.id": app.name}
+    )
+    with running() as client:
+        client.send(numbers, 5, key="k")
+        client.caught_up()
+        assert client.get(seen, "all") == 6
+        producer.init_transactions()
+        for end, count in (producer.abort_transaction, 6), (producer.commit_transaction, 9):
+            producer.begin_transaction()
+            producer.produce(numbers.name, b"2", b"k")
+            producer.flush()
+            with pytest.raises(FlowlogError, match="has not caught up"):
+                client.caught_up(timeout="500ms")
+            end()
+            client.caught_up()
+            assert client.get(seen, "all") == count
+
+
+def test_caught_up_refuses_a_version_that_is_not_live(app, flowlog_broker):
+    from flowlog.streams.runtime.kafka.version_log import VersionLog
+
+    app.topic(f"{app.name}-in", value=int).count(name="counts")
+    with app.connect(flowlog_broker.bootstrap) as client:
+        with closing(VersionLog(app._connection().cluster, app.name)) as log:
+            log.append(log.refresh().then(live=2))
+        with pytest.raises(FlowlogError, match="has taken over from version 1"):
+            client.caught_up()
+
+
+def test_a_worker_that_fails_ends_the_block_with_its_error(app, views, running):
+    @app.stream(views)
+    def fail(view: View) -> None:
+        raise ValueError("no such page")
+
+    async def program():
+        async with running():
+            await views.send(View("/"))
+            await asyncio.Event().wait()
+
+    with pytest.raises(ProcessingError, match="no such page"):
+        run(program())
+
+
+@pytest.mark.thorough
+def test_a_send_fails_while_the_broker_is_away(app, views, totals, tmp_path):
+    with BrokerProcess(tmp_path, {}) as broker:
+        block = app.connect(broker.bootstrap, settings={"delivery.timeout.ms": 500})
+        client = block.__enter__()
+    with pytest.raises(FlowlogError, match="no acknowledgement from"):
+        client.send(views, View("/"))
+    with pytest.raises(FlowlogError, match="waiting for the cluster"):
+        client.caught_up(timeout="200ms")
+    block.__exit__(None, None, None)
+    with pytest.raises(FlowlogError, match="cannot connect"), block:
+        pass
+
+
+def test_a_worker_leaves_its_host_alone_and_can_be_stopped(
+    app, totals, running, flowlog_broker, tmp_path
+):
+    def host():
+        loggers = map(logging.getLogger, ("", "uvicorn.error", "uvicorn.access"))
+        settings = [(one.level, one.propagate, list(one.handlers)) for one in loggers]
+        return settings, signal.getsignal(signal.SIGTERM), gc.get_threshold()
+
+    before, stop = host(), threading.Event()
+    with running("127.0.0.1:0"):
+        assert host() == before
+    stop.set()
+    app.run(flowlog_broker.bootstrap, state_dir=str(tmp_path), stop=stop)
+    assert host() == before
+
+
+def events(port, path, **headers):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
+        connection.request("GET", path, headers={"Accept": "text/event-stream", **headers})
+        with connection.getresponse() as response:
+            event = {}
+            while line := response.readline().decode():
+                name, _, text = line.rstrip("\n").partition(": ")
+                event[name] = text
+                if line == "\n":
+                    if "data" in event:
+                        row = json.loads(event["data"])
+                        yield event.get("event") or (row["key"], row["value"]), event.get("id")
+                    event = {}
+
+
+@pytest.mark.thorough
+def test_changes_over_http_resume_after_the_last_event(app, views, totals, running, flowlog_broker):
+    port, path = free_port(), "/v1/tables/totals/changes"
+    with running(f"127.0.0.1:{port}") as client:
+        client.send(views, View("a\n\nb"))
+        client.caught_up()
+        with closing(events(port, path + "?snapshot=true")) as feed:
+            assert [next(feed)[0] for _ in range(3)] == ["reset", ("a\n\nb", 1), "ready"]
+            client.send(views, View("changes"))
+            row, last_id = next(feed)
+        assert row == ("changes", 1)
+        client.send(views, View("/"))
+        client.caught_up()
+        with closing(events(port, path, **{"Last-Event-ID": last_id})) as feed:
+            assert [next(feed)[0] for _ in range(2)] == ["ready", ("/", 1)]
+        with closing(events(port, path, **{"Last-Event-ID": "0" * 8 + last_id[8:]})) as feed:
+            assert next(feed)[0] == "reset"
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", path)
+            assert json.load(connection.getresponse())["value"] == 1
+        last = events(port, path)
+        assert next(last)[0] == "ready"
+    assert list(last) == []
+
+
+@pytest.mark.thorough
+def test_settings_reach_the_processes_of_start(app, totals, flowlog_broker, tmp_path):
+    options = {"state_dir": str(tmp_path), "http": "127.0.0.1:0"}
+    with pytest.raises(FlowlogError, match=r"no\.such"):
+        app.start(flowlog_broker.bootstrap, settings={"no.such": 1}, **options)
