@@ -10,6 +10,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flowlog.errors import ConfigError
+from flowlog.platforms import naming_platform
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
 from flowlog.streams.connection.attached import connection_of, find_connection
@@ -86,6 +87,7 @@ class App:
         max_ahead: a record further ahead of both the clock and its stream does not move time, and
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.
+        replication_factor: of the topics that the app creates; the broker's default if None.
     """
 
     def __init__(
@@ -98,6 +100,7 @@ class App:
         version: int = 1,
         max_ahead: Duration | None = None,
         future_start: bool = True,
+        replication_factor: int | None = None,
     ) -> None:
         if processing not in ("exactly_once", "at_least_once"):
             raise ConfigError(
@@ -116,6 +119,13 @@ class App:
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
         self._time_rules = TimeRules(None if max_ahead is None else to_ms(max_ahead), future_start)
+        if replication_factor is not None and (
+            type(replication_factor) is not int or not 0 < replication_factor < 2**15
+        ):
+            raise ConfigError(
+                f"replication_factor={replication_factor!r}", hint="1, 2, 3 and so on"
+            )
+        self.replication_factor = replication_factor
         self._roots: dict[str, Root] = {}
         self._patterns: dict[str, SourceNode] = {}
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
@@ -800,6 +810,7 @@ class App:
             )
         return self._topology
 
+    @naming_platform()
     def test(self, *, partitions: int = 1) -> TopologyTestDriver:
         """Run the app without a broker: synchronous, with a clock that stands still.
 
@@ -810,6 +821,7 @@ class App:
 
         return TopologyTestDriver(self, partitions=partitions)
 
+    @naming_platform()
     def run(
         self,
         bootstrap: str | None = None,
@@ -845,6 +857,7 @@ class App:
         )
         workers.run_until_stopped(worker, stop)
 
+    @naming_platform()
     def start(
         self,
         bootstrap: str | None = None,
@@ -880,6 +893,7 @@ class App:
             settings=settings,
         )
 
+    @naming_platform()
     def connect(
         self, bootstrap: str | None = None, *, settings: Mapping[str, Any] | None = None
     ) -> Connecting:
@@ -896,6 +910,7 @@ class App:
 
         return Connecting(self, bootstrap, settings)
 
+    @naming_platform()
     def running(
         self,
         bootstrap: str | None = None,

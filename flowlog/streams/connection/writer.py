@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from flowlog.client.errors import TIMED_OUT, ClientError, client_error
 from flowlog.client.records import OutgoingRecord
-from flowlog.client.settings import ClientSettings
+from flowlog.client.settings import ClientSettings, new_client
 
 from .records import Sent
 from .waiting import new_future
@@ -79,7 +79,7 @@ class Writer:
     def _new_producer(self) -> Any:
         from confluent_kafka import KafkaException, Producer
 
-        producer = Producer(self._settings.librdkafka(_SETTINGS) | _ESSENTIALS)
+        producer = new_client(Producer, self._settings.librdkafka(_SETTINGS) | _ESSENTIALS)
         with suppress(KafkaException):  # Otherwise the first record waits for the producer's id.
             for topic in 2 * [*self._topics[:1]]:
                 producer.list_topics(topic, timeout=CONNECT_S)

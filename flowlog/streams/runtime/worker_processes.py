@@ -27,6 +27,7 @@ from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
+from flowlog.text_files import data_path
 
 from .runnable import RunnableApp
 from .shipping import pack_app, unpack_with_properties
@@ -71,7 +72,7 @@ class Workers:
         bootstrap = bootstrap or default_bootstrap()
         properties = client_properties(settings)
         packed = pack_app(app, properties)
-        folder = Path(state_dir or DEFAULT_STATE_DIR).absolute()
+        folder = data_path(state_dir or DEFAULT_STATE_DIR).absolute()
         self._app = app
         self._children: list[_Child] = []
         try:
