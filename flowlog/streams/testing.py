@@ -1,6 +1,6 @@
 """`TopologyTestDriver`: an app without a broker, for tests.
 
-It runs the same tasks as a worker, over in-memory topics. Every `send` is processed and committed
+It runs a worker's own loop, over in-memory topics. Every `send` is processed and committed
 before it returns; tests advance the clock themselves. `crash` loses what a killed process would
 lose, `restart` starts again from the last commit.
 """
@@ -18,10 +18,10 @@ from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
+from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.runtime.runnable import RunnableApp
-from flowlog.streams.runtime.sandbox import Message, Sandbox
-from flowlog.streams.runtime.tasks.outputs import BY_KEY
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.patterns import pattern_of
@@ -57,19 +57,20 @@ class TopologyTestDriver:
 
     def __init__(self, app: RunnableApp, *, partitions: int = 1, now_ms: int = START_MS) -> None:
         self._app = app
-        self._sandbox = Sandbox(app.topology().for_tests(), partitions=partitions, now_ms=now_ms)
+        topology = app.topology().for_tests()
+        self._worker = LockstepWorker(topology, partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
-        self._last: Message | None = None
+        self._last: tuple[str, OutRow, int] | None = None
         self._holds = False
         self._waits = False
 
     def __enter__(self) -> Self:
-        self._app.set_query_service(self._sandbox.tables)
-        self._sandbox.start()
+        self._app.set_query_service(self._worker.tables)
+        self._worker.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._sandbox.close()
+        self._worker.crash()
         self._app.set_query_service(None)
 
     # Records
@@ -124,17 +125,18 @@ class TopologyTestDriver:
         """Like `send`, with key and value as bytes."""
         at_ms = self.now_ms if timestamp is None else timestamp
         name = topic if isinstance(topic, str) else topic.name
-        self._sandbox.maybe_add_topic(name)
+        self._worker.maybe_add_topic(name)
         if partition is None:
             partition = self._partition_for(name, key, value)
-        self._last = self._sandbox.write(name, (key, value, at_ms, headers, None), partition)
+        row = key, value, at_ms, headers, None
+        self._last = name, row, self._worker.write(name, row, partition).partition()
         self._work()
 
     def duplicate_last(self) -> None:
         """Write the last record once more, as a producer without idempotence may."""
         if self._last is None:
             raise ConfigError("nothing was sent yet")
-        self._sandbox.write_again(self._last)
+        self._worker.write(*self._last)
         self._work()
 
     @contextmanager
@@ -155,7 +157,7 @@ class TopologyTestDriver:
             yield
         finally:
             self._waits = False
-        self._sandbox.detect_backlogs()
+        self._worker.detect_backlogs()
         self._work()
 
     @overload
@@ -182,10 +184,11 @@ class TopologyTestDriver:
     def read_raw(self, topic: str | Topic[Any, Any]) -> list[Record[bytes | None, bytes | None]]:
         """Like `read`, with keys and values as bytes; also works for internal topics."""
         name = topic if isinstance(topic, str) else topic.name
-        logs = self._sandbox.topic(name)
+        logs = self._worker.logs(name)
         positions = self._read.setdefault(name, [0] * len(logs))
         found: list[Record[bytes | None, bytes | None]] = []
         for partition, log in enumerate(logs):
+            messages, positions[partition] = log.read(positions[partition])
             found.extend(
                 Record(
                     message.key(),
@@ -195,9 +198,8 @@ class TopologyTestDriver:
                     partition,
                     message.offset(),
                 )
-                for message in log[positions[partition] :]
+                for message in messages
             )
-            positions[partition] = len(log)
         return found
 
     # Tables
@@ -222,23 +224,23 @@ class TopologyTestDriver:
     @property
     def now_ms(self) -> int:
         """The wall clock."""
-        return self._sandbox.now_ms()
+        return self._worker.now_ms()
 
     def advance(self, duration: Duration) -> None:
         """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due."""
-        sandbox = self._sandbox
-        end_ms = sandbox.now_ms() + to_ms(duration)
-        for _ in sandbox.topology.sub_topologies:  # Closed windows start the next task's wait.
-            if (due_ms := sandbox.next_idle_close_ms()) < end_ms:
-                sandbox.advance(int(due_ms) - sandbox.now_ms())
+        worker = self._worker
+        end_ms = worker.now_ms() + to_ms(duration)
+        for _ in worker.topology.sub_topologies:  # Closed windows start the next task's wait.
+            if (due_ms := worker.next_idle_close_ms()) < end_ms:
+                worker.advance(int(due_ms) - worker.now_ms())
                 self._work()
-        sandbox.advance(end_ms - sandbox.now_ms())
+        worker.advance(end_ms - worker.now_ms())
         self._work()
 
     def commit(self) -> None:
         """Commit now; only needed inside `one_commit`."""
-        self._sandbox.run()
-        self._sandbox.commit()
+        self._worker.run()
+        self._worker.commit()
 
     def crash(self, *, at: CrashPoint = "now", rows: int = 0) -> None:
         """Lose everything that is not committed; nothing is processed until `restart`.
@@ -256,7 +258,7 @@ class TopologyTestDriver:
             raise ConfigError(f"at={at!r}", hint='"now", "flushed" or "committed"')
         if at == "flushing" or rows:
             warn_deprecated('crash(at="flushing", rows=)', 'commits are atomic; use at="flushed"')
-        self._sandbox.crash("flushed" if at == "flushing" else at)
+        self._worker.crash("flushed" if at == "flushing" else at)
 
     def restart(self, *, wipe_state: bool = False, records: int | None = None) -> None:
         """Start again from the last commit.
@@ -266,10 +268,10 @@ class TopologyTestDriver:
             records: commit after this many records of each task, then continue; this puts a commit
                 in the middle of reprocessing.
         """
-        self._sandbox.start(wipe_state=wipe_state)
+        self._worker.start(wipe_state=wipe_state)
         if records is not None:
-            self._sandbox.work(records)
-            self._sandbox.commit()
+            self._worker.work(records)
+            self._worker.commit()
         self._work()
 
     def _named(self, name: str) -> Topic[Any, Any]:
@@ -282,14 +284,14 @@ class TopologyTestDriver:
         return topics[name]
 
     def _partition_for(self, name: str, key: bytes | None, value: bytes | None) -> int:
-        for topic in self._sandbox.topology.external_topics:
+        for topic in self._worker.topology.external_topics:
             if topic.name == name and topic.partitioner is not None:
-                return topic.choose_partition(key, value, len(self._sandbox.topic(name)))
+                return topic.choose_partition(key, value, len(self._worker.logs(name)))
         return BY_KEY
 
     def _work(self) -> None:
-        if self._sandbox.is_running and not self._waits:
-            self._sandbox.run(commit=not self._holds)
+        if not self._waits:
+            self._worker.run(commit=not self._holds)
 
 
 def _topic_of(table: Table[K, V] | GlobalTable[K, V]) -> Topic[K, V]:

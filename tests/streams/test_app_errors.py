@@ -46,7 +46,7 @@ def test_skip_goes_on_without_the_record_and_counts() -> None:
         for number in (1, -1, 2, -2, 3, 4):
             t.send(numbers, number)
         assert [record.value for record in t.read(out)] == [1, 2, 3, 4]
-        [task] = t._sandbox.running().values()
+        [task] = t._worker.running().values()
         assert task.pipeline.failures.skipped_count == 2
 
 

@@ -11,7 +11,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
-from flowlog.streams.runtime.sandbox import Sandbox
+from tests.streams.sandbox import Sandbox
 
 
 @dataclass
@@ -563,7 +563,7 @@ def test_an_inner_join_with_a_table_skips_null_keys_and_values(
         t.send(left, None, key="k")
         t.send(left, "a", key="unknown")
         assert t.read_raw("out") == []
-        assert [task.pipeline.dropped_count for task in t._sandbox.running().values()] == [2]
+        assert [task.pipeline.dropped_count for task in t._worker.running().values()] == [2]
     assert "pair skips records whose key is None" in caplog.text
 
 
@@ -610,7 +610,7 @@ def test_a_record_whose_worker_is_away_meets_its_row_only_with_history(
     app.join(left.by(str.lower, name="keyed"), rows, history=history, to="out")(pair)
     with app.test(partitions=2) as t:
         t.send(rows, "old", key="k", timestamp=1)
-        sandbox = t._sandbox
+        sandbox = Sandbox.of(t)
         sandbox.write("left", (None, b"k", 2, None, None))
         sandbox.write("rows", (b"k", b"new", 3, None, None))
         for task in sandbox.running().values():

@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.runtime.sandbox import Sandbox
+from tests.streams.sandbox import Sandbox
 
 CLIENT_THREADS = "abcdef"
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.sandbox import Sandbox
+from tests.streams.sandbox import Sandbox
 
 
 @dataclass

@@ -86,7 +86,7 @@ def test_windows_and_order_are_right_while_topics_come_and_go(data: st.DataObjec
 
         def add(name: str) -> None:
             counts[name] = data.draw(st.integers(1, 3))
-            t._sandbox.change_matches({name: (name, counts[name])})
+            t._worker.replace_topic(name, counts[name])
 
         def send(name: str, partition: int, some: range) -> None:
             for at in some:
@@ -107,7 +107,7 @@ def test_windows_and_order_are_right_while_topics_come_and_go(data: st.DataObjec
                 send(name, 0, range(start + 900, start + 1_000, 50))
             if data.draw(st.booleans()):
                 name = data.draw(st.sampled_from(sorted(counts)))
-                t._sandbox.change_matches({name: (name, 0)})
+                t._worker.replace_topic(name, 0)
                 del counts[name]
         assert t.table(times)["k"] == sorted(sent)
         expected = Counter(at // 100 * 100 for at in sent)
@@ -130,7 +130,7 @@ def test_time_does_not_wait_for_a_topic_that_was_deleted_in_the_middle_of_its_re
                 t.send(topic, at, key="k")
             t.crash()
             t.restart(records=1)
-            t._sandbox.change_matches({"t-a": ("t-a", 0)})
+            t._worker.replace_topic("t-a", 0)
         assert [record.value for record in t.read("closed")] == [11]
 
 

@@ -15,7 +15,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
-from flowlog.streams.runtime.sandbox import Sandbox
+from tests.streams.sandbox import Sandbox
 
 
 def values(records: list[Any]) -> list[Any]:
@@ -73,11 +73,11 @@ def test_async_functions_keep_the_order_of_their_input(ordered: Any) -> None:
         running -= 1
         return None if number == 4 else number * 10
 
-    from flowlog.streams.runtime.sandbox import Message
+    from flowlog.streams.runtime.memory.log import Message
     from flowlog.streams.topology.topology import TaskId
 
     with app.test() as t:
-        [task] = [t._sandbox.running()[TaskId(0, 0)]]
+        [task] = [t._worker.running()[TaskId(0, 0)]]
         batch = [
             Message("numbers", 0, n, (f"k{n % 2}".encode(), b"%d" % n, n, None, None))
             for n in range(8)
@@ -276,7 +276,7 @@ def test_setting_keys_without_saying_so_is_refused_when_it_happens() -> None:
 
 
 def test_messages_that_come_twice_around_a_rebalance_are_worked_on_once() -> None:
-    from flowlog.streams.runtime.sandbox import Message
+    from flowlog.streams.runtime.memory.log import Message
     from flowlog.streams.topology.topology import TaskId
 
     app = fl.App("app")
@@ -288,7 +288,7 @@ def test_messages_that_come_twice_around_a_rebalance_are_worked_on_once() -> Non
 
     batch = [Message("numbers", 0, n, (None, b"%d" % n, n, None, None)) for n in range(5)]
     with app.test() as t:
-        task = t._sandbox.running()[TaskId(0, 0)]
+        task = t._worker.running()[TaskId(0, 0)]
         task.add("numbers", batch[:3])
         task.process(limit=2)
         t.commit()
@@ -515,7 +515,7 @@ def test_an_async_join_gathers_calls_although_its_inputs_alternate(
             sandbox.write("prices", (key, value, 10 * number, None, None))
             sandbox.write("orders", (key, value, 10 * number + 1, None, None))
         [task] = sandbox.running().values()
-        sandbox._give_messages(task)
+        sandbox.deliver()
         task.process(1, fills_steps=True)
         assert len(seen) == most_rows
         sandbox.run()

@@ -181,7 +181,7 @@ def test_words_are_counted_over_all_partitions(partitions: int) -> None:
         assert [word for word, _ in t.table(counts).scan("t")] == ["to"]
         last = {record.key: record.value for record in t.read(totals)}
         assert last == {"to": 2, "be": 2, "or": 1, "not": 1}
-        assert {len(t._sandbox.topic(f"shop-{name}")) for name in INTERNAL} == {partitions}
+        assert {len(t._worker.logs(f"shop-{name}")) for name in INTERNAL} == {partitions}
 
 
 INTERNAL = ("by-word-repartition", "word-counts-changelog")

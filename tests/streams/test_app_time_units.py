@@ -10,8 +10,8 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.testing import START_MS as NOW
+from tests.streams.sandbox import Sandbox
 
 DAY = 86_400_000
 UNITS = [("seconds", NOW // 1000), ("microseconds", NOW * 1000), ("nanoseconds", NOW * 10**6)]

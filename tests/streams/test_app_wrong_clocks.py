@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.testing import START_MS as NOW
 from flowlog.streams.topology.horizon import Horizon, TimeRules
 from flowlog.streams.topology.stream_time import read_mark
+from tests.streams.sandbox import Sandbox
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
@@ -73,7 +73,7 @@ class Plant:
 
 
 def set_aside_count(t: Any) -> int:
-    return sum(task.times.set_aside_count for task in t._sandbox.running().values())
+    return sum(task.times.set_aside_count for task in t._worker.running().values())
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -312,7 +312,7 @@ def test_marks_do_not_carry_a_wrong_time() -> None:
         with t.backlog():
             for at in (NOW, NOW + YEAR, NOW + 1):
                 plant.send(t, "a", at, partition=0)
-            sandbox = t._sandbox
+            sandbox = Sandbox.of(t)
             writer = next(iter(sandbox.running().values()))
             for _ in range(2):
                 sandbox.process(writer, limit=1)

@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.runtime.sandbox import Sandbox
 from tests.streams.random_apps import Input, RandomApp
+from tests.streams.sandbox import Sandbox
 from tests.wire.samples import examples
 
 FOUND_BUGS = [(301, 26), (606, 26), (2158, 26)]

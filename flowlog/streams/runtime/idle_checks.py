@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters
@@ -9,6 +10,8 @@ from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
+from flowlog.streams.runtime.versions.guard import wall_clock_steps
+from flowlog.streams.topology.stream_time import SETTLE_S
 
 from .links import Links
 from .step_runner import StepRunner
@@ -36,12 +39,31 @@ class IdleChecks:
         self._idleness = idleness
         self._idle_writers = IdleWriters(links.quick_view, links.topics.topology)
         self._next_check_s = 0.0
+        self._wall_clock = links.clock.now_ms
+        self._uses_wall_clock = bool(wall_clock_steps(links.topics.topology))
+        self._checked = -inf, 0
+        """The monotonic and the wall clock at the last check."""
+        self._idle_after_ms = 0 if links.is_lockstep else IDLE_AFTER_MS
+
+    def wait_s(self, last_commit_s: float) -> float:
+        """The time until a check that may change something; inf while the wall clock stands still."""
+        checked_s, checked_ms = self._checked
+        is_outdated = last_commit_s >= checked_s or self._wall_clock() != checked_ms
+        if self._uses_wall_clock and is_outdated:
+            return SETTLE_S
+        return SETTLE_S if any(t.is_time_settling for t in self._tasks.running.values()) else inf
+
+    def note_all_idle(self) -> None:
+        """No input is on its way, so tasks that have none are idle at once."""
+        for task in self._tasks.running.values():
+            task.note_idle()
 
     def maybe_check(self, now_s: float) -> None:
         """Called after each turn of the tasks."""
         if now_s < self._next_check_s:
             return
         self._next_check_s = now_s + IDLE_CHECK_S
+        self._checked = now_s, self._wall_clock()
         is_restoring = bool(self._tasks.restoring_jobs())
         if not self._guard.drain_request:  # Then idle tasks leave their input unread.
             self._idle_writers.maybe_check(self._tasks.running, now_s)
@@ -63,7 +85,7 @@ class IdleChecks:
             return
         processed_ms = self._freshness.processed_s(task) * 1000
         if task.inputs.is_idle:
-            if self._idleness.idle_ms(task.id, processed_ms) >= IDLE_AFTER_MS:
+            if self._idleness.idle_ms(task.id, processed_ms) >= self._idle_after_ms:
                 task.note_idle()
             elif not self._guard.drain_request:
                 task.heartbeat()

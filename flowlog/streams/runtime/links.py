@@ -17,6 +17,7 @@ class Links:
     app: the application id, which is also the group's.
     stop: set when the worker is asked to stop.
     quick_view: like `view`, with a short timeout.
+    is_lockstep: see `SessionOptions`.
     """
 
     app: str
@@ -29,3 +30,4 @@ class Links:
     topics: AppTopics
     output: Output
     input: GroupInput
+    is_lockstep: bool

@@ -36,12 +36,18 @@ COMMIT_INTERVAL_MS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class SessionOptions:
-    """How a worker runs its tasks; see `Worker`."""
+    """How a worker runs its tasks; see `Worker`.
+
+    is_lockstep: as in `app.test()`, the worker is alone and its input is written between its steps.
+        So it does not wait for records in flight. Tasks take one record in each turn, and
+        `idle_close` counts on the wall clock.
+    """
 
     open_store: OpenStore
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
+    is_lockstep: bool = False
 
 
 class Session:
@@ -56,7 +62,7 @@ class Session:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
         """
         with ExitStack() as stack:
-            self.links = _connect(stack, app, transport, stop)
+            self.links = _connect(stack, app, transport, options, stop)
             self.topology = self.links.topics.topology
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
@@ -108,13 +114,14 @@ class Session:
             pulse=pulse,
         )
         stack.callback(tasks.drop)
+        tasks.waits_to_settle = not links.is_lockstep
         links.guard.running_parts = tasks.running_parts
         self.standbys = self._start_standbys(stack, transport) if options.keeps_standbys else None
         stack.callback(links.input.close)  # First: that may still revoke partitions.
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
         freshness = Freshness(links.input.seen_ends, clock.monotonic_s())
-        idleness = Idleness(topology)
+        idleness = self.idleness = Idleness(topology, clock.now_ms if links.is_lockstep else None)
         intake = Intake(links, tasks, freshness, idleness)
         steps = StepRunner(links, self.watchdog)
         self.committer = Committer(links, tasks, intake, steps, freshness)
@@ -150,7 +157,11 @@ class Session:
 
 
 def _connect(
-    stack: ExitStack, app: RunnableApp, transport: Transport, stop: threading.Event
+    stack: ExitStack,
+    app: RunnableApp,
+    transport: Transport,
+    options: SessionOptions,
+    stop: threading.Event,
 ) -> Links:
     view = stack.enter_context(closing(transport.open_view()))
     quick_view = stack.enter_context(closing(transport.open_view(is_quick=True)))
@@ -174,4 +185,5 @@ def _connect(
         topics=topics,
         output=output,
         input=stack.enter_context(closing(transport.open_input(topics.topology, stop))),
+        is_lockstep=options.is_lockstep,
     )

@@ -32,6 +32,7 @@ class StepRunner:
         self._clock = links.clock
         self._output = links.output
         self._outlet = links.guard.wrap_sender(links.output)
+        self._is_lockstep = links.is_lockstep
         self._calm_s = CALM_S
         self._sends_early_s = -inf
 
@@ -39,6 +40,8 @@ class StepRunner:
         """Process a task's next batch; return its size."""
         started_s = self._clock.monotonic_s()
         limit, fills_steps = self.pace.limit(task.id), self.pace.may_fill_steps(task.id)
+        if self._is_lockstep:
+            limit, fills_steps = 1, False
         with self.calling(task):
             if count := task.process(limit, fills_steps=fills_steps):
                 self.pace.note(task.id, count, self._clock.monotonic_s() - started_s)

@@ -69,8 +69,12 @@ class TaskLoop:
         self._queries_failing_since_s: float | None = None
         """When the steps' table queries started failing."""
 
-    def step(self) -> None:
+    def step(self, *, commits: bool = True, turns: float = inf) -> None:
         """One pass. Work that cannot be committed is rolled back, and redone in the next ones.
+
+        Args:
+            commits: if false, the work waits for a later commit.
+            turns: the most batches that a task processes.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
@@ -81,12 +85,26 @@ class TaskLoop:
             self._membership.raise_restart()
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
-            self._work()
+            self._work(turns)
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._idle_checks.maybe_check(self._clock.monotonic_s())
-            self._maybe_commit(is_behind=is_behind)
+            if commits:
+                self._maybe_commit(is_behind=is_behind)
         except REDONE as error:
             self._roll_back(error)
+
+    def time_to_work_s(self, *, commits: bool = True) -> float:
+        """In lockstep: how long until `step` has more to do with the input that it has polled.
+
+        inf if nothing is left to do, until there is new input or the wall clock moves.
+        """
+        if self._has_more_work or self._committer.has_new_tasks:
+            return 0.0
+        if not commits:
+            return inf
+        if any(t.is_dirty or t.wall_timers.may_be_due for t in self._tasks.running.values()):
+            return 0.0
+        return self._idle_checks.wait_s(self._committer.last_commit_s)
 
     def _poll(self) -> tuple[Polled, bool]:
         """The new messages, and whether the worker has a backlog."""
@@ -118,12 +136,14 @@ class TaskLoop:
             return min(wait_s, max(0.0, commit_s - self._clock.monotonic_s()))
         return wait_s
 
-    def _work(self) -> None:
+    def _work(self, turns: float) -> None:
         """Run the tasks in turn until no input is ready or it is time to poll."""
         end_s = self._clock.monotonic_s() + WORK_S
         is_busy = self._has_more_work = True
         while is_busy and not self._links.stop.is_set():
-            is_busy = False
+            if turns <= 0:
+                return
+            is_busy, turns = False, turns - 1
             for task in self._from_next_turn(self._tasks_to_run()):
                 if self._clock.monotonic_s() >= end_s:
                     self._next_turn = task
@@ -155,9 +175,15 @@ class TaskLoop:
             tasks = [
                 task for task in tasks if not task.pipeline.queries_tables or task.inputs.is_loading
             ]
+        if self._links.is_lockstep:
+            return tasks
         return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
+        if self._links.is_lockstep:
+            self._idle_checks.note_all_idle()
+            self._commit()
+            return
         tasks = self._tasks.running.values()
         interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
         now_s = self._clock.monotonic_s()

@@ -172,7 +172,7 @@ def test_a_changelog_gives_back_the_same_store(todo: list[Any]) -> None:
 def _stores(t: TopologyTestDriver) -> dict[Any, list[tuple[bytes, bytes]]]:
     return {
         (task.id, name): list(store.scan(b"", None))
-        for task in t._sandbox.running().values()
+        for task in t._worker.running().values()
         for name, store in task.stores.items()
     }
 

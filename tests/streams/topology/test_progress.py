@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.topology.progress import (
     EVERYTHING,
     UNKNOWN_WRITER,

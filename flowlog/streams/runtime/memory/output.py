@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from flowlog.streams.errors import RecordTooLargeError
@@ -22,10 +22,19 @@ RECORD_BYTES_MAX: Final = 1_000_000
 class MemoryOutput:
     """See `Output`."""
 
-    def __init__(self, cluster: MemoryCluster, machine: Machine, *, is_transactional: bool) -> None:
+    def __init__(
+        self,
+        cluster: MemoryCluster,
+        machine: Machine,
+        bytes_max: Mapping[str, int],
+        *,
+        is_transactional: bool,
+    ) -> None:
+        """`bytes_max`: the size limits of the topics that have their own."""
         self.transactional_id = cluster.new_id("producer") if is_transactional else ""
         self._cluster = cluster
         self._machine = machine
+        self._bytes_max = bytes_max
         self._epoch = cluster.fence(self.transactional_id) if is_transactional else 0
         self._transaction: Transaction | None = None
         self._is_broken = False
@@ -34,13 +43,10 @@ class MemoryOutput:
     def send(
         self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
     ) -> Sequence[Refused]:
-        transaction, refused = self._begin(), []
-        for row in rows:
-            size_bytes = len(row[0] or b"") + len(row[1] or b"")
-            if size_bytes > RECORD_BYTES_MAX:
-                refused.append((RecordTooLargeError(topic, size_bytes, row[0]), row))
-            else:
-                self._cluster.write(topic, row, partition, transaction)
+        transaction = self._begin()
+        accepted, refused = _by_size(topic, rows, self._bytes_max)
+        for row in accepted:
+            self._cluster.write(topic, row, partition, transaction)
         self._machine.at("sent")
         return refused
 
@@ -107,3 +113,71 @@ class MemoryOutput:
         if not self._is_fenced:
             producer = self._cluster.producers[self.transactional_id]
             self._cluster.end_transaction_of(producer, is_aborted=is_aborted)
+
+
+class BufferedOutput:
+    """An `Output` that writes its rows when it commits, for a worker that nobody can fence.
+
+    So the offsets in its topics count only records: no markers, and no aborted rows.
+    """
+
+    transactional_id = "buffered"
+
+    def __init__(
+        self, cluster: MemoryCluster, machine: Machine, bytes_max: Mapping[str, int]
+    ) -> None:
+        self._cluster = cluster
+        self._machine = machine
+        self._bytes_max = bytes_max
+        self._waiting: list[tuple[str, int, Sequence[OutRow]]] = []
+
+    def send(
+        self, topic: str, rows: Sequence[OutRow], partition: int = BY_KEY
+    ) -> Sequence[Refused]:
+        accepted, refused = _by_size(topic, rows, self._bytes_max)
+        self._waiting.append((topic, partition, accepted))
+        return refused
+
+    def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
+        self._waiting.append((topic, partition, [(*row, None, None) for row in rows]))
+
+    def commit(self, offsets: Sequence[Committed], member: MemoryInput, give_up: GiveUp) -> bool:
+        self._machine.at("flushed")
+        for topic, partition, rows in self._waiting:
+            for row in rows:
+                self._cluster.write(topic, row, partition)
+        self._waiting.clear()
+        self._cluster.commit_offsets(member.group_id, offsets)
+        self._machine.at("committed")
+        return True
+
+    def roll_back(self) -> None:
+        self._waiting.clear()
+
+    def replace_failed_producer(self) -> None:
+        """It does not fail."""
+
+    def end_transaction_of(self, transactional_id: str) -> None:
+        """There are no other workers."""
+
+    def is_expiring(self) -> bool:
+        return False
+
+    def close(self) -> None:
+        self.roll_back()
+
+
+def _by_size(
+    topic: str, rows: Sequence[OutRow], limits: Mapping[str, int]
+) -> tuple[list[OutRow], list[Refused]]:
+    """The rows that the topic takes, and those that are too large."""
+    accepted: list[OutRow] = []
+    refused: list[Refused] = []
+    bytes_max = limits.get(topic, RECORD_BYTES_MAX)
+    for row in rows:
+        size_bytes = len(row[0] or b"") + len(row[1] or b"")
+        if size_bytes > bytes_max:
+            refused.append((RecordTooLargeError(topic, size_bytes, row[0]), row))
+        else:
+            accepted.append(row)
+    return accepted, refused

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.ports import Work
+from flowlog.streams.runtime.ports import Output, Work
 from flowlog.streams.topology.topology import Topology
 
 from .cluster import MemoryCluster
@@ -23,6 +23,7 @@ class MemoryTransport:
         self.clock = cluster.clock
         self.machine = Machine(cluster.clock)
         self._cluster = cluster
+        self._bytes_max: dict[str, int] = {}
 
     def start(self, name: str, work: Work) -> SteppedWork:
         return self.machine.start(work)
@@ -38,12 +39,15 @@ class MemoryTransport:
 
     def prepare_topics(self, topology: Topology, *, partitions: int | None) -> MemoryTopics:
         create_topics(self._cluster, topology, partitions or 1)
+        for topic in topology.external_topics:
+            if "max.message.bytes" in topic.config:
+                self._bytes_max[topic.name] = int(topic.config["max.message.bytes"])
         return MemoryTopics(MemoryView(self._cluster, self.machine), self._cluster, topology)
 
-    def open_output(
-        self, app: str, *, is_transactional: bool, stop: threading.Event
-    ) -> MemoryOutput:
-        return MemoryOutput(self._cluster, self.machine, is_transactional=is_transactional)
+    def open_output(self, app: str, *, is_transactional: bool, stop: threading.Event) -> Output:
+        return MemoryOutput(
+            self._cluster, self.machine, self._bytes_max, is_transactional=is_transactional
+        )
 
     def open_input(self, topology: Topology, stop: threading.Event) -> MemoryInput:
         return MemoryInput(self._cluster, self.machine, self.settings, topology, stop)

@@ -136,6 +136,8 @@ class TaskSet:
             False
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
+        self.waits_to_settle = True
+        """See `Inputs`."""
         self.running: dict[TaskId, Task] = {}
         self._memory = memory or StateMemory()
         self._pulse = pulse
@@ -535,7 +537,7 @@ class TaskSet:
             placement_check=self._placement_check,
             tasks=self.running.values(),
         )
-        task.inputs.waits_to_settle = True
+        task.inputs.waits_to_settle = self.waits_to_settle
         task.announce()
         return task
 

@@ -18,11 +18,11 @@ from flowlog.streams.runtime.admin.start_checks import (
     resumed_topics,
 )
 from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.versions.rebuild import check_same_timing
 from flowlog.streams.topology.state_forms import state_form
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.wiring import code_checksums, wiring
+from tests.streams.sandbox import Sandbox
 
 
 def counting(*tables: str) -> Topology:

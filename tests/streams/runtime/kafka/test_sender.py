@@ -24,8 +24,8 @@ from flowlog.streams.runtime.kafka.sender import (
     end_transaction_of,
 )
 from flowlog.streams.runtime.kafka.topic_limits import TopicLimits
+from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.ports import Committed
-from flowlog.streams.runtime.sandbox import Message
 
 SETTINGS = ClientSettings(bootstrap="127.0.0.1:1")
 NOW_MS = 10**9

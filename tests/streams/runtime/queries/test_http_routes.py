@@ -26,7 +26,7 @@ def serving():
     with app.test() as t:
         for key, at in [("a", 15), ("a", 195), ("a", 205), ("b,c", 205)]:
             t.send(clicks, [1, at], key=key, timestamp=at)
-        box = t._sandbox
+        box = t._worker
         box.tables.answer = None
         worker = SimpleNamespace(
             topology=box.topology,

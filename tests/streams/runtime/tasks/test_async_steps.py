@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.tasks.async_steps import (
     AsyncRunner,
     Concurrency,

@@ -14,11 +14,11 @@ import flowlog as fl
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks import mark_reader
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs, tasks_behind
 from flowlog.streams.runtime.tasks.freshness import Recency
 from flowlog.streams.topology.topology import TaskId
+from tests.streams.sandbox import Sandbox
 
 COUNTS = {"orders": 2, "customers": 2, "app-by-customer-repartition": 2}
 

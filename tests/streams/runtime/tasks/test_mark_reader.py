@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.topology.stream_time import BEHIND, HOLDING, IDLE, pack_mark
+from tests.streams.sandbox import Sandbox
 
 
 @pytest.mark.parametrize(

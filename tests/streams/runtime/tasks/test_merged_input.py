@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.tasks import merged_input
 from flowlog.streams.runtime.tasks.async_steps import Concurrency
 from flowlog.streams.runtime.tasks.inputs import Inputs, InputTopic

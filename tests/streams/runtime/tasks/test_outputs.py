@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.runtime.sandbox import Message
+from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.tasks.failures import PREFIX, Failures
 from flowlog.streams.runtime.tasks.outputs import Outputs, OutRow, Refused
 

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.merged_input import DELAY_COMMITS, HOP_COMMITS
 from flowlog.streams.runtime.tasks.task import REPEAT_MARKS_S, Task, TaskId
 from flowlog.streams.topology.stream_time import (
@@ -18,6 +17,7 @@ from flowlog.streams.topology.stream_time import (
     pack_mark,
     read_mark,
 )
+from tests.streams.sandbox import Sandbox
 
 
 def start(*, joins: bool) -> tuple[Sandbox, Task, Task]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import flowlog as fl
-from flowlog.streams.runtime.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.stream_time import BEHIND, IDLE, pack_mark
+from tests.streams.sandbox import Sandbox
 
 
 def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> None:

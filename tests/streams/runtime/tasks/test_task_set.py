@@ -12,8 +12,8 @@ import flowlog as fl
 from flowlog.clock import SystemClock
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
+from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.ports import Committed
-from flowlog.streams.runtime.sandbox import Message
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import pack_value

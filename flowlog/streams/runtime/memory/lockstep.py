@@ -1,0 +1,240 @@
+"""The worker behind `app.test()`: the real `Session`, alone on a cluster in memory.
+
+It runs in lockstep with its caller, who writes input only between two steps. So no record is ever in
+flight, and each task takes one record in its turn: results depend on nothing but the input.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.queries.local import LocalTables, QueryService
+from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.runtime.session import Session, SessionOptions
+from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
+from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.state.budget import StateMemory
+from flowlog.streams.state.memory import MemoryStore
+from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
+
+from .cluster import MemoryCluster, VirtualClock
+from .log import Log, Message
+from .machine import Killed, Point
+from .output import BufferedOutput
+from .transport import MemoryTransport
+from .views import create_topics
+
+ALL: Final = 2**31
+
+
+class _TwoClocks(VirtualClock):
+    """The wall clock stands still while the monotonic one advances."""
+
+    def __init__(self, now_ms: int) -> None:
+        super().__init__()
+        self.wall_ms = now_ms
+
+    def now_ms(self) -> int:
+        return self.wall_ms
+
+
+class _Transport(MemoryTransport):
+    def open_output(
+        self, app: str, *, is_transactional: bool, stop: threading.Event
+    ) -> BufferedOutput:
+        return BufferedOutput(self._cluster, self.machine, self._bytes_max)
+
+
+@dataclass(frozen=True, slots=True)
+class _App:
+    """A `RunnableApp` of a given topology."""
+
+    name: str
+    compiled: Topology
+    partitions: int
+    processing: str = "exactly_once"
+
+    def topology(self) -> Topology:
+        return self.compiled
+
+    def set_query_service(self, queries: QueryService | None) -> None:
+        """The worker's owner routes the queries."""
+
+
+class LockstepWorker:
+    """Its topics, offsets and stores outlive a crash. It is the `TaskHost` of its `tables`."""
+
+    def __init__(self, topology: Topology, *, partitions: int, now_ms: int) -> None:
+        """Create the topics; `partitions` for those that name no count."""
+        self._clock = _TwoClocks(now_ms)
+        self.cluster = MemoryCluster(self._clock)
+        self.session: Session | None = None
+        self.topology = topology
+        self.global_rows = GlobalRows(topology.global_tables)
+        self.tables = LocalTables(self)
+        self._app = _App(topology.app, topology, partitions)
+        self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
+        self._transport = _Transport(self.cluster)
+        self._transport.machine.fetch_limit = lambda limit: ALL
+        self.cluster.create_topic(dlq_topic(topology.app), partitions)
+        create_topics(self.cluster, topology, partitions)
+
+    # Topics
+
+    def logs(self, topic: str) -> list[Log]:
+        """A topic's partitions. Raises StateError if there is no such topic."""
+        if topic not in self.cluster.topics:
+            raise StateError(f"no topic {topic!r} in {self.topology.app}")
+        return self.cluster.topics[topic]
+
+    def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> Message:
+        """Append a record. Raises as `logs`."""
+        self.logs(topic)
+        return self.cluster.write(topic, row, partition)
+
+    def maybe_add_topic(self, name: str) -> None:
+        """Create a topic if it is new and matches a pattern."""
+        if name not in self.cluster.topics and pattern_of(self._app.compiled, name):
+            self.replace_topic(name, self._app.partitions)
+
+    def replace_topic(self, name: str, partitions: int) -> None:
+        """Create a topic that matches a pattern, or delete it if `partitions` is 0."""
+        was_running = self.session is not None
+        self.commit()
+        self.crash()
+        if partitions:
+            self.cluster.create_topic(name, partitions)
+        else:
+            self.cluster.delete_topic(name)
+        if was_running:
+            self.start()
+
+    # Running
+
+    def start(self, *, wipe_state: bool = False) -> None:
+        """Join the group and restore all tasks. They read nothing yet."""
+        self.crash()
+        if wipe_state:
+            self._stores.clear()
+        options = SessionOptions(self._open_store, StateMemory(), 0, is_lockstep=True)
+        session = self.session = Session(self._app, self._transport, options, threading.Event())
+        self.topology, self.global_rows = session.topology, session.global_rows
+        self._take_tasks(session)
+
+    def run(self, *, commit: bool = True) -> None:
+        """Work until nothing is left to do. After an error the next call goes on behind it.
+
+        Raises:
+            ProcessingError: a step raised and its policy is to stop.
+        """
+        if self.session is None:
+            return
+        loop, machine = self.session.loop, self._transport.machine
+        while True:
+            machine.run_background()
+            loop.step(commits=commit)
+            if commit and self._has_unread_input(self.session):
+                continue
+            if (wait_s := loop.time_to_work_s(commits=commit)) == inf:
+                return
+            self._clock.advance(wait_s)
+
+    def work(self, records: int) -> None:
+        """Process at most so many records of each task, without committing."""
+        if self.session is not None:
+            self._transport.machine.run_background()
+            self.session.loop.step(commits=False, turns=records)
+
+    def commit(self) -> None:
+        """Commit what is processed."""
+        if self.session is not None:
+            self.session.committer.commit()
+
+    def detect_backlogs(self) -> None:
+        """Tell the tasks which writers have a backlog, as a starting worker does."""
+        if self.session is not None:
+            links = self.session.links
+            detect_backlogs(links.view, self.topology, links.topics.counts, self.running())
+
+    def crash(self, at: str = "now") -> None:
+        """End the session: at once, or at a `Point` of a commit."""
+
+        def die(point: Point) -> None:
+            if point == at:
+                raise Killed
+
+        machine = self._transport.machine
+        if at != "now":
+            before, machine.at = machine.at, die
+            try:
+                with suppress(Killed):
+                    self.commit()
+            finally:
+                machine.at = before
+        session, self.session = self.session, None
+        if session is not None:
+            session.__exit__(Killed, Killed(), None)
+
+    # The wall clock
+
+    def advance(self, duration_ms: int) -> None:
+        """Move the wall clock. The next `run` does what is due."""
+        self._clock.wall_ms += duration_ms
+
+    def next_idle_close_ms(self) -> float:
+        """When an `idle_close` is next due; inf if none is."""
+        return inf if self.session is None else self.session.idleness.next_due_ms(self.now_ms())
+
+    # TaskHost
+
+    def running(self) -> Mapping[TaskId, Task]:
+        return {} if self.session is None else self.session.tasks.running
+
+    def partition_count(self, sub_topology: SubTopology) -> int:
+        return sub_topology.task_count(self.cluster.partition_counts())
+
+    def known_owner_of(self, task_id: TaskId) -> str | None:
+        return None
+
+    def now_ms(self) -> int:
+        return self._clock.wall_ms
+
+    # Internals
+
+    def _open_store(self, name: str, partition: int) -> MemoryStore:
+        return self._stores[name, partition]
+
+    def _take_tasks(self, session: Session) -> None:
+        """Start the assigned tasks together, and have them take their turns in the order of their ids.
+
+        No end of a topic is reported yet: a table's first load includes what the caller writes next.
+        """
+        reader, tasks = session.links.input, session.tasks
+        counts = session.links.topics.counts
+        parts = [(name, n) for name in self.topology.source_topics() for n in range(counts[name])]
+        reader.pause(parts)
+        reader.poll(0)
+        while tasks.restoring_jobs():
+            self._transport.machine.run_background()
+            session.membership.start_restored()
+        reader.resume(parts)
+        for task_id in sorted(tasks.running):
+            tasks.running[task_id] = tasks.running.pop(task_id)
+
+    def _has_unread_input(self, session: Session) -> bool:
+        topics = self.cluster.topics
+        return any(
+            task.fetched_offset(topic) < topics[topic][task.partition].end_offset
+            for task in session.tasks.running.values()
+            for topic in task.topics
+        )
