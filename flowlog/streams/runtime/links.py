@@ -17,7 +17,6 @@ class Links:
     app: the application id, which is also the group's.
     stop: set when the worker is asked to stop.
     quick_view: like `view`, with a short timeout.
-    is_lockstep: see `SessionOptions`.
     """
 
     app: str
@@ -30,4 +29,3 @@ class Links:
     topics: AppTopics
     output: Output
     input: GroupInput
-    is_lockstep: bool

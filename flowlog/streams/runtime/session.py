@@ -11,7 +11,6 @@ from typing import Final, Self
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
-from flowlog.streams.runtime.tasks.async_steps import AsyncRunner
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
 from flowlog.streams.runtime.tasks.pulse import Pulse
@@ -36,18 +35,12 @@ COMMIT_INTERVAL_MS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class SessionOptions:
-    """How a worker runs its tasks; see `Worker`.
-
-    is_lockstep: as in `app.test()`, the worker is alone and its input is written between its steps.
-        So it does not wait for records in flight. Tasks take one record in each turn, and
-        `idle_close` counts on the wall clock.
-    """
+    """How a worker runs its tasks; see `Worker`."""
 
     open_store: OpenStore
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
-    is_lockstep: bool = False
 
 
 class Session:
@@ -62,7 +55,7 @@ class Session:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
         """
         with ExitStack() as stack:
-            self.links = _connect(stack, app, transport, options, stop)
+            self.links = _connect(stack, app, transport, stop)
             self.topology = self.links.topics.topology
             self.global_rows = GlobalRows(self.topology.global_tables)
             self._start_tasks(stack, transport, options)
@@ -97,7 +90,7 @@ class Session:
         global_reader = GlobalReader(transport, links.view, self.global_rows)
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
-        runner = stack.enter_context(closing(AsyncRunner(pulse)))
+        runner = stack.enter_context(closing(transport.open_calls()))
         restorer = stack.enter_context(closing(Restorer(transport, links.view, topology.app)))
         tasks = self.tasks = TaskSet(
             topology,
@@ -114,16 +107,15 @@ class Session:
             pulse=pulse,
         )
         stack.callback(tasks.drop)
-        tasks.waits_to_settle = not links.is_lockstep
         links.guard.running_parts = tasks.running_parts
         self.standbys = self._start_standbys(stack, transport) if options.keeps_standbys else None
         stack.callback(links.input.close)  # First: that may still revoke partitions.
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
         freshness = Freshness(links.input.seen_ends, clock.monotonic_s())
-        idleness = self.idleness = Idleness(topology, clock.now_ms if links.is_lockstep else None)
+        idleness = Idleness(topology)
         intake = Intake(links, tasks, freshness, idleness)
-        steps = StepRunner(links, self.watchdog)
+        steps = StepRunner(links, self.watchdog, runner)
         self.committer = Committer(links, tasks, intake, steps, freshness)
         self.membership = Membership(links, tasks, intake, self.committer, freshness, idleness)
         self.loop = TaskLoop(
@@ -157,11 +149,7 @@ class Session:
 
 
 def _connect(
-    stack: ExitStack,
-    app: RunnableApp,
-    transport: Transport,
-    options: SessionOptions,
-    stop: threading.Event,
+    stack: ExitStack, app: RunnableApp, transport: Transport, stop: threading.Event
 ) -> Links:
     view = stack.enter_context(closing(transport.open_view()))
     quick_view = stack.enter_context(closing(transport.open_view(is_quick=True)))
@@ -185,5 +173,4 @@ def _connect(
         topics=topics,
         output=output,
         input=stack.enter_context(closing(transport.open_input(topics.topology, stop))),
-        is_lockstep=options.is_lockstep,
     )

@@ -69,12 +69,8 @@ class TaskLoop:
         self._queries_failing_since_s: float | None = None
         """When the steps' table queries started failing."""
 
-    def step(self, *, commits: bool = True, turns: float = inf) -> None:
+    def step(self) -> None:
         """One pass. Work that cannot be committed is rolled back, and redone in the next ones.
-
-        Args:
-            commits: if false, the work waits for a later commit.
-            turns: the most batches that a task processes.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
@@ -85,26 +81,12 @@ class TaskLoop:
             self._membership.raise_restart()
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
-            self._work(turns)
+            self._work()
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._idle_checks.maybe_check(self._clock.monotonic_s())
-            if commits:
-                self._maybe_commit(is_behind=is_behind)
+            self._maybe_commit(is_behind=is_behind)
         except REDONE as error:
             self._roll_back(error)
-
-    def time_to_work_s(self, *, commits: bool = True) -> float:
-        """In lockstep: how long until `step` has more to do with the input that it has polled.
-
-        inf if nothing is left to do, until there is new input or the wall clock moves.
-        """
-        if self._has_more_work or self._committer.has_new_tasks:
-            return 0.0
-        if not commits:
-            return inf
-        if any(t.is_dirty or t.wall_timers.may_be_due for t in self._tasks.running.values()):
-            return 0.0
-        return self._idle_checks.wait_s(self._committer.last_commit_s)
 
     def _poll(self) -> tuple[Polled, bool]:
         """The new messages, and whether the worker has a backlog."""
@@ -131,19 +113,20 @@ class TaskLoop:
     def _poll_wait_s(self) -> float:
         tasks = self._tasks.running.values()
         wait_s = SETTLE_S if any(task.inputs.is_settling for task in tasks) else IDLE_POLL_S
-        if any(task.is_dirty for task in tasks):
+        if any(task.calls.is_waiting or task.calls.is_ahead for task in tasks):
+            wait_s = min(wait_s, self._steps.check_wait_s())
+        if any(task.is_dirty and not task.calls.is_waiting for task in tasks):
             commit_s = self._committer.last_commit_s + self._commit_interval_s
             return min(wait_s, max(0.0, commit_s - self._clock.monotonic_s()))
         return wait_s
 
-    def _work(self, turns: float) -> None:
+    def _work(self) -> None:
         """Run the tasks in turn until no input is ready or it is time to poll."""
         end_s = self._clock.monotonic_s() + WORK_S
         is_busy = self._has_more_work = True
         while is_busy and not self._links.stop.is_set():
-            if turns <= 0:
-                return
-            is_busy, turns = False, turns - 1
+            is_busy = False
+            self._steps.resume(list(self._tasks.running.values()))
             for task in self._from_next_turn(self._tasks_to_run()):
                 if self._clock.monotonic_s() >= end_s:
                     self._next_turn = task
@@ -152,7 +135,7 @@ class TaskLoop:
                     self._commit()
                 if self._steps.process(task):
                     is_busy = True
-                    if task.pipeline.queries_tables:
+                    if task.calls.stages:
                         self._queries_failing_since_s = None
         self._has_more_work = False
 
@@ -172,18 +155,10 @@ class TaskLoop:
         tasks = list(self._tasks.running.values())
         writers_ahead = {task_id for task in tasks for task_id in task.upstream.writers_ahead()}
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in tasks):
-            tasks = [
-                task for task in tasks if not task.pipeline.queries_tables or task.inputs.is_loading
-            ]
-        if self._links.is_lockstep:
-            return tasks
+            tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
         return [task for task in tasks if task.id not in writers_ahead and not task.marks.is_waking]
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
-        if self._links.is_lockstep:
-            self._idle_checks.note_all_idle()
-            self._commit()
-            return
         tasks = self._tasks.running.values()
         interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
         now_s = self._clock.monotonic_s()
@@ -192,11 +167,17 @@ class TaskLoop:
             for task in tasks:
                 task.upstream.tick(now_s, is_draining=bool(self._links.guard.drain_request))
         is_due = now_s >= self._committer.last_commit_s + interval_s
-        if is_due or sum(task.pipeline.dirty_count() for task in tasks) >= DIRTY_KEYS_MAX:
+        is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
+        dirty_count = sum(
+            task.pipeline.dirty_count() for task in tasks if not task.calls.is_waiting
+        )
+        if is_due or dirty_count >= DIRTY_KEYS_MAX:
             self._commit()
 
     def _commit(self) -> None:
-        self._has_more_work |= any(task.marks.is_waking for task in self._tasks.running.values())
+        tasks = self._tasks.running.values()
+        self._has_more_work |= any(task.marks.is_waking for task in tasks)
+        self._has_more_work |= any(t.calls.owes_commit and t.calls.may_go_on for t in tasks)
         self._committer.commit()
 
     def _roll_back(self, error: FlowlogError) -> None:
