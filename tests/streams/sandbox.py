@@ -13,6 +13,15 @@ class Sandbox(LockstepWorker):
         driver._worker.__class__ = cls
         return driver._worker
 
+    def start(self, *, wipe_state=False):
+        """Tasks begin with nothing to commit, as if they had announced themselves."""
+        super().start(wipe_state=wipe_state)
+        self.session.committer.has_new_tasks = False
+        for task in self.running().values():
+            task.start_marks()
+            task._is_dirty = False
+        self.detect_backlogs()
+
     def topic(self, name):
         """Its records by partition."""
         return [log.read()[0] for log in self.logs(name)]
@@ -24,6 +33,7 @@ class Sandbox(LockstepWorker):
     def process(self, task, *, limit):
         """Process one batch of at most `limit` records; return whether there were any."""
         self.deliver()
+        task.calls.look_ahead(task.inputs)
         return bool(task.process(limit))
 
     def change_matches(self, changes):

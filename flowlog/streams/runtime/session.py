@@ -13,6 +13,7 @@ from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.freshness import Freshness
 from flowlog.streams.runtime.tasks.idleness import Idleness
+from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.runtime.versions.guard import VersionGuard
@@ -23,6 +24,7 @@ from .committer import Committer
 from .idle_checks import IdleChecks
 from .intake import Intake
 from .links import Links
+from .lockstep_loop import LockstepLoop
 from .membership import Membership
 from .ports import Transport
 from .runnable import RunnableApp
@@ -35,12 +37,17 @@ COMMIT_INTERVAL_MS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class SessionOptions:
-    """How a worker runs its tasks; see `Worker`."""
+    """How a worker runs its tasks; see `Worker`.
+
+    is_lockstep: it runs a `LockstepLoop`. Its tasks take one record in each turn and wait for none
+        in flight, and `idle_close` counts on the wall clock.
+    """
 
     open_store: OpenStore
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
+    is_lockstep: bool = False
 
 
 class Session:
@@ -113,12 +120,14 @@ class Session:
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
         freshness = Freshness(links.input.seen_ends, clock.monotonic_s())
-        idleness = Idleness(topology)
+        idleness = self.idleness = Idleness(topology, clock.now_ms if options.is_lockstep else None)
         intake = Intake(links, tasks, freshness, idleness)
         steps = StepRunner(links, self.watchdog, runner)
+        if options.is_lockstep:
+            tasks.waits_to_settle, steps.pace = False, OneByOne()
         self.committer = Committer(links, tasks, intake, steps, freshness)
         self.membership = Membership(links, tasks, intake, self.committer, freshness, idleness)
-        self.loop = TaskLoop(
+        self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
             links,
             tasks,
             restorer=restorer,

@@ -309,6 +309,11 @@ class StreamTime:
         self._settled_ms, self._reached_ms = self._reached_ms, self._reached()
         return self._move()
 
+    @property
+    def is_settling(self) -> bool:
+        """Whether time, or one made by `without`, waits only for calls of `settle`."""
+        return self._reached() > self.now_ms or any(part.is_settling for part in self._parts)
+
     def _move(self) -> int:
         time_ms = self._reached()
         if any(writers.has_idle_writer for writers in self._writers.values()):

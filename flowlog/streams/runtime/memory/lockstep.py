@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.lockstep_loop import LockstepLoop
 from flowlog.streams.runtime.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.session import Session, SessionOptions
@@ -139,21 +140,18 @@ class LockstepWorker:
         """
         if self.session is None:
             return
-        loop, machine = self.session.loop, self._transport.machine
         while True:
-            machine.run_background()
-            loop.step(commits=commit)
+            loop = self._step(self.session, holds_commits=not commit)
             if commit and self._has_unread_input(self.session):
                 continue
-            if (wait_s := loop.time_to_work_s(commits=commit)) == inf:
+            if (pause_s := loop.next_pause_s()) == inf:
                 return
-            self._clock.advance(wait_s)
+            self._clock.advance(pause_s)
 
     def work(self, records: int) -> None:
         """Process at most so many records of each task, without committing."""
         if self.session is not None:
-            self._transport.machine.run_background()
-            self.session.loop.step(commits=False, turns=records)
+            self._step(self.session, holds_commits=True, turns=records)
 
     def commit(self) -> None:
         """Commit what is processed."""
@@ -188,8 +186,15 @@ class LockstepWorker:
     # The wall clock
 
     def advance(self, duration_ms: int) -> None:
-        """Move the wall clock. The next `run` does what is due."""
+        """Move the wall clock, and close idle windows. The next `run` fires timers, and commits."""
         self._clock.wall_ms += duration_ms
+        session = self.session
+        if session is not None and any(
+            map(session.idleness.has_idle_close, self.running().values())
+        ):
+            with self._input_paused(session):
+                self._clock.advance(_loop_of(session).begin_pause())
+                self._step(session, holds_commits=True, turns=0)
 
     def next_idle_close_ms(self) -> float:
         """When an `idle_close` is next due; inf if none is."""
@@ -214,22 +219,36 @@ class LockstepWorker:
     def _open_store(self, name: str, partition: int) -> MemoryStore:
         return self._stores[name, partition]
 
+    def _step(self, session: Session, *, holds_commits: bool, turns: float = inf) -> LockstepLoop:
+        loop = _loop_of(session)
+        loop.holds_commits, loop.turns_left = holds_commits, turns
+        self._transport.machine.run_background()
+        loop.step()
+        return loop
+
     def _take_tasks(self, session: Session) -> None:
         """Start the assigned tasks together, and have them take their turns in the order of their ids.
 
         No end of a topic is reported yet: a table's first load includes what the caller writes next.
         """
-        reader, tasks = session.links.input, session.tasks
-        counts = session.links.topics.counts
-        parts = [(name, n) for name in self.topology.source_topics() for n in range(counts[name])]
-        reader.pause(parts)
-        reader.poll(0)
-        while tasks.restoring_jobs():
-            self._transport.machine.run_background()
-            session.membership.start_restored()
-        reader.resume(parts)
+        tasks = session.tasks
+        with self._input_paused(session):
+            session.links.input.poll(0)
+            while tasks.restoring_jobs():
+                self._transport.machine.run_background()
+                session.membership.start_restored()
         for task_id in sorted(tasks.running):
             tasks.running[task_id] = tasks.running.pop(task_id)
+
+    @contextmanager
+    def _input_paused(self, session: Session) -> Iterator[None]:
+        counts = session.links.topics.counts
+        parts = [(name, n) for name in self.topology.source_topics() for n in range(counts[name])]
+        session.links.input.pause(parts)
+        try:
+            yield
+        finally:
+            session.links.input.resume(parts)
 
     def _has_unread_input(self, session: Session) -> bool:
         topics = self.cluster.topics
@@ -238,3 +257,8 @@ class LockstepWorker:
             for task in session.tasks.running.values()
             for topic in task.topics
         )
+
+
+def _loop_of(session: Session) -> LockstepLoop:
+    assert isinstance(session.loop, LockstepLoop)
+    return session.loop

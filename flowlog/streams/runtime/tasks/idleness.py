@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from math import inf
 from typing import Final
 
@@ -29,7 +29,9 @@ PATIENCE_MS: Final = 30_000
 class Idleness:
     """Tracks when each task became idle. Times are in ms, on one monotonic clock."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Topology, close_clock: Callable[[], int] | None = None) -> None:
+        """`close_clock`: if given, `idle_close` and `next_due_ms` count on this clock instead."""
+        self._close_clock = close_clock
         self._waits: dict[int, dict[str, int]] = {}
         """Tables with `idle_close`, and how long they wait in ms, by sub-topology."""
         self._lookups: dict[int, set[str]] = {}
@@ -66,7 +68,7 @@ class Idleness:
         """The task starts, or has had input from this topic."""
         self._since_ms[task_id] = now_ms
         if topic not in self._lookups.get(task_id.sub_topology, ()):
-            self._stream_since_ms[task_id] = now_ms
+            self._stream_since_ms[task_id] = self._close_clock() if self._close_clock else now_ms
 
     def idle_ms(self, task_id: TaskId, now_ms: float) -> float:
         """For how long the task has been idle."""
@@ -77,6 +79,7 @@ class Idleness:
 
         `now_ms`: they have processed all input from before this time.
         """
+        now_ms = self._close_clock() if self._close_clock else now_ms
         for task in filter(self.has_idle_close, tasks):
             number = task.id.sub_topology
             idle_ms = now_ms - self._stream_since_ms.get(task.id, now_ms)

@@ -67,3 +67,13 @@ class Pace:
             self._limits[task_id] = max(1, int(count * moment_s / duration_s))
         elif count >= self.limit(task_id) and duration_s < moment_s / 4:
             self._limits[task_id] = min(MOST, 4 * count)
+
+
+class OneByOne(Pace):
+    """Batches of one message. An error then loses no other, and tasks alternate in a fixed order."""
+
+    def limit(self, task_id: TaskId) -> int:
+        return 1
+
+    def note(self, task_id: TaskId, count: int, duration_s: float) -> None:
+        """Durations change nothing."""

@@ -420,6 +420,11 @@ class Task:
             self._next_settle_s = now_s + SETTLE_S
             self.settle_time()
 
+    @property
+    def is_time_settling(self) -> bool:
+        """Whether `settle_time` will move time, even if no more input comes."""
+        return self.upstream.time is not None and self.upstream.time.is_settling
+
     def settle_time(self) -> None:
         """See `StreamTime.settle`."""
         if self.upstream.time is not None:

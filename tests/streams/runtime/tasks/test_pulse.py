@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime.tasks import task
+from flowlog.streams.runtime import session
 from flowlog.streams.runtime.tasks.pulse import Pulse
 
 KEYS = "a", "b", "c"
@@ -147,7 +147,7 @@ APPS = {
 @pytest.mark.parametrize("name", APPS)
 def test_the_pulse_beats_between_any_two_calls(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     app, pulse, missed = fl.App("app", partitions=1), Pulse(), list[bool]()
-    monkeypatch.setattr(task, "Pulse", lambda: pulse)
+    monkeypatch.setattr(session, "Pulse", lambda: pulse)
 
     def slow() -> int:
         missed.append(pulse.is_due)

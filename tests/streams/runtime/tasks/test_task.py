@@ -87,7 +87,10 @@ def test_a_store_knows_what_was_read_also_where_nothing_changed() -> None:
     task.flush()
     task.written()
     position = task.stores["lines-seen"].position()
-    assert (position.inputs, position.stream_time_ms) == ({"lines": ("", 1)}, 5)
+    assert (position.inputs, position.stream_time_ms) == (
+        {"lines": (sandbox.cluster.topic_ids["lines"], 1)},
+        5,
+    )
     sandbox.close()
 
 
@@ -133,6 +136,7 @@ def test_time_moves_past_an_idle_writer_while_the_task_has_work_to_commit() -> N
 
 def test_commit_numbers_grow_across_restarts_even_if_the_clock_does_not() -> None:
     sandbox, task = counting()
+    task.announce()
     sandbox.commit()
     assert (task.committed_position.commit_number, task.position().commit_number) == (2, 3)
     for later_ms, number in (0, 3), (50, 50):

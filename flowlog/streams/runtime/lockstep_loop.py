@@ -1,0 +1,86 @@
+"""The loop of a worker that is alone, and whose input is written only between its steps.
+
+No record is ever in flight then, so no task waits for one; see docs/decisions/0054-lockstep.md.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.tasks.task import Task
+
+from .task_loop import TaskLoop
+
+PAUSE_S: Final = 1.0
+"""Long enough for every periodic check to be due, and too short to count as a frozen process."""
+
+
+class LockstepLoop(TaskLoop):
+    """Each step processes all that it has polled, and commits."""
+
+    holds_commits = False
+    """Whether steps leave their work for a later commit."""
+    turns_left = inf
+    """How many more records each task may take."""
+    _paused_at = -inf, 0
+    """The monotonic and the wall clock at the end of the last pause."""
+
+    def next_pause_s(self) -> float:
+        """How long to wait before the next step; inf if nothing is left to do.
+
+        After that only new input, or a change of the wall clock, gives the tasks more work.
+        """
+        tasks = self._tasks.running.values()
+        if any(task.calls.is_waiting or task.calls.is_running for task in tasks):
+            return self._steps.check_wait_s()
+        if self.holds_commits:
+            return inf
+        if self._has_more_work or any(t.is_dirty or t.wall_timers.may_be_due for t in tasks):
+            return 0.0
+        if any(task.is_time_settling for task in tasks):
+            return self.begin_pause()
+        paused_s, paused_ms = self._paused_at
+        has_changed = self._committer.last_commit_s >= paused_s or self._clock.now_ms() != paused_ms
+        return (
+            self.begin_pause() if has_changed and any(task.wall_timers for task in tasks) else inf
+        )
+
+    def begin_pause(self) -> float:
+        """Return how much time the caller must let pass. The next step does what is then due."""
+        self._paused_at = self._clock.monotonic_s() + PAUSE_S, self._clock.now_ms()
+        return PAUSE_S
+
+    def _poll_wait_s(self) -> float:
+        return 0.0
+
+    def _tasks_to_run(self) -> list[Task]:
+        """No writer waits for its readers: they run on this thread too."""
+        if self.turns_left <= 0:
+            return []
+        self.turns_left -= 1
+        tasks = list(self._tasks.running.values())
+        if self.holds_commits or all(task.is_loaded for task in tasks):
+            return tasks
+        return [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
+
+    def _check_time(self) -> None:
+        """Only after a pause. Timers wait for the commit of the records that could cancel them."""
+        if self._paused_at[0] > -inf:
+            super()._check_time()
+        for task in self._tasks.running.values() if self.holds_commits else ():
+            task.wall_timers.may_be_due = False
+
+    def _maybe_commit(self, *, is_behind: bool) -> None:
+        if self.holds_commits:
+            return
+        for task in self._tasks.running.values():
+            if not task.calls.is_waiting:
+                task.note_idle()
+            self._has_more_work |= task.is_dirty and not task.is_loaded  # Queries wait for that.
+        self._committer.commit()
+
+    def _roll_back(self, error: FlowlogError) -> None:
+        """No table moves and no commit is refused here, so the same error would come again."""
+        raise error
