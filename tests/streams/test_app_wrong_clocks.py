@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
+from tests.streams.sandbox import Sandbox
 from flowlog.streams.testing import START_MS as NOW
 from flowlog.streams.topology.horizon import Horizon, TimeRules
 from flowlog.streams.topology.stream_time import read_mark
-from tests.streams.sandbox import Sandbox
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
@@ -73,7 +73,7 @@ class Plant:
 
 
 def set_aside_count(t: Any) -> int:
-    return sum(task.times.set_aside_count for task in t._worker.running().values())
+    return sum(task.pipeline.counts.total("set_aside") for task in t._worker.running().values())
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -208,7 +208,7 @@ def test_the_default_bound_is_a_day_outside_of_tests() -> None:
         sandbox.write("readings", (b"k", b'{"device":"k","at":0}', at, None, None))
     sandbox.run()
     [task] = sandbox.running().values()
-    assert (task.times.set_aside_count, task.stream_time_ms) == (1, NOW + DAY)
+    assert (task.pipeline.counts.total("set_aside"), task.stream_time_ms) == (1, NOW + DAY)
     sandbox.close()
 
 

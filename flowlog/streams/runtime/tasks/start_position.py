@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from flowlog.streams.runtime.kafka.positions import TaskPosition
-from flowlog.streams.topology.delays import depends_on_time
 from flowlog.streams.topology.topology import SubTopology
 
 
@@ -25,9 +24,6 @@ def start_position(
     if all(_is_same_commit(one, oldest_first[0]) for one in oldest_first):
         return oldest_first[0]
     time_ms = _stream_time_ms(sub_topology, positions)
-    forms = {name: "" for one in oldest_first for name in one.stores}
-    for one in oldest_first:
-        forms.update(zip(one.stores, one.forms, strict=False))
     return replace(
         oldest_first[-1],
         stream_time_ms=time_ms,
@@ -40,8 +36,7 @@ def start_position(
         done={topic: one.done[topic] for topic, one in positions.items() if topic in one.done},
         loading=tuple(topic for topic, one in positions.items() if topic in one.loading),
         sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},
-        stores=tuple(forms),
-        forms=tuple(forms.values()),
+        stores=tuple(dict.fromkeys(name for one in oldest_first for name in one.stores)),
         own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
         jumps=(),
     )
@@ -60,7 +55,7 @@ def steps_moved_ahead(
 
 
 def _timed_stores(sub_topology: SubTopology) -> set[str]:
-    return {node.name for node in sub_topology.stores if depends_on_time(node)}
+    return {node.name for node in sub_topology.stores if node.depends_on_time}
 
 
 def _is_same_commit(one: TaskPosition, other: TaskPosition) -> bool:

@@ -29,6 +29,7 @@ from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topol
 from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
+from .counters import Counters
 from .inputs import Inputs, InputTopic, TimeOf
 from .mark_reader import MarkReader
 from .mark_writer import MarkWriter
@@ -72,6 +73,7 @@ class Task:
         topic_ids: Mapping[str, str] | None = None,
         memory: StateMemory | None = None,
         pulse: Pulse | None = None,
+        counters: Counters | None = None,
         placement_check: PlacementCheck,
         tasks: Iterable[Task] = (),
     ) -> None:
@@ -101,6 +103,7 @@ class Task:
             memory=memory or StateMemory(),
             pulse=pulse or Pulse(),
             expects_records=self.expects_records,
+            counters=counters or Counters(),
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
@@ -137,9 +140,7 @@ class Task:
         """Its inputs, except repartition topics."""
         for topic in self.external_topics:
             self.inputs[topic].time_limit = self.times.input
-        self._stamp = CommitStamp(
-            topology, sub_topology, position, topic_ids=self._topic_ids, now_ms=wall_clock()
-        )
+        self._stamp = CommitStamp(sub_topology, position, now_ms=wall_clock())
         self._stream_topics = topology.stream_topics()
         self._is_dirty = self._defers_marks = False
         self.pipeline.bind(self._time_arguments)
