@@ -18,8 +18,8 @@ class Sandbox(LockstepWorker):
         super().start(wipe_state=wipe_state)
         self.session.committer.has_new_tasks = False
         for task in self.running().values():
-            task.start_marks()
-            task._is_dirty = False
+            task.progress.start_marks()
+            task._is_dirty = task.progress.needs_commit = False
         self.detect_backlogs()
 
     def topic(self, name):

@@ -563,9 +563,9 @@ def test_an_inner_join_with_a_table_skips_null_keys_and_values(
         t.send(left, None, key="k")
         t.send(left, "a", key="unknown")
         assert t.read_raw("out") == []
-        assert [
-            task.pipeline.counts.total("dropped") for task in t._worker.running().values()
-        ] == [2]
+        assert [task.pipeline.counts.total("dropped") for task in t._worker.running().values()] == [
+            2
+        ]
     assert "pair skips records whose key is None" in caplog.text
 
 

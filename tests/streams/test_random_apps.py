@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.streams.sandbox import Sandbox
 from tests.streams.accepted_apps import accepted_app
 from tests.streams.random_apps import Input, RandomApp
+from tests.streams.sandbox import Sandbox
 from tests.wire.samples import examples
 
 FOUND_BUGS = [(301, 26), (606, 26), (2158, 26)]

@@ -38,6 +38,15 @@ class Idleness:
         if topic not in self._plan.lookups:
             self._stream_since_ms = now_ms
 
+    @property
+    def has_idle_close(self) -> bool:
+        """Whether a step of the task has `idle_close`."""
+        return bool(self._plan.waits_ms)
+
+    def postpone(self, duration_ms: float) -> None:
+        """Make `idle_close` due so much later, or earlier if negative."""
+        self._stream_since_ms += duration_ms
+
     def due_tables(self, now_ms: float, alerts: list[Alert]) -> list[str]:
         """The tables to be closed; the task has processed all input from before `now_ms`."""
         plan, idle_ms = self._plan, now_ms - self._stream_since_ms

@@ -68,6 +68,11 @@ class StreamTime:
         return self._reached() > self.now_ms
 
     @property
+    def is_any_settling(self) -> bool:
+        """Like `is_settling`, also for the times made by `without`."""
+        return self.is_settling or any(part.is_settling for part in self._parts)
+
+    @property
     def are_writers_idle(self) -> bool:
         """Whether nothing more is on its way."""
         return not any(writers.has_busy for writers in self._writers.values())

@@ -39,7 +39,7 @@ class LockstepLoop(TaskLoop):
             return inf
         if self._has_more_work or any(t.is_dirty or t.wall_timers.may_be_due for t in tasks):
             return 0.0
-        if any(task.is_time_settling for task in tasks):
+        if any((time := task.progress.upstream.time) and time.is_any_settling for task in tasks):
             return self.begin_pause()
         paused_s, paused_ms = self._paused_at
         has_changed = self._committer.last_commit_s >= paused_s or self._clock.now_ms() != paused_ms
@@ -47,8 +47,19 @@ class LockstepLoop(TaskLoop):
             self.begin_pause() if has_changed and any(task.wall_timers for task in tasks) else inf
         )
 
-    def begin_pause(self) -> float:
-        """Return how much time the caller must let pass. The next step does what is then due."""
+    def next_idle_close_ms(self) -> float:
+        """The time on the wall clock at which an `idle_close` is next due; inf if none is."""
+        now_ms = self._clock.monotonic_s() * 1000
+        due = (task.progress.idleness.next_due_ms(now_ms) for task in self._tasks.running.values())
+        return self._clock.now_ms() + min(due, default=inf) - now_ms
+
+    def begin_pause(self, wall_ms: int = 0) -> float:
+        """Return how much time the caller must let pass. The next step does what is then due.
+
+        `wall_ms`: how far the wall clock has moved. Only that counts for `idle_close`.
+        """
+        for task in self._tasks.running.values():
+            task.progress.idleness.postpone(PAUSE_S * 1000 - wall_ms)
         self._paused_at = self._clock.monotonic_s() + PAUSE_S, self._clock.now_ms()
         return PAUSE_S
 
@@ -77,7 +88,7 @@ class LockstepLoop(TaskLoop):
             return
         for task in self._tasks.running.values():
             if not task.calls.is_waiting:
-                task.note_idle()
+                task.progress.note_idle()
             self._has_more_work |= task.is_dirty and not task.is_loaded  # Queries wait for that.
         self._committer.commit()
 

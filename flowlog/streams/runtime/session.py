@@ -13,6 +13,7 @@ from flowlog.streams.runtime.restoring.global_tables import GlobalReader, Global
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.counters import Counters
+from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.runtime.versions.guard import VersionGuard
@@ -22,6 +23,7 @@ from .commit_check import CommitsLostError
 from .committer import Committer
 from .intake import Intake
 from .links import Links
+from .lockstep_loop import LockstepLoop
 from .membership import Membership
 from .ports import Transport
 from .runnable import RunnableApp
@@ -35,13 +37,18 @@ COMMIT_INTERVAL_MS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class SessionOptions:
-    """How a worker runs its tasks; see `Worker`."""
+    """How a worker runs its tasks; see `Worker`.
+
+    is_lockstep: it runs a `LockstepLoop`. Its tasks take one record in each turn, and wait for none
+        in flight.
+    """
 
     open_store: OpenStore
     memory: StateMemory
     commit_interval_ms: int = COMMIT_INTERVAL_MS
     keeps_standbys: bool = False
     counters: Counters = field(default_factory=Counters)
+    is_lockstep: bool = False
 
 
 class Session:
@@ -118,9 +125,11 @@ class Session:
         polls = Polls(links.input.seen_ends, clock.monotonic_s())
         intake = Intake(links, tasks, polls)
         steps = StepRunner(links, self.watchdog, runner)
+        if options.is_lockstep:
+            tasks.waits_to_settle, steps.pace = False, OneByOne()
         self.committer = Committer(links, tasks, intake, steps, polls)
         self.membership = Membership(links, tasks, intake, self.committer, polls)
-        self.loop = TaskLoop(
+        self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
             links,
             tasks,
             restorer=restorer,

@@ -77,7 +77,7 @@ class TaskLoop:
             self._intake.deliver(polled, self._clock.monotonic_s())
             self._work()
             self._intake.maybe_resume(is_busy=self._has_more_work)
-            self._timekeeper.maybe_check(self._clock.monotonic_s())
+            self._check_time()
             self._maybe_commit(is_behind=is_behind)
         except REDONE as error:
             self._roll_back(error)
@@ -149,6 +149,9 @@ class TaskLoop:
         if self._tasks.restoring_jobs() or not all(task.is_loaded for task in running):
             tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
         return tasks
+
+    def _check_time(self) -> None:
+        self._timekeeper.maybe_check(self._clock.monotonic_s())
 
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()

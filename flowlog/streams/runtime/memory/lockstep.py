@@ -189,16 +189,15 @@ class LockstepWorker:
         """Move the wall clock, and close idle windows. The next `run` fires timers, and commits."""
         self._clock.wall_ms += duration_ms
         session = self.session
-        if session is not None and any(
-            map(session.idleness.has_idle_close, self.running().values())
-        ):
+        idleness = (task.progress.idleness for task in self.running().values())
+        if session is not None and any(one.has_idle_close for one in idleness):
             with self._input_paused(session):
-                self._clock.advance(_loop_of(session).begin_pause())
+                self._clock.advance(_loop_of(session).begin_pause(duration_ms))
                 self._step(session, holds_commits=True, turns=0)
 
     def next_idle_close_ms(self) -> float:
         """When an `idle_close` is next due; inf if none is."""
-        return inf if self.session is None else self.session.idleness.next_due_ms(self.now_ms())
+        return inf if self.session is None else _loop_of(self.session).next_idle_close_ms()
 
     # TaskHost
 
@@ -253,7 +252,7 @@ class LockstepWorker:
     def _has_unread_input(self, session: Session) -> bool:
         topics = self.cluster.topics
         return any(
-            task.fetched_offset(topic) < topics[topic][task.partition].end_offset
+            task.progress.inputs[topic].fetched_offset < topics[topic][task.partition].end_offset
             for task in session.tasks.running.values()
             for topic in task.topics
         )

@@ -121,7 +121,8 @@ class BufferedOutput:
     So the offsets in its topics count only records: no markers, and no aborted rows.
     """
 
-    transactional_id = "buffered"
+    transactional_id = ""
+    """Without one, tasks send after each batch, so rows keep the order in which they were made."""
 
     def __init__(
         self, cluster: MemoryCluster, machine: Machine, bytes_max: Mapping[str, int]

@@ -35,7 +35,7 @@ class WallTimers:
         self._waits_for = waits_for
         self._wall_clock = wall_clock
         self._reached_ms = wall_clock()
-        self._may_be_due = False
+        self.may_be_due = False
 
     def __bool__(self) -> bool:
         return self._has_timers
@@ -46,7 +46,7 @@ class WallTimers:
             return
         now_ms = self._wall_clock()
         if lag_s < inf:
-            self._reached_ms, self._may_be_due = now_ms - round(lag_s * 1000), True
+            self._reached_ms, self.may_be_due = now_ms - round(lag_s * 1000), True
         if (late_ms := now_ms - self._reached_ms) > LATE_MS:
             log.warning(
                 _LATE, *self._names, late_ms // 1000, self._waits_for() or "a backlog", extra=RARELY
@@ -54,8 +54,8 @@ class WallTimers:
 
     def fire(self, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
-        if self._may_be_due:
+        if self.may_be_due:
             if count := self._pipeline.fire_wall_timers(self._reached_ms, limit):
                 return count
-            self._may_be_due = False
+            self.may_be_due = False
         return 0

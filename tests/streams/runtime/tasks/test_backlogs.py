@@ -16,9 +16,9 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.progress import inputs
 from flowlog.streams.progress.polls import Recency
 from flowlog.streams.runtime.kafka.positions import TaskPosition, encode_position
-from tests.streams.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.backlogs import IdleWriters, detect_backlogs, tasks_behind
 from flowlog.streams.topology.topology import TaskId
+from tests.streams.sandbox import Sandbox
 
 COUNTS = {"orders": 2, "customers": 2, "app-by-customer-repartition": 2}
 

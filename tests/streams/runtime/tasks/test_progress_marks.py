@@ -16,8 +16,8 @@ from flowlog.streams.progress.marks import (
     read_mark,
 )
 from flowlog.streams.progress.timing import TIMING
-from tests.streams.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.task import Task, TaskId
+from tests.streams.sandbox import Sandbox
 
 
 def start(*, joins: bool) -> tuple[Sandbox, Task, Task]:

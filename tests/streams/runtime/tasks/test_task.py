@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import flowlog as fl
 from flowlog.streams.progress.marks import BEHIND, IDLE, pack_mark
-from tests.streams.sandbox import Sandbox
 from flowlog.streams.runtime.tasks.task import Task
+from tests.streams.sandbox import Sandbox
 
 
 def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> None:
@@ -87,7 +87,10 @@ def test_a_store_knows_what_was_read_also_where_nothing_changed() -> None:
     task.flush()
     task.written()
     position = task.stores["lines-seen"].position()
-    assert (position.inputs, position.stream_time_ms) == ({"lines": ("", 1)}, 5)
+    assert (position.inputs, position.stream_time_ms) == (
+        {"lines": (sandbox.cluster.topic_ids["lines"], 1)},
+        5,
+    )
     sandbox.close()
 
 
@@ -133,6 +136,7 @@ def test_time_moves_past_an_idle_writer_while_the_task_has_work_to_commit() -> N
 
 def test_commit_numbers_grow_across_restarts_even_if_the_clock_does_not() -> None:
     sandbox, task = counting()
+    task.announce()
     sandbox.commit()
     assert (task.committed_position.commit_number, task.position().commit_number) == (2, 3)
     for later_ms, number in (0, 3), (50, 50):

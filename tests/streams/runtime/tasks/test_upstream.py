@@ -7,8 +7,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.progress.marks import BEHIND, HOLDING, IDLE, pack_mark
-from tests.streams.sandbox import Sandbox
 from flowlog.streams.runtime.timekeeper import log_alerts
+from tests.streams.sandbox import Sandbox
 
 
 @pytest.mark.parametrize(
