@@ -100,6 +100,8 @@ class TaskSet:
             False
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
+        self.waits_to_settle = True
+        """See `Inputs`."""
         self.running: dict[TaskId, Task] = {}
         self.counters = counters or Counters()
         self._memory = memory or StateMemory()
@@ -361,7 +363,7 @@ class TaskSet:
             placement_check=self._placement_check,
             tasks=self.running.values(),
         )
-        task.inputs.waits_to_settle = True
+        task.inputs.waits_to_settle = self.waits_to_settle
         task.announce()
         return task
 
