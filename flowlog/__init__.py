@@ -22,7 +22,11 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.app import App as App
+    from flowlog.streams.connection.client import Client as Client
+    from flowlog.streams.connection.commands import HistoryEntry as HistoryEntry
     from flowlog.streams.connection.commands import Outcome as Outcome
+    from flowlog.streams.connection.feeds import Feed as Feed
+    from flowlog.streams.connection.records import Record as Record
     from flowlog.streams.context import Ctx as Ctx
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
@@ -57,23 +61,27 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "Aggregate": "streams.event_sourcing",
-    "Outcome": "streams.connection.commands",
-    "Reject": "streams.errors",
-    "VersionConflict": "streams.errors",
-    "CommandError": "streams.errors",
-    "OutcomeUnknown": "streams.errors",
     "Answer": "streams.reading",
     "App": "streams.app",
     "Broker": "broker.embedded",
+    "Client": "streams.connection.client",
+    "CommandError": "streams.errors",
     "Ctx": "streams.context",
+    "Feed": "streams.connection.feeds",
     "GlobalTable": "streams.table",
+    "HistoryEntry": "streams.connection.commands",
+    "Outcome": "streams.connection.commands",
+    "OutcomeUnknown": "streams.errors",
     "Rec": "streams.records",
+    "Record": "streams.connection.records",
+    "Reject": "streams.errors",
     "State": "streams.context",
     "StateMap": "streams.context",
     "Stream": "streams.stream",
     "Table": "streams.table",
     "Tombstone": "streams.records",
     "Topic": "streams.stream",
+    "VersionConflict": "streams.errors",
     "Window": "streams.reading",
     "Windowed": "streams.records",
     "WindowedTable": "streams.table",

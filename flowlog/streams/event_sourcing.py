@@ -12,7 +12,13 @@ import anyio.to_thread
 
 from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import find_connection
-from flowlog.streams.connection.commands import Commands, Entry, Outcome, commands_of, stored_state
+from flowlog.streams.connection.commands import (
+    Commands,
+    HistoryEntry,
+    Outcome,
+    commands_of,
+    stored_state,
+)
 from flowlog.streams.connection.waiting import in_background, result_of
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
@@ -222,11 +228,11 @@ class Aggregate(Generic[K, S]):
         """
         return await anyio.to_thread.run_sync(self._get, key, at, version, abandon_on_cancel=True)
 
-    async def history(self, key: K) -> AsyncIterator[Entry]:
+    async def history(self, key: K) -> AsyncIterator[HistoryEntry]:
         """The key's events, oldest first. It reads the key's whole partition of the events topic."""
         entries = self._calls().history(key)
 
-        def some() -> list[Entry]:
+        def some() -> list[HistoryEntry]:
             return list(islice(entries, ENTRIES_AT_A_TIME))
 
         while found := await result_of(in_background(some, "flowlog-history")):

@@ -126,7 +126,7 @@ def test_a_step_with_state_gets_a_repartition_a_changelog_late_records_and_count
         t.send(numbers, 2, timestamp=1_200)
         t.send(numbers, 5, timestamp=1_000)
         assert (values(t, "out"), values(t, late)) == ([-3], [5])
-        tasks = t._sandbox.running().values()
+        tasks = t._worker.running().values()
         assert sum(task.pipeline.counts.total("late") for task in tasks) == 1
 
 

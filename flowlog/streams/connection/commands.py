@@ -64,7 +64,7 @@ class Outcome(Generic[S]):
 
 
 @dataclass(frozen=True)
-class Entry:
+class HistoryEntry:
     """An event in a key's history.
 
     Attributes:
@@ -131,7 +131,9 @@ class Commands:
             self._forget(request)
         if (outcome := self._outcome(answer)) is not None:
             return outcome
-        return await result_of(in_background(partial(self._outcome_from_events, answer), "flowlog-history"))
+        return await result_of(
+            in_background(partial(self._outcome_from_events, answer), "flowlog-history")
+        )
 
     def _follow(self) -> Future[object]:
         """Done when the outcomes are being read. After a failure the next call starts again."""
@@ -245,7 +247,7 @@ class Commands:
             raise ConfigError(f"{self._model.name} has version {reached} of {key!r}, not {version}")
         return state
 
-    def history(self, key: Any) -> Iterator[Entry]:
+    def history(self, key: Any) -> Iterator[HistoryEntry]:
         """The key's events, and at least those of the outcomes so far.
 
         Raises:
@@ -268,7 +270,7 @@ class Commands:
             start = end
             time.sleep(STORE_CHECK_S)
 
-    def _entry(self, record: ReceivedRecord, version: int) -> Entry:
+    def _entry(self, record: ReceivedRecord, version: int) -> HistoryEntry:
         headers = dict(record.headers)
         if headers.get(records.VERSION) != b"%d" % version:
             raise records.broken_events(
@@ -276,7 +278,7 @@ class Commands:
             )
         command_id = headers.get(records.ID)
         event = self._model.events.decode(record.value or b"")
-        return Entry(
+        return HistoryEntry(
             version, record.timestamp_ms, event, command_id.decode() if command_id else None
         )
 

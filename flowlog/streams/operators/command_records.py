@@ -16,7 +16,6 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.records import Headers
 
 ID: Final = "flowlog.command-id"
 EXPECTED_VERSION: Final = "flowlog.expected-version"

@@ -172,7 +172,9 @@ class StateCheck:
     def _check_replay(self, node: DeciderNode, start: Start) -> None:
         """An aggregate without state has to read all its events."""
         topic = node.model.topics.events
-        if start.offsets.get(topic) and node.name not in (start.position.stores if start.position else ()):
+        if start.offsets.get(topic) and node.name not in (
+            start.position.stores if start.position else ()
+        ):
             message = f"{node.name} has no state, and would skip the first events of {topic}"
             raise offsets_moved(self._topology.app, message, topic)
 
