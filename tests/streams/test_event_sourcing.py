@@ -8,8 +8,8 @@ import pydantic
 import pytest
 
 import flowlog as fl
-from examples.bank import app as bank
-from examples.bank.app import Account, Deposit, Deposited, Transfer, Withdraw, accounts
+from examples.event_bank import app as bank
+from examples.event_bank.app import Account, Deposit, Deposited, Transfer, Withdraw, accounts
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 
@@ -18,7 +18,7 @@ COMMANDS, EVENTS, OUTCOMES = (f"bank-accounts-{one}" for one in ("commands", "ev
 
 @pytest.fixture
 def t():
-    with bank.app.test() as driver:
+    with bank.app.test(partitions=4) as driver:
         yield driver
 
 
@@ -167,7 +167,7 @@ def test_events_that_it_has_not_seen_are_replayed_without_the_process_manager(t)
 
 def test_the_bank_gives_the_same_results_through_faults():
     inputs = [(accounts.commands, Deposit(100), f"k{n % 5}") for n in range(10)]
-    fl.testing.check(bank.app, lambda t: [t.send(a, b, key=c) for a, b, c in inputs], seeds=10)
+    fl.testing.check(bank.app, lambda t: [t.send(a, b, key=c) for a, b, c in inputs], runs=10)
 
 
 # Other kinds of classes and functions

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import closing
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition

@@ -492,6 +492,8 @@ def _external(
     seen: set[str] = set()
     used: list[Topic[Any, Any]] = []
     for node in nodes:
+        if isinstance(node, SourceNode) and node.owner is not None:
+            continue  # It reads bytes; the declared topic has the types.
         if isinstance(node, SourceNode | TableSourceNode | SinkNode | GlobalTableNode):
             used.append(node.topic)
         if node.late_topic is not None:

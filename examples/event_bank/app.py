@@ -1,7 +1,7 @@
 """A bank by event sourcing: accounts, transfers between them, and projections.
 
-flowlog dev examples.bank.app:app       # a broker and a worker
-python -m examples.bank.teller          # some commands, and their outcomes
+flowlog dev examples.event_bank.app:app       # a broker and a worker
+python -m examples.event_bank.teller          # some commands, and their outcomes
 """
 
 from dataclasses import dataclass
