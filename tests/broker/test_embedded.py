@@ -220,6 +220,9 @@ def test_ctrl_c_ends_the_program_and_deletes_temporary_data(program: str) -> Non
         assert process.stdout is not None
         process.stdout.readline()
         os.kill(process.pid, signal.SIGINT)
-        _, errors = process.communicate(timeout=END_SECONDS)
+        try:
+            _, errors = process.communicate(timeout=END_SECONDS)
+        finally:
+            process.kill()  # Else a failure would wait for it for ever.
     assert process.returncode == -signal.SIGINT
     assert errors.rstrip().endswith("KeyboardInterrupt")

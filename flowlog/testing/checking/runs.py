@@ -46,6 +46,7 @@ class _TestedApp:
         self._topology = app.topology().for_tests()
         declared = (topic.partitions for topic in self._topology.external_topics)
         self.name, self.processing = app.name, app.processing
+        self.replication_factor = app.replication_factor
         self.partitions = partitions or app.partitions or next(filter(None, declared), PARTITIONS)
 
     def topology(self) -> Topology:
