@@ -202,6 +202,8 @@ def test_every_line_of_pythons_asyncio_prompt_is_a_task_of_its_own() -> None:
         ),
         pytest.param(
             """
+            with fl.Broker():  # Python can drop a Ctrl-C that comes during an import.
+                pass
             print("starts", flush=True)
             while True:
                 with fl.Broker():
