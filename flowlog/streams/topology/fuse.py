@@ -16,9 +16,11 @@ from typing import Any, Final
 from flowlog.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.rows import RIGHT
+from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
 
@@ -50,7 +52,6 @@ from .nodes import (
 )
 from .rekeying import grace_behind_ms, leads_to_state
 from .segment import Gate, Segment
-from .stream_time import with_time
 from .table_rows import regrouper, subscriber
 from .topics import Topic
 
@@ -607,8 +608,14 @@ class Fuser(CodeWriter):
         if cursor.serde == BYTES:
             self._line(f"{name} = {cursor.raw}")
         else:
-            decode = self._constant("decode", cursor.serde.decode)
-            self._line(f"{name} = {decode}({cursor.raw})")
+            strict = strict_form(cursor.serde.decode)
+            decode = self._constant("decode", strict)
+            if strict is cursor.serde.decode:
+                self._line(f"{name} = {decode}({cursor.raw})")
+            else:
+                self._constants[f"lenient_{decode}"] = cursor.serde.decode
+                self._line(f"try: {name} = {decode}({cursor.raw})")
+                self._line(f"except Exception: {name} = lenient_{decode}({cursor.raw})")
         return replace(cursor, value=name)
 
     def _value_only(self, cursor: Cursor) -> Cursor:

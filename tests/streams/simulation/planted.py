@@ -65,17 +65,19 @@ BUGS = {
     ),
     # Progress
     "stale marks are trusted": Bug(
-        "runtime.tasks.backlogs:detect_backlogs", "task.invalidate_marks(behind, own)", "pass"
+        "runtime.tasks.backlogs:detect_backlogs", "task.progress.doubt(behind, own)", "pass"
     ),
     "an open transaction counts as the end of the input": Bug(
-        "runtime.tasks.watermark:Watermark.sample",
-        "samples.append((high_watermark, now_s))",
-        "samples.append((0, now_s))",
+        "progress.input_progress:InputProgress.sample",
+        "high_watermark if limit is None else min(high_watermark, limit)",
+        "0",
     ),
     "a commit forgets which writer's records are processed": Bug(
-        "runtime.tasks.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
+        "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
     ),
     "records are sorted up to the fastest writer": Bug(
-        "topology.progress:Progress.note", "min(self._times)", "max(self._times)"
+        "progress.writers:Writers._sum_up",
+        "self.until_ms = until_ms",
+        "self.until_ms = max(row.until_ms for row in self.rows)",
     ),
 }
