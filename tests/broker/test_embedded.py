@@ -202,6 +202,8 @@ def test_every_line_of_pythons_asyncio_prompt_is_a_task_of_its_own() -> None:
         ),
         pytest.param(
             """
+            with fl.Broker():  # Python can drop a Ctrl-C that comes during an import.
+                pass
             print("starts", flush=True)
             while True:
                 with fl.Broker():
@@ -220,6 +222,9 @@ def test_ctrl_c_ends_the_program_and_deletes_temporary_data(program: str) -> Non
         assert process.stdout is not None
         process.stdout.readline()
         os.kill(process.pid, signal.SIGINT)
-        _, errors = process.communicate(timeout=END_SECONDS)
+        try:
+            _, errors = process.communicate(timeout=END_SECONDS)
+        finally:
+            process.kill()  # Else a failure would wait for it for ever.
     assert process.returncode == -signal.SIGINT
     assert errors.rstrip().endswith("KeyboardInterrupt")
