@@ -171,6 +171,14 @@ class GroupInput(Protocol):
         """Called periodically with the fetched partitions: those whose leader is silent."""
         ...
 
+    def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
+        """A time at which the leader had no records beyond this result of `seen_ends`, or -inf."""
+        ...
+
+    def ask_leaders(self, parts: Collection[TopicPart]) -> None:
+        """Have `confirmed_s` advance soon; does not block."""
+        ...
+
     def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         """The group's last commit. It fails while an open transaction holds one of the offsets."""
         ...

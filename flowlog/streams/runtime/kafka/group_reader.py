@@ -173,6 +173,12 @@ class GroupReader:
     def find_cut_off(self, parts: Collection[TopicPart], now_s: float) -> set[TopicPart]:
         return self._leaders.find_cut_off(parts, self.seen_ends(parts), now_s)
 
+    def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
+        return self._leaders.confirmed_s(part, seen_end)
+
+    def ask_leaders(self, parts: Collection[TopicPart]) -> None:
+        self._leaders.ask_now(parts)
+
     def is_group_waiting(self) -> bool:
         return is_waiting_for(self._quick_cluster, self._group, self._member_id)
 

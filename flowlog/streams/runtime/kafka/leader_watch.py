@@ -3,6 +3,7 @@
 A quiet partition and one whose leader is silent look the same: the client delivers nothing, and keeps
 the end offset of its last fetch. It may take ten seconds to notice, while producers already write to
 a new leader. So a thread asks the leaders for their end offsets, and the two are compared.
+While records wait in a join, the task thread asks too, so that the answer is there when their wait ends.
 """
 
 from __future__ import annotations
@@ -47,6 +48,13 @@ class LeaderWatch:
         """When the consumer's end offset was last known to be the leader's."""
         self._answers: dict[TopicPart, tuple[int, float]] = {}
         """Each leader's latest end offset, and when it arrived."""
+        self._proofs: dict[TopicPart, tuple[int, float]] = {}
+        """The same, with the time of the question: the end was no higher then."""
+        self._moved_s: dict[TopicPart, float] = {}
+        """The consumer has fetched a new end offset since this time."""
+        self._urgent: set[TopicPart] = set()
+        """Those of `ask_now` whose answers are pending."""
+        self._admin: Any = None
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -63,6 +71,8 @@ class LeaderWatch:
             known_s = self._current_s.get(part, now_s)
             if end != self._seen_ends.get(part):  # It was fetched since the last call.
                 known_s = max(known_s, self._checked_s)
+                if part in self._seen_ends:  # Else it may be from before a pause.
+                    self._moved_s[part] = self._checked_s
             leaders_end, answered_s = self._answers.get(part, (0, -inf))
             current_s[part] = max(known_s, answered_s) if leaders_end <= end else known_s
             if now_s - current_s[part] > WARN_S > now_s - self._checked_s:
@@ -73,11 +83,28 @@ class LeaderWatch:
             self._thread.start()
         return {part for part, at_s in current_s.items() if now_s - at_s > SILENT_S}
 
+    def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
+        """A time at which the leader had no records beyond the consumer's end offset, or -inf."""
+        leaders_end, asked_s = self._proofs.get(part, (0, -inf))
+        return max(self._moved_s.get(part, -inf), asked_s if leaders_end <= seen_end else -inf)
+
+    def ask_now(self, parts: Collection[TopicPart]) -> None:
+        """Ask these leaders without waiting for them, unless the last such question is open."""
+        if (admin := self._admin) is not None and (new := set(parts) - self._urgent):
+            futures = self._ask(admin, new)
+            self._urgent.update(futures)
+            for part, future in futures.items():
+                future.add_done_callback(partial(self._end_urgent, part))
+
+    def _end_urgent(self, part: TopicPart, _: Future[Any]) -> None:
+        self._urgent.discard(part)
+
     def close(self) -> None:
         """End the thread."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join()
+        self._admin = None
 
     def _work(self) -> None:
         while not self._stop.is_set():
@@ -106,15 +133,22 @@ class LeaderWatch:
             if self._stop.wait(ASK_S):
                 return
 
-    def _ask(self, admin: Any, parts: Collection[TopicPart]) -> None:
+    def _ask(self, admin: Any, parts: Collection[TopicPart]) -> dict[TopicPart, Future[Any]]:
         from confluent_kafka import TopicPartition
         from confluent_kafka.admin import OffsetSpec
 
+        if threading.current_thread() is self._thread:
+            self._admin = admin
+        asked_s, futures = time.monotonic(), {}
         if specs := {TopicPartition(*part): OffsetSpec.latest() for part in parts}:
-            futures = admin.list_offsets(specs, request_timeout=TIMEOUT_S)
-            for key, future in futures.items():
-                future.add_done_callback(partial(self._note_answer, (key.topic, key.partition)))
+            for key, future in admin.list_offsets(specs, request_timeout=TIMEOUT_S).items():
+                part = key.topic, key.partition
+                future.add_done_callback(partial(self._note_answer, part, asked_s))
+                futures[part] = future
+        return futures
 
-    def _note_answer(self, part: TopicPart, future: Future[Any]) -> None:
+    def _note_answer(self, part: TopicPart, asked_s: float, future: Future[Any]) -> None:
         if future.exception() is None and future.result().offset != NO_RESPONSE:
             self._answers[part] = future.result().offset, time.monotonic()
+            if asked_s > self._proofs.get(part, (0, -inf))[1]:
+                self._proofs[part] = future.result().offset, asked_s

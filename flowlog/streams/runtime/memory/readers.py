@@ -147,6 +147,12 @@ class MemoryInput:
     def find_cut_off(self, parts: Collection[TopicPart], now_s: float) -> set[TopicPart]:
         return self.cut_off.intersection(parts)
 
+    def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
+        return -inf if part in self.cut_off else self._cluster.clock.now_s
+
+    def ask_leaders(self, parts: Collection[TopicPart]) -> None:
+        """Leaders answer at once, or not at all."""
+
     def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         if self._cluster.holders_of(self.group_id, parts):
             raise ClientError("an open transaction holds the offsets", code=TIMED_OUT)
