@@ -78,6 +78,7 @@ def test_a_join_finds_the_row_that_a_new_leader_took(
     """Broker 4 leads only the table, so the worker can go on committing while it is silent."""
     if not is_watched:
         monkeypatch.setattr(LeaderWatch, "find_cut_off", lambda *_: set())
+        monkeypatch.setattr(LeaderWatch, "confirmed_s", lambda *_: time.monotonic())
     app = fl.App("app", partitions=1)
 
     @app.join(app.topic("orders", value=int), app.table("prices", value=int), to="out")

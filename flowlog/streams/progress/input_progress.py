@@ -6,7 +6,8 @@ overlap, so that the reader never reaches the high watermark. It does reach what
 watermark earlier.
 
 An open transaction, a pause, a silent leader, a rebalance and a rebuild's limit all do one thing:
-`complete_s` stops advancing.
+`complete_s` stops advancing. A silent leader is noticed only after a moment, in which the client repeats
+an old end. So joins also wait for `confirmed_s`.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from collections import deque
 from collections.abc import Sequence
 from math import inf
 from typing import Any, Final
+
+from .timing import TIMING
 
 SAMPLES_MAX: Final = 1_000
 """Beyond this a new sample replaces the last one, which only delays `complete_s`."""
@@ -35,6 +38,7 @@ class InputProgress:
         "_taken_count",
         "buffered_count",
         "complete_s",
+        "confirmed_s",
         "end_offset",
         "is_at_end",
         "is_cut_off",
@@ -66,13 +70,15 @@ class InputProgress:
         self.buffered_count = 0
         self.complete_s = -inf
         """All that was in the partition at this time has been received."""
+        self.confirmed_s = -inf
+        """The same, according to what the leader itself has answered."""
         self.lag_s = 0.0
         """For how long a record may have been missing, as of the last sample."""
         self._started_s = inf
         self._reached_offset = 0
         self._limit = None
-        self._awaited_ends: deque[tuple[int, float]] = deque()
-        """The high watermarks that are not reached yet, each with the last time it was seen."""
+        self._awaited_ends: deque[tuple[int, float, float]] = deque()
+        """The high watermarks that are not reached yet, and when each was last seen and confirmed."""
         self._first_seen: deque[tuple[int, float]] = deque()
         """High watermarks, each with the first time it was seen."""
         self._caught_up_s = -inf
@@ -123,6 +129,16 @@ class InputProgress:
         return self._arrivals[at - 1][1] - self._taken_count if at else 0
 
     @property
+    def last_written_s(self) -> float:
+        """When the last buffered message had been written; -inf if there is none."""
+        return self._arrivals[-1][0] if self._arrivals else -inf
+
+    @property
+    def settled_s(self) -> float:
+        """Records of other topics that were written by this time need not wait for this one."""
+        return min(self.complete_s - TIMING.arrival_s, self.confirmed_s)
+
+    @property
     def taken_s(self) -> float:
         """All that was written before this time has been taken, unless marks say otherwise."""
         return self._arrivals[0][2] if self._arrivals else -inf
@@ -163,12 +179,19 @@ class InputProgress:
         self.is_at_end = self.is_at_end and self.is_loading
 
     def sample(
-        self, high_watermark: int, now_s: float, *, fetched_s: float, limit: int | None = None
+        self,
+        high_watermark: int,
+        now_s: float,
+        *,
+        fetched_s: float,
+        confirmed_s: float = inf,
+        limit: int | None = None,
     ) -> None:
         """The end that the client saw last; after a truncation it may be lower than before.
 
         Args:
             fetched_s: when the client last could fetch.
+            confirmed_s: the leader had no more than that at this time.
             limit: records from this offset on do not count, for as long as it stays the same.
         """
         seen, awaited = self._first_seen, self._awaited_ends
@@ -176,11 +199,12 @@ class InputProgress:
         if not seen or seen[-1][0] < high_watermark:
             seen.append((high_watermark, now_s))
         if limit != self._limit:
-            self._limit, self.complete_s, self._started_s = limit, -inf, inf
+            self._limit, self._started_s = limit, inf
+            self.complete_s = self.confirmed_s = -inf
             awaited.clear()
         end_offset = high_watermark if limit is None else min(high_watermark, limit)
         _drop_above(awaited, end_offset - 1)
-        awaited.append((end_offset, fetched_s))
+        awaited.append((end_offset, fetched_s, min(confirmed_s, fetched_s)))
         self._started_s = min(self._started_s, fetched_s)
         self._reach(self._reached_offset)
         if awaited:
@@ -190,7 +214,8 @@ class InputProgress:
         awaited = self._awaited_ends
         self._reached_offset = max(self._reached_offset, offset)
         while awaited and awaited[0][0] <= self._reached_offset:
-            _, self.complete_s = awaited.popleft()
+            _, self.complete_s, confirmed_s = awaited.popleft()
+            self.confirmed_s = max(self.confirmed_s, confirmed_s)
             self.lag_s = awaited[-1][1] - self.complete_s if awaited else 0.0
 
     # What the buffer says
@@ -212,7 +237,7 @@ class InputProgress:
             self._arrivals.popleft()
 
 
-def _drop_above(samples: deque[tuple[int, float]], offset: int) -> None:
+def _drop_above(samples: deque[Any], offset: int) -> None:
     """Make room for a sample."""
     while samples and (samples[-1][0] > offset or len(samples) >= SAMPLES_MAX):
         samples.pop()

@@ -16,7 +16,7 @@ Source: PartitionGroup in Kafka Streams.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Any, ClassVar, Final, Protocol
 
@@ -279,18 +279,20 @@ class Inputs:
         return None
 
     def _settled_count(self, first: InputTopic) -> int:
-        """How many messages need not wait for earlier ones of the other topics.
-
-        Between two sorted topics, the marks decide that.
-        """
-        others = (
-            t for t in self.topics if t is not first and not (t.is_sorted and first.is_sorted)
-        )
+        """How many messages need not wait for earlier ones of the other topics."""
+        others = self._others(first)
         awaited = (t for t in others if (not t if first.is_table else t.may_get_earlier))
-        until_s = min((topic.progress.complete_s for topic in awaited), default=inf)
-        if until_s == inf:
-            return len(first)
-        return first.progress.count_written_by(until_s - TIMING.arrival_s)
+        until_s = min((topic.progress.settled_s for topic in awaited), default=inf)
+        return len(first) if until_s == inf else first.progress.count_written_by(until_s)
+
+    def _others(self, one: InputTopic) -> Iterator[InputTopic]:
+        """The topics whose messages may have to wait for each other; sorted ones have marks."""
+        return (t for t in self.topics if t is not one and not (t.is_sorted and one.is_sorted))
+
+    def needed_s(self, topic: str) -> float:
+        """Up to when a topic must be confirmed for the buffered messages of the others."""
+        others = self._others(self._by_name[topic])
+        return max((other.progress.last_written_s for other in others), default=-inf)
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:
         """The time at which `first` must yield to other topics' buffered or in-flight messages.

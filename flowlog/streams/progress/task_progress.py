@@ -120,7 +120,7 @@ class TaskProgress:
         yield self.upstream.wait_of_time()
 
     def _settles_after(self, topic: str) -> tuple[bool, float]:
-        return self.inputs[topic].buffered_count > 0, self.inputs[topic].complete_s
+        return self.inputs[topic].buffered_count > 0, self.inputs[topic].settled_s
 
     def _transaction(self, topic: str) -> Wait:
         offset = self.inputs[topic].end_offset
@@ -184,10 +184,19 @@ class TaskProgress:
         return is_end
 
     def sample(
-        self, topic: str, high_watermark: int, now_s: float, *, fetched_s: float, limit: int | None
+        self,
+        topic: str,
+        high_watermark: int,
+        now_s: float,
+        *,
+        fetched_s: float,
+        confirmed_s: float,
+        limit: int | None,
     ) -> None:
         """See `InputProgress.sample`."""
-        self.inputs[topic].sample(high_watermark, now_s, fetched_s=fetched_s, limit=limit)
+        self.inputs[topic].sample(
+            high_watermark, now_s, fetched_s=fetched_s, confirmed_s=confirmed_s, limit=limit
+        )
         if self.inputs[topic].is_hiding:
             self.marks.note_hidden_input(topic)
             self.needs_commit |= self.marks.is_waking

@@ -76,8 +76,10 @@ class Intake:
             self._maybe_pause(task, part, self._guard.held_count(part))
         if is_sample_due or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
-            for task in self._tasks.running.values():
-                self._sample_ends(task, now_s)
+            running = self._tasks.running.values()
+            self._reader.ask_leaders(
+                [p for task in running for p in self._sample_ends(task, now_s)]
+            )
 
     def share_fetches(self, pace: Pace) -> None:
         """The worker is slower than its input: pause the partitions that have enough work.
@@ -151,8 +153,8 @@ class Intake:
         for part, task in owners.items():
             task.progress.note_cut_off(part[0], is_cut_off=part in cut_off)
 
-    def _sample_ends(self, task: Task, now_s: float) -> None:
-        """Give a task the high watermarks that the client saw last.
+    def _sample_ends(self, task: Task, now_s: float) -> list[TopicPart]:
+        """Give a task the high watermarks that the client saw last; return those to be confirmed.
 
         It does not wait for records beyond the version guard's limit, nor for open transactions in
         repartition topics: those have marks.
@@ -161,9 +163,17 @@ class Intake:
         parts = [(topic, task.partition) for topic in task.topics]
         # The guard may pause a partition for a whole rebuild, and its task must still finish.
         parts = [p for p in parts if inputs[p[0]].is_fetched or self._guard.held_count(p)]
+        unconfirmed = []
         for part, end in self._reader.seen_ends(parts).items():
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0
-            task.progress.sample(part[0], end, now_s, fetched_s=fetched_s, limit=limit)
+            is_held = self._guard.held_count(part) > 0  # Then it has all below the limit.
+            confirmed_s = inf if is_held else self._reader.confirmed_s(part, end)
+            task.progress.sample(
+                part[0], end, now_s, fetched_s=fetched_s, confirmed_s=confirmed_s, limit=limit
+            )
+            if confirmed_s < task.inputs.needed_s(part[0]):
+                unconfirmed.append(part)
+        return unconfirmed
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""

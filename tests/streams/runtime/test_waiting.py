@@ -13,6 +13,7 @@ from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime import intake, step_runner
 from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.versions.log import Versions
+from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 
 STOPPING = Versions(number=7, next=2, step="stopping")
@@ -348,7 +349,61 @@ def test_a_record_waits_for_a_table_whose_leader_is_silent(start):
     assert run.sent == [("out", b"2")]
 
 
-def test_a_topic_that_was_not_fetched_yet_has_no_watermark(start):
+@pytest.mark.parametrize("old_rows", [0, 1], ids=["no row", "an older row"])
+def test_a_join_finds_a_row_that_is_written_before_the_cut_is_noticed(start, old_rows):
+    run = start(joining(), FIRST, OTHER)
+    run.step({OTHER: old_rows}, after_s=0.1)
+    run.input.find_cut_off, run.input.ask_leaders = lambda *_: set(), Mock()
+    run.step(after_s=0.1)
+    assert run.input.ask_leaders.mock_calls == [call([])]
+    run.input.cut_off = {OTHER}
+    run.write(OTHER, row=(b"k", b"41", 5, None, None))
+    for count in 1, 0, 0, 0:
+        run.step({FIRST: count}, after_s=0.15)
+        assert run.input.ask_leaders.call_args == call([OTHER])
+    assert (run.sent, str(run.task.progress.waits_for())) == (
+        [],
+        "earlier records that may be on their way in other-0",
+    )
+    run.input.cut_off = set()
+    run.step(after_s=0.1)
+    assert (run.sent, run.task.progress.waits_for()) == ([("out", b"42")], None)
+
+
+@pytest.mark.parametrize("reason", ["leader", "transaction", "table_load"])
+def test_a_task_says_what_it_waits_for(start, reason):
+    run = start(joining())
+    run.assign(FIRST, OTHER)
+    if reason == "table_load":
+        run.hide(OTHER)
+    for _ in range(2):
+        run.step(after_s=0.1)
+    if reason == "leader":
+        run.input.cut_off = {OTHER}
+    else:
+        run.hide(OTHER)
+    run.step({FIRST: 1}, after_s=0.1)
+    wait = run.task.progress.waits_for()
+    assert (wait.reason, wait.topic, wait.partition) == (reason, *OTHER)
+
+
+def test_a_doubted_writer_is_waited_for_even_by_a_task_that_has_long_been_idle(start):
+    app = fl.App("app")
+    app.topic("in", value=int).by(str, name="keyed").count(name="seen", window=fl.tumbling(10))
+    part = ("app-keyed-repartition", 0)
+    run = start(app, part)
+    for writer in 0, 1:
+        run.write(part, row=(None, pack_mark(writer, 5, IDLE), 5, None, None))
+    for _ in range(3):
+        run.step(after_s=TIMING.patience_s)
+    [task] = run.tasks.values()
+    task.progress.doubt([TaskId(0, 1)], {part[0]: 2})
+    for after_s, is_awaited in (0.25, True), (TIMING.patience_s - 1, True), (2, False):
+        run.step(after_s=after_s)
+        assert task.expects_records() == is_awaited
+
+
+def test_a_topic_that_was_not_fetched_yet_is_not_complete(start):
     run = start(joining())
     run.assign(FIRST, OTHER)
     run.input._reader.unassign(OTHER)
