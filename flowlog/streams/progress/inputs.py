@@ -22,6 +22,7 @@ from typing import Any, ClassVar, Final, Protocol
 
 from .input_progress import AllInputs, InputProgress
 from .marks import EVERYTHING
+from .sizes import Sizes
 from .timing import TIMING
 
 TimeOf = Callable[[Any], int]
@@ -32,6 +33,18 @@ FEW_MESSAGES: Final = 8
 SOME_MESSAGES: Final = 256
 MANY_MESSAGES: Final = 50_000
 """Fetching a topic pauses when this many of its messages are buffered."""
+MANY_BYTES: Final = 64 << 20
+"""Or this many bytes; see `scale_for`."""
+
+
+def scale_for(size_bytes: int, count: int) -> float:
+    """The factor, at most 1, for all limits that count the messages of a buffer of this size.
+
+    They shrink together, so a buffer is never paused before it is as long as a join needs.
+    """
+    return (
+        min(1.0, MANY_BYTES / MANY_MESSAGES * count / size_bytes) if size_bytes and count else 1.0
+    )
 
 
 class TimeLimit(Protocol):
@@ -53,6 +66,8 @@ class InputTopic:
         "is_table",
         "name",
         "progress",
+        "scale",
+        "sizes",
         "time_limit",
     )
 
@@ -70,6 +85,9 @@ class InputTopic:
         self.name = name
         self.is_table = is_table
         self.progress = InputProgress(is_loading=is_loading)
+        self.sizes = Sizes()
+        self.scale = 1.0
+        """As of the last `rescale`; see `scale_for`."""
         self.time_limit: TimeLimit | None = None
         self._time_of = time_of
         self._messages: list[Any] = []
@@ -96,6 +114,20 @@ class InputTopic:
         """Drop all buffered messages."""
         self._messages, self._times, self._at = [], [], 0
         self.progress.clear()
+        self.sizes, self.scale = Sizes(), 1.0
+
+    def weigh(self, messages: Sequence[Any]) -> None:
+        """Count the bytes of the messages that were just added."""
+        self.sizes.add(messages)
+        self.rescale()
+
+    def rescale(self) -> None:
+        """Fit the limits to the messages that are left."""
+        self.sizes.drop_before(self._head_place() if self else None)
+        self.scale = scale_for(self.sizes.total_bytes, len(self))
+
+    def _head_place(self) -> tuple[int, ...]:
+        return (self._messages[self._at].offset(),)
 
     @property
     def may_get_earlier(self) -> bool:
@@ -209,7 +241,11 @@ class Inputs:
 
     def crowded(self) -> list[str]:
         """The topics that hold too many messages for slow writers."""
-        return [one.name for one in self.topics if len(one) - one.ready_count > MANY_MESSAGES]
+        return [
+            one.name
+            for one in self.topics
+            if len(one) - one.ready_count > MANY_MESSAGES * one.scale
+        ]
 
     @property
     def is_loading(self) -> bool:

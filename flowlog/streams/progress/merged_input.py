@@ -12,6 +12,7 @@ import struct
 from base64 import b64decode, b64encode
 from bisect import bisect_left
 from collections.abc import Sequence
+from math import ceil
 from typing import Any, Final
 
 from .inputs import MANY_MESSAGES, InputTopic
@@ -84,6 +85,7 @@ class MergedInput(InputTopic):
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
         if rows:
+            self.sizes.add_sorted(rows)
             self._insert(rows)
             last_offset = max((row[1] for row in last.values()), default=-1)
             self.order.note_buffered(last_offset=last_offset, latest_ms=self._rows[-1][0])
@@ -103,8 +105,19 @@ class MergedInput(InputTopic):
         rows.sort()
         overlap = slice(bisect_left(self._rows, rows[0]), bisect_left(self._rows, rows[-1]))
         self._rows[overlap] = sorted(self._rows[overlap] + rows)
-        if len(self) > HELD_MAX and self._rows[-HELD_MAX][0] > self.order.received.until_ms:
+
+    def weigh(self, messages: Sequence[Any]) -> None:
+        self.rescale()
+        most = self._held_max
+        if len(self) > most and self._rows[-most][0] > self.order.received.until_ms:
             self.order.has_overflowed = True
+
+    def _head_place(self) -> tuple[int, ...]:
+        return self._rows[self._at][:2]
+
+    @property
+    def _held_max(self) -> int:
+        return ceil(HELD_MAX * self.scale)
 
     def clear(self) -> None:
         self._end_offset = self.next_offset
@@ -123,7 +136,7 @@ class MergedInput(InputTopic):
 
     @property
     def until_ms(self) -> int:
-        return EVERYTHING if len(self) > HELD_MAX else self.order.received.until_ms
+        return EVERYTHING if len(self) > self._held_max else self.order.received.until_ms
 
     @property
     def ready_count(self) -> int:
@@ -136,7 +149,7 @@ class MergedInput(InputTopic):
         end = bisect_left(self._rows, (self.order.delay.until_ms + 1,), self._at)
         while end < len(self._rows) and self._rows[end][2] == _MARK:
             end += 1
-        return max(end - self._at, len(self) - DELAYED_MAX)
+        return max(end - self._at, len(self) - int(DELAYED_MAX * self.scale))
 
     def take(self, limit: int) -> Sequence[Any]:
         return self._take_to(self._at + limit)

@@ -45,14 +45,14 @@ class TableInput(InputTopic):
 
     @property
     def may_get_earlier(self) -> bool:
-        return len(self) < LOOK_AHEAD
+        return len(self) < LOOK_AHEAD * self.scale
 
     @property
     def last_ms(self) -> int:
         return self._times[self._at - 1] if self._at <= len(self._times) else super().last_ms
 
     def note_passed(self, other: InputTopic) -> None:
-        if len(self) >= LOOK_AHEAD and self.progress.is_behind:
+        if not self.may_get_earlier and self.progress.is_behind:
             self._passed_ms = max(self._passed_ms, other.last_ms)
 
     def add(self, messages: Sequence[Any]) -> None:
@@ -66,7 +66,7 @@ class TableInput(InputTopic):
             newest_first = map(self._time_of, reversed(self._messages[len(times) :]))
             added = [*accumulate(newest_first, min)][::-1]
             if added[0] < self._passed_ms:
-                log.warning(_TOO_FAR, self.name, LOOK_AHEAD, extra=RARELY)
+                log.warning(_TOO_FAR, self.name, LOOK_AHEAD * self.scale, extra=RARELY)
             at = bisect_right(times, added[0])
             times[at:] = [added[0]] * (len(times) - at) + added
         return times[self._at : self._at + limit]

@@ -170,6 +170,7 @@ class TaskProgress:
     def add(self, topic: str, messages: Sequence[Any], now_s: float) -> None:
         """Buffer new messages."""
         self._buffers.add(topic, messages)
+        self._buffers[topic].weigh(messages)
         if not self.upstream.are_repeated_marks(topic, messages):
             self.marks.note_input(topic)
             self.idleness.note_input(now_s * 1000, topic)

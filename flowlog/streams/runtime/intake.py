@@ -6,8 +6,9 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
-from flowlog.streams.progress.inputs import MANY_MESSAGES
+from flowlog.streams.progress.inputs import MANY_MESSAGES, scale_for
 from flowlog.streams.progress.polls import Polls
+from flowlog.streams.progress.sizes import Sizes
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
@@ -35,8 +36,8 @@ class Intake:
         self._full: set[TopicPart] = set()
         self._stocked: dict[TopicPart, int] = {}
         """Paused by `share_fetches`, with the number of messages that was enough."""
-        self._stock_counts: dict[TopicPart, int] = {}
-        """How many messages are enough for a slow task, by the size of the latest."""
+        self._held_sizes: dict[TopicPart, Sizes] = {}
+        """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
         self._next_sample_s = 0.0
         self._role = links.guard.role
@@ -50,13 +51,15 @@ class Intake:
         is_sample_due = now_s >= self._next_sample_s
         if is_sample_due:
             self._check_leaders(now_s)
+        fetched = polled.batches
         polled = self._guard.admit(polled, lambda part: self._task_of(part) is not None)
+        for part, messages in fetched.items():
+            if self._guard.held_count(part):
+                self._held_sizes.setdefault(part, Sizes()).add(messages)
         for part, messages in polled.batches.items():
             if (task := self._task_of(part)) is None:
                 continue
             topic, progress = part[0], task.progress.inputs[part[0]]
-            size_bytes = len(messages[-1].value() or b"-")
-            self._stock_counts[part] = min(BATCH_RECORDS, 2 + STOCK_BYTES // size_bytes)
             if messages[0].offset() < progress.received_offset:
                 self._topics.check()  # Offsets go back around a rebalance, or in a new topic.
                 self._matches.refresh()
@@ -65,7 +68,7 @@ class Intake:
             task.add(topic, messages, now_s)
             if progress.is_loading:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
-            self._maybe_pause(task, part, task.inputs[topic].ready_count)
+            self._maybe_pause(task, part, task.inputs[topic].ready_count / task.inputs[topic].scale)
         for part, end_offset in polled.ends.items():
             if (task := self._task_of(part)) is None:
                 continue
@@ -73,7 +76,7 @@ class Intake:
             task.note_end(part[0], end_offset)
             if self._guard.will_admit_more(part):
                 task.progress.inputs[part[0]].note_more()
-            self._maybe_pause(task, part, self._guard.held_count(part))
+            self._maybe_pause(task, part, self._held_load(task, part))
         if is_sample_due or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
             running = self._tasks.running.values()
@@ -92,7 +95,9 @@ class Intake:
             by_time = int(pace.rate(task.id) * STOCK_S / len(busy))
             for topic in task.inputs.topics:
                 part = topic.name, task.partition
-                enough = max(by_time, self._stock_counts.get(part, BATCH_RECORDS))
+                topic.rescale()
+                by_size = 2 + STOCK_BYTES * len(topic) // max(1, topic.sizes.total_bytes)
+                enough = max(by_time, min(BATCH_RECORDS, by_size))
                 if part not in self._paused and self._stock_of(part) >= enough:
                     self._stocked[part] = enough
                     self._reader.pause([part])
@@ -125,6 +130,7 @@ class Intake:
         self._full.clear()
         self._stocked.clear()
         self._load_ends.clear()
+        self._held_sizes.clear()
 
     def forget(self, parts: Collection[TopicPart]) -> None:
         """The tasks of these partitions end; what was held back for them will be read again."""
@@ -133,7 +139,7 @@ class Intake:
         self._full.difference_update(parts)
         for part in parts:
             self._stocked.pop(part, None)
-            self._stock_counts.pop(part, None)
+            self._held_sizes.pop(part, None)
             self._load_ends.pop(part, None)
         self._guard.forget(parts)
 
@@ -182,8 +188,9 @@ class Intake:
         if next_offset >= self._load_ends.get(part, inf):
             task.note_end(part[0], next_offset)
 
-    def _maybe_pause(self, task: Task, part: TopicPart, waiting_count: int) -> None:
-        if waiting_count > MANY_MESSAGES and part not in self._full:
+    def _maybe_pause(self, task: Task, part: TopicPart, load: float) -> None:
+        """`load`: a count of messages, in which large ones count as several."""
+        if load > MANY_MESSAGES and part not in self._full:
             self._full.add(part)
             self._reader.pause([part])
             task.progress.inputs[part[0]].is_paused = True
@@ -200,4 +207,14 @@ class Intake:
     def _has_room(self, part: TopicPart) -> bool:
         if (task := self._task_of(part)) is None:
             return False
-        return task.inputs[part[0]].ready_count + self._guard.held_count(part) < MANY_MESSAGES // 2
+        topic = task.inputs[part[0]]
+        topic.rescale()
+        return topic.ready_count / topic.scale + self._held_load(task, part) < MANY_MESSAGES // 2
+
+    def _held_load(self, task: Task, part: TopicPart) -> float:
+        if not (count := self._guard.held_count(part)):
+            self._held_sizes.pop(part, None)
+            return 0
+        sizes = self._held_sizes.setdefault(part, Sizes())
+        sizes.drop_before((task.progress.inputs[part[0]].received_offset,))
+        return count / scale_for(sizes.total_bytes, count)

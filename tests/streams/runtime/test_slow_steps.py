@@ -102,7 +102,7 @@ def test_a_slow_join_keeps_fetching_its_table(start, monkeypatch):
 
 
 def test_large_records_are_enough_work_sooner(slow_worker, monkeypatch):
-    monkeypatch.setattr(intake, "STOCK_BYTES", 3)
+    monkeypatch.setattr(intake, "STOCK_BYTES", 3 * len(b"k1"))
     run = slow_worker()
     run.step({FIRST: 8, SECOND: 4})
     run.step()
