@@ -325,10 +325,17 @@ class Inputs:
         """The topics whose messages may have to wait for each other; sorted ones have marks."""
         return (t for t in self.topics if t is not one and not (t.is_sorted and one.is_sorted))
 
-    def needed_s(self, topic: str) -> float:
-        """Up to when a topic must be confirmed for the buffered messages of the others."""
-        others = self._others(self._by_name[topic])
-        return max((other.progress.last_written_s for other in others), default=-inf)
+    def unconfirmed(self) -> list[str]:
+        """The topics whose leaders have yet to confirm that buffered messages of others may go."""
+        return [
+            topic.name
+            for topic in self.topics
+            if topic.progress.is_fetched
+            and not topic.progress.is_behind
+            and any(
+                t.progress.last_written_s > topic.progress.confirmed_s for t in self._others(topic)
+            )
+        ]
 
     def _end_of_turn_ms(self, first: InputTopic) -> int:
         """The time at which `first` must yield to other topics' buffered or in-flight messages.

@@ -159,6 +159,9 @@ class MergedInput(InputTopic):
         return self._take_to(min(max(end, self._at + 1), self._at + limit))
 
     def _take_to(self, end: int) -> Sequence[Any]:
+        if (excess := len(self) - self._held_max) > 0:  # No more than that goes out of order.
+            ready = bisect_left(self._rows, (self.order.received.until_ms + 1,), self._at)
+            end = min(end, max(ready, self._at + excess))
         rows = self._rows[self._at : end]
         self._at += len(rows)
         self.progress.note_taken(len(rows))

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from typing import Any, Final
 
-STRIDE_MAX: Final = 31
+STRIDE_MAX: Final = 64
 """At least one message in so many is measured."""
 SAMPLE_MIN: Final = 16
 """And at least so many of a batch, or all."""
@@ -27,15 +27,13 @@ class Sizes:
 
     def add(self, messages: Sequence[Any]) -> None:
         """A batch that will be taken in the order of its offsets."""
-        stride, first = _sampling(len(messages), messages[0].offset())
-        for message in messages[first::stride]:
-            self._push((message.offset(),), message, stride)
+        for at, count in _sample(len(messages), messages[0].offset()):
+            self._push((messages[at].offset(),), messages[at], count)
 
     def add_sorted(self, rows: Sequence[tuple[int, int, int, Any]]) -> None:
         """Rows of a `MergedInput`, which are taken by time and offset."""
-        stride, first = _sampling(len(rows), rows[0][1])
-        for time_ms, offset, _, message in rows[first::stride]:
-            self._push((time_ms, offset), message, stride)
+        for at, count in _sample(len(rows), rows[0][1]):
+            self._push(rows[at][:2], rows[at][3], count)
 
     def drop_before(self, head: tuple[int, ...] | None) -> None:
         """The messages before this place are taken; None: all."""
@@ -50,7 +48,12 @@ class Sizes:
         self.total_bytes += size_bytes * count
 
 
-def _sampling(count: int, offset: int) -> tuple[int, int]:
-    """The stride, and a start that is scrambled, so that sizes in a regular pattern cannot hide."""
-    stride = min(STRIDE_MAX, (max(1, count // SAMPLE_MIN) - 1) | 1)
-    return stride, (offset * 2_654_435_761 >> 16) % stride
+def _sample(count: int, seed: int) -> Iterator[tuple[int, int]]:
+    """A position in each stretch of a batch, and the stretch's length.
+
+    The positions are scrambled, so that sizes in a regular pattern can neither hide nor dominate.
+    """
+    stride = max(1, min(STRIDE_MAX, count // SAMPLE_MIN))
+    for start in range(0, count, stride):
+        length, mixed = min(stride, count - start), (seed + start) * 2_654_435_761 % 2**32
+        yield start + (mixed * mixed >> 24) % length, length

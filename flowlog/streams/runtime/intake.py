@@ -39,7 +39,7 @@ class Intake:
         self._held_sizes: dict[TopicPart, Sizes] = {}
         """Of the messages that the version guard holds."""
         self._load_ends: dict[TopicPart, int] = {}
-        self._next_sample_s = 0.0
+        self._next_sample_s = self._next_ask_s = 0.0
         self._role = links.guard.role
         """As of the last samples: another role has other limits."""
 
@@ -79,10 +79,10 @@ class Intake:
             self._maybe_pause(task, part, self._held_load(task, part))
         if is_sample_due or self._guard.role != self._role:
             self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
-            running = self._tasks.running.values()
-            self._reader.ask_leaders(
-                [p for task in running for p in self._sample_ends(task, now_s)]
-            )
+            for task in self._tasks.running.values():
+                self._sample_ends(task, now_s)
+        if is_sample_due or (polled.batches and now_s >= self._next_ask_s):
+            self._ask_leaders(now_s)
 
     def share_fetches(self, pace: Pace) -> None:
         """The worker is slower than its input: pause the partitions that have enough work.
@@ -159,8 +159,8 @@ class Intake:
         for part, task in owners.items():
             task.progress.note_cut_off(part[0], is_cut_off=part in cut_off)
 
-    def _sample_ends(self, task: Task, now_s: float) -> list[TopicPart]:
-        """Give a task the high watermarks that the client saw last; return those to be confirmed.
+    def _sample_ends(self, task: Task, now_s: float) -> None:
+        """Give a task the high watermarks that the client saw last.
 
         It does not wait for records beyond the version guard's limit, nor for open transactions in
         repartition topics: those have marks.
@@ -169,7 +169,6 @@ class Intake:
         parts = [(topic, task.partition) for topic in task.topics]
         # The guard may pause a partition for a whole rebuild, and its task must still finish.
         parts = [p for p in parts if inputs[p[0]].is_fetched or self._guard.held_count(p)]
-        unconfirmed = []
         for part, end in self._reader.seen_ends(parts).items():
             limit = self._guard.limit(part) if part[0] in task.external_topics else 0
             is_held = self._guard.held_count(part) > 0  # Then it has all below the limit.
@@ -177,9 +176,15 @@ class Intake:
             task.progress.sample(
                 part[0], end, now_s, fetched_s=fetched_s, confirmed_s=confirmed_s, limit=limit
             )
-            if confirmed_s < task.inputs.needed_s(part[0]):
-                unconfirmed.append(part)
-        return unconfirmed
+
+    def _ask_leaders(self, now_s: float) -> None:
+        """Records of joins have begun to wait: have the answers there when that wait ends."""
+        joins = (task for task in self._tasks.running.values() if len(task.topics) > 1)
+        if parts := [
+            (name, task.partition) for task in joins for name in task.inputs.unconfirmed()
+        ]:
+            self._next_ask_s = now_s + TIMING.arrival_s
+            self._reader.ask_leaders(parts)
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""

@@ -46,6 +46,7 @@ def test_a_partition_is_paused_at_about_the_limit_and_resumed_when_it_is_process
     run, pick, sizes = start(joined()), random.Random(1), []
     commit_row = run.hide(OTHER)
     run.assign(FIRST, OTHER)
+    run.step(after_s=0.1)
     while not run.paused:
         assert sum(sizes) < 2 * LIMIT
         for _ in range(100):

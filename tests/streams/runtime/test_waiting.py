@@ -355,7 +355,7 @@ def test_a_join_finds_a_row_that_is_written_before_the_cut_is_noticed(start, old
     run.step({OTHER: old_rows}, after_s=0.1)
     run.input.find_cut_off, run.input.ask_leaders = lambda *_: set(), Mock()
     run.step(after_s=0.1)
-    assert run.input.ask_leaders.mock_calls == [call([])]
+    run.input.ask_leaders.assert_not_called()
     run.input.cut_off = {OTHER}
     run.write(OTHER, row=(b"k", b"41", 5, None, None))
     for count in 1, 0, 0, 0:
