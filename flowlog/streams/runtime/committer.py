@@ -186,6 +186,7 @@ class Committer:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
         if not task.pipeline.is_flushing:
             task.progress.note_commit(self._polls, started_s)
+        task.pipeline.set_releases_updates(self._links.guard.releases_updates)
         while True:
             with self._steps.calling(task):
                 task.calls.owes_commit = not task.flush()

@@ -29,7 +29,6 @@ from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sende
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
-from flowlog.streams.topology.nodes import FoldNode, StatefulNode, StreamJoinNode
 from flowlog.streams.topology.topology import Topology
 
 from .log import VersionRole, Versions, role_of
@@ -137,6 +136,8 @@ class VersionGuard:
         """The followed partitions where the live version was idle at that offset."""
         self._stop_offsets: dict[TopicPart, int] = {}
         """Where the live version stops reading, once it is asked to finish."""
+        self._live_releases = True
+        """False if the live version runs b95a1ce7, which keeps its updates: this one must, too."""
         self._next_follow_s = 0.0
         self._follower: ClusterView | None = None
 
@@ -244,6 +245,14 @@ class VersionGuard:
         """
         return -self._role.drain_request if self._uses_wall_clock else self._role.drain_request
 
+    @property
+    def releases_updates(self) -> bool:
+        """Whether tables must emit what `emit=fl.every(...)` holds back.
+
+        Which updates wait depends on batches and commits, so two versions agree only if none does.
+        """
+        return bool(self._role.drain_request) and (self._role.is_live or self._live_releases)
+
     def limit(self, part: TopicPart) -> int | None:
         """The first offset to hold back; None if there is no limit. Starts following the partition."""
         if part[0] in self._own_topics:
@@ -269,6 +278,7 @@ class VersionGuard:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
             if position is not None:
                 self._limits[part] = entry.offset
+                self._live_releases &= isinstance(position.definition, str)
                 (self._idle.add if position.is_idle else self._idle.discard)(part)
                 if entry.topic in position.loading:
                     parts.discard(part)
@@ -348,8 +358,7 @@ def wall_clock_steps(topology: Topology) -> list[str]:
     return [
         node.name
         for _, node in topology.stores()
-        if (isinstance(node, FoldNode | StreamJoinNode) and node.idle_close_ms is not None)
-        or (isinstance(node, StatefulNode) and node.wall_timers)
+        if node.idle_close_ms is not None or node.has_wall_timers
     ]
 
 
