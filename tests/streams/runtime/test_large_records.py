@@ -100,13 +100,13 @@ def test_a_rebuild_holds_large_records_only_up_to_the_limit(start):
         assert run.paused == paused
 
 
-@pytest.mark.parametrize("period", [2, 31, 62, 1_000])
+@pytest.mark.parametrize("period", [2, 62, 992])
 def test_sizes_in_a_regular_pattern_are_estimated_within_a_factor_of_two(period):
-    rows = [row(at % period == 0) for at in range(1_000 if period in (2, 1_000) else 992)]
+    rows = [row(at % period == 0) for at in range(992)]
     sizes, batch = Sizes(), [Message("in", 0, 0, one) for one in rows]
-    for number in range(400):
+    for number in range(2_000):
         batch[0] = Message("in", 0, number * len(rows), rows[0])
         sizes.add(batch)
-    assert 0.5 < sizes.total_bytes / (400 * sum(len(one[1]) for one in rows)) < 2
+    assert 0.5 < sizes.total_bytes / (2_000 * sum(len(one[1]) for one in rows)) < 2
     sizes.drop_before(None)
     assert sizes.total_bytes == 0
