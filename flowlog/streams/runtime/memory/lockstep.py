@@ -64,6 +64,7 @@ class _App:
     compiled: Topology
     partitions: int
     processing: str = "exactly_once"
+    replication_factor: int | None = None
 
     def topology(self) -> Topology:
         return self.compiled
