@@ -22,9 +22,19 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.app import App as App
+    from flowlog.streams.connection.client import Client as Client
+    from flowlog.streams.connection.commands import HistoryEntry as HistoryEntry
+    from flowlog.streams.connection.commands import Outcome as Outcome
+    from flowlog.streams.connection.feeds import Feed as Feed
+    from flowlog.streams.connection.records import Record as Record
     from flowlog.streams.context import Ctx as Ctx
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
+    from flowlog.streams.errors import CommandError as CommandError
+    from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
+    from flowlog.streams.errors import Reject as Reject
+    from flowlog.streams.errors import VersionConflict as VersionConflict
+    from flowlog.streams.event_sourcing import Aggregate as Aggregate
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.reading import Answer as Answer
     from flowlog.streams.reading import Window as Window
@@ -50,18 +60,28 @@ if TYPE_CHECKING:
     from flowlog.streams.windows.kinds import tumbling as tumbling
 
 _HOMES = {
+    "Aggregate": "streams.event_sourcing",
     "Answer": "streams.reading",
     "App": "streams.app",
     "Broker": "broker.embedded",
+    "Client": "streams.connection.client",
+    "CommandError": "streams.errors",
     "Ctx": "streams.context",
+    "Feed": "streams.connection.feeds",
     "GlobalTable": "streams.table",
+    "HistoryEntry": "streams.connection.commands",
+    "Outcome": "streams.connection.commands",
+    "OutcomeUnknown": "streams.errors",
     "Rec": "streams.records",
+    "Record": "streams.connection.records",
+    "Reject": "streams.errors",
     "State": "streams.context",
     "StateMap": "streams.context",
     "Stream": "streams.stream",
     "Table": "streams.table",
     "Tombstone": "streams.records",
     "Topic": "streams.stream",
+    "VersionConflict": "streams.errors",
     "Window": "streams.reading",
     "Windowed": "streams.records",
     "WindowedTable": "streams.table",

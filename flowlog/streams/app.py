@@ -49,6 +49,7 @@ from .decorators import (
     add_window_rows,
 )
 from .deprecated import regroup_changes, warn_deprecated
+from .event_sourcing import Aggregate
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import GlobalTable, Table, WindowedTable
@@ -67,6 +68,7 @@ K2 = TypeVar("K2")
 V = TypeVar("V")
 W = TypeVar("W")
 R = TypeVar("R")
+S = TypeVar("S")
 
 Processing = Literal["exactly_once", "at_least_once"]
 Order = Literal["key", "partition", "none"]
@@ -553,6 +555,48 @@ class App:
         return decorator(self, source, options)
 
     @overload
+    def aggregate(
+        self,
+        name: str,
+        *,
+        state: type[S],
+        init: Callable[[], S] | None = None,
+        remember: Duration = "7d",
+        partitions: int | None = None,
+    ) -> Aggregate[str, S]: ...
+    @overload
+    def aggregate(
+        self,
+        name: str,
+        *,
+        state: type[S],
+        key: type[K],
+        init: Callable[[], S] | None = None,
+        remember: Duration = "7d",
+        partitions: int | None = None,
+    ) -> Aggregate[K, S]: ...
+    def aggregate(
+        self,
+        name: str,
+        *,
+        state: type[S],
+        key: Any = str,
+        init: Callable[[], S] | None = None,
+        remember: Duration = "7d",
+        partitions: int | None = None,
+    ) -> Aggregate[Any, S]:
+        """Declare an event-sourced aggregate, with the topics APP-NAME-commands, -events and -outcomes.
+
+        Args:
+            state: the type of a key's state. A new key starts as `state()`, or as `init()`.
+            remember: for at least this long, a command with a known id gets its first outcome again.
+            partitions: the partition count of its topics, if they are created. It must never change.
+        """
+        return Aggregate(
+            self, name, state=state, key=key, init=init, remember=remember, partitions=partitions
+        )
+
+    @overload
     def global_table(self, source: str, *, value: type[V]) -> GlobalTable[str, V]: ...
     @overload
     def global_table(self, source: str, *, key: type[K], value: type[V]) -> GlobalTable[K, V]: ...
@@ -866,6 +910,7 @@ class App:
         state_dir: str | None = None,
         http: str = "127.0.0.1:6066+",
         state_memory: str | None = None,
+        settings: Mapping[str, Any] | None = None,
     ) -> Workers:
         """Run workers in background processes, for example from a notebook.
 
@@ -874,7 +919,7 @@ class App:
 
         Args:
             processes: how many; they share the partitions.
-            bootstrap, state_dir, http, state_memory: as in `run`.
+            bootstrap, state_dir, http, state_memory, settings: as in `run`.
 
         Raises:
             ConfigError: the app uses something that cannot be sent to another process.
@@ -889,8 +934,10 @@ class App:
             state_dir=state_dir,
             http=http,
             state_memory=state_memory,
+            settings=settings,
         )
 
+    @naming_platform()
     def connect(
         self, bootstrap: str | None = None, *, settings: Mapping[str, Any] | None = None
     ) -> Connecting:
@@ -907,6 +954,7 @@ class App:
 
         return Connecting(self, bootstrap, settings)
 
+    @naming_platform()
     def running(
         self,
         bootstrap: str | None = None,
@@ -931,6 +979,20 @@ class App:
     def lifespan(self, api: object = None) -> Connecting:
         """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`."""
         return self.running()
+
+    async def caught_up(self, *, timeout: Duration = "1m") -> None:  # noqa: ASYNC109 - it names what is missing
+        """Wait until all that was written to the app's topics before this call is processed and committed.
+
+        That includes what it leads to in repartition topics and in the app's own inputs.
+
+        Raises:
+            ClientError: TIMED_OUT; the message names the partitions that are behind.
+            StateError: another version of the app is live.
+        """
+        from flowlog.streams.connection import calls
+
+        calls.refuse_in_step("app.caught_up()", "it would wait for itself")
+        await calls.caught_up(self._connection(), self._queries(), timeout)
 
     # For the parts of an app
 

@@ -15,7 +15,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED, TOPIC_NOT_FOUND, ClientError, reading_error
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
-from flowlog.client.settings import ClientSettings
+from flowlog.client.settings import ClientSettings, new_client
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
@@ -44,7 +44,6 @@ _READER: Final = {
 }
 _READER_ESSENTIALS: Final = {
     "auto.offset.reset": "error",
-    "enable.auto.commit": False,
     "enable.partition.eof": True,
     "isolation.level": "read_committed",
 }
@@ -100,7 +99,7 @@ class KafkaConnection(Connection):
         return {part: min(found[part], ends[part]) for part in parts}
 
     def open_cursor(self, offsets: Offsets) -> KafkaCursor:
-        return KafkaCursor(self.cluster.settings, self.topology.app, offsets)
+        return KafkaCursor(self.cluster.settings, offsets)
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -142,12 +141,11 @@ class KafkaConnection(Connection):
 class KafkaCursor:
     """See `Cursor`."""
 
-    def __init__(self, settings: ClientSettings, group: str, offsets: Offsets) -> None:
-        """`group`: librdkafka needs one, although it joins none."""
+    def __init__(self, settings: ClientSettings, offsets: Offsets) -> None:
         from confluent_kafka import Consumer
 
-        config = settings.librdkafka({**_READER, "group.id": group}) | _READER_ESSENTIALS
-        self._consumer: Any = Consumer(config)
+        config = settings.for_reader(_READER) | _READER_ESSENTIALS
+        self._consumer: Any = new_client(Consumer, config)
         self._next: Offsets = {}
         self._failure: FlowlogError | None = None
         self.add(offsets)

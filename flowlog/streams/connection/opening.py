@@ -55,7 +55,10 @@ class Connecting:
     ) -> None:
         self._app = app
         self._settings = ClientSettings(
-            bootstrap or default_bootstrap(), client_properties(settings)
+            bootstrap or default_bootstrap(),
+            client_properties(settings),
+            reader_group=app.topology().app,
+            replication_factor=app.replication_factor,
         )
         self._worker_options = worker
         self._block: _Block | None = None

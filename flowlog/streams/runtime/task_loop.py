@@ -57,6 +57,7 @@ class TaskLoop:
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
+        self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
         self._next_turn: Task | None = None
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
@@ -77,7 +78,7 @@ class TaskLoop:
             self._intake.deliver(polled, self._clock.monotonic_s())
             self._work()
             self._intake.maybe_resume(is_busy=self._has_more_work)
-            self._timekeeper.maybe_check(self._clock.monotonic_s())
+            self._check_time()
             self._maybe_commit(is_behind=is_behind)
         except REDONE as error:
             self._roll_back(error)
@@ -150,12 +151,19 @@ class TaskLoop:
             tasks = [task for task in tasks if not task.calls.stages or task.inputs.is_loading]
         return tasks
 
+    def _check_time(self) -> None:
+        self._timekeeper.maybe_check(self._clock.monotonic_s())
+
     def _maybe_commit(self, *, is_behind: bool) -> None:
         tasks = self._tasks.running.values()
         interval_s = max(self._commit_interval_s, BACKLOG_COMMIT_S if is_behind else 0.0)
         now_s = self._clock.monotonic_s()
         self._timekeeper.maybe_tick(now_s, interval_s)
         is_due = now_s >= self._committer.last_commit_s + interval_s
+        if (
+            self._answers and not self._has_more_work
+        ):  # Callers wait, so nothing is gained by waiting.
+            is_due |= any(task.outputs.has_rows(t) for task in tasks for t in self._answers)
         is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
         dirty_count = sum(
             task.pipeline.dirty_count() for task in tasks if not task.calls.is_waiting

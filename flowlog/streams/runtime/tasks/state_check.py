@@ -25,6 +25,7 @@ from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.nodes import (
+    DeciderNode,
     FoldNode,
     StatefulNode,
     StoreNode,
@@ -161,10 +162,21 @@ class StateCheck:
                     self._topology.app,
                     self._cluster_option,
                 )
+            if isinstance(node, DeciderNode):
+                self._check_replay(node, start)
             if isinstance(node, UserStateNode):
                 self._check_type(node, store)
             if isinstance(node, FoldNode | StatefulNode):
                 self._check_keys(node, store, start.forms.get(node.name, ""))
+
+    def _check_replay(self, node: DeciderNode, start: Start) -> None:
+        """An aggregate without state has to read all its events."""
+        topic = node.model.topics.events
+        if start.offsets.get(topic) and node.name not in (
+            start.position.stores if start.position else ()
+        ):
+            message = f"{node.name} has no state, and would skip the first events of {topic}"
+            raise offsets_moved(self._topology.app, message, topic)
 
     def _check_type(self, node: UserStateNode, store: Store) -> None:
         """Decode one state, to detect a type change before there is work to lose.

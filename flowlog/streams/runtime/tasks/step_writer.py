@@ -10,6 +10,7 @@ from typing import Any, Final
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.operators.rows import OnFailure
 from flowlog.streams.records import Headers, Tombstone
+from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.topology.nodes import (
     Node,
     SinkNode,
@@ -77,6 +78,10 @@ class StepWriter:
         else:
             self.outputs.append_at(topic, partition, row)
         return lambda: self.outputs.remove(topic, row)
+
+    def partition_of(self, topic: str, key: bytes) -> int:
+        """Where Kafka's default partitioner puts a key."""
+        return partition_of(key, self._partition_counts[topic])
 
     def append_to(self, topic: Topic[Any, Any]) -> Callable[[OutRow], Any]:
         """The function that adds a row for the topic. It raises if the topic's partitioner does."""

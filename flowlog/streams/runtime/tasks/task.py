@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.progress.inputs import Inputs, InputTopic, TimeOf
+from flowlog.streams.progress.inputs import Inputs, InputTopic, TimeOf, UnorderedInputs
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.table_input import FoldedInput, TableInput
 from flowlog.streams.progress.task_progress import TaskProgress
@@ -20,7 +20,7 @@ from flowlog.streams.runtime.kafka.positions import TaskPosition
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import TableSourceNode
+from flowlog.streams.topology.nodes import SourceNode, TableSourceNode
 from flowlog.streams.topology.progress import plan_progress
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
@@ -105,7 +105,8 @@ class Task:
         plan = plan_progress(topology, self.id, topics, partition_counts)
         upstream = Upstream(plan, position)
         sources = [source for source in sub_topology.sources if source.topic.name in topics]
-        self.inputs = Inputs([self._input(source, upstream, position) for source in sources])
+        kind = UnorderedInputs if any(node.replays for node in sub_topology.stores) else Inputs
+        self.inputs = kind([self._input(source, upstream, position) for source in sources])
         self._merged = {one.name: one for one in self.inputs.topics if isinstance(one, MergedInput)}
         self.progress = TaskProgress(
             plan,
@@ -293,6 +294,11 @@ class Task:
         if order := upstream.orders.get(name):
             offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
             return MergedInput(name, order, is_table=is_table, offset=offset, done=done)
+        if isinstance(source.node, SourceNode) and source.node.owner is not None:
+            is_own = name not in (one.commands for one in self._topology.aggregate_topics())
+            return InputTopic(
+                name, lambda _: self.stream_time_ms, is_table=is_own, is_loading=is_own
+            )
         is_new = source.node.name not in position.stores and not self.committed_offsets.get(name)
         is_loading = is_source_table and (is_new or name in position.loading or self._is_awaited())
         if is_source_table and not source.moves_time:
