@@ -22,7 +22,8 @@ _open: Final[dict[RunnableApp, tuple[Connection, ...]]] = {}
 def attach(app: RunnableApp, connection: Connection) -> None:
     """Make the connection available to the app's topics and tables."""
     with _lock:
-        _open[app] = (*_open.get(app, ()), connection)
+        others = _open.get(app, ())
+        _open[app] = (connection, *others) if connection.is_test else (*others, connection)
 
 
 def detach(app: RunnableApp, connection: Connection) -> None:
@@ -34,7 +35,7 @@ def detach(app: RunnableApp, connection: Connection) -> None:
 
 
 def find_connection(app: RunnableApp) -> Connection | None:
-    """The oldest one of this process: it outlives those of the blocks within it."""
+    """A test's, or else the oldest of this process: it outlives those of the blocks within it."""
     return next((one for one in _open.get(app, ()) if not one.is_inherited), None)
 
 

@@ -37,6 +37,8 @@ READ_WAIT_S: Final = 70.0
 class Connection(ABC):
     """Unless a method says otherwise it blocks, and raises `ClientError` if the cluster is away."""
 
+    is_test = False
+
     def __init__(self, topology: Topology, queries: QueryService) -> None:
         self.topology = topology
         self.queries = queries

@@ -50,6 +50,8 @@ class Driver(Protocol):
 class MemoryConnection(Connection):
     """See `Connection`."""
 
+    is_test = True
+
     def __init__(self, topology: Topology, queries: QueryService, driver: Driver) -> None:
         super().__init__(topology, queries)
         self._driver = driver

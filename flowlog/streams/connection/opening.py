@@ -23,7 +23,6 @@ from .attached import attach, detach, find_connection
 from .client import Client
 from .connection import Connection
 from .kafka import KafkaConnection
-from .memory import MemoryConnection
 from .waiting import in_background, result_of
 
 log: Final = logging.getLogger("flowlog.streams.connection")
@@ -78,6 +77,7 @@ class Connecting:
             raise block.failure
 
     async def __aenter__(self) -> None:
+        self._check_same_cluster()
         block = self._begin()
         opening = in_background(block.open, "flowlog-connect")
         try:
@@ -96,6 +96,17 @@ class Connecting:
             await result_of(in_background(block.close, "flowlog-close"))
         if block.failure is not None and (was_cancelled or _may_replace(error)):
             raise block.failure
+
+    def _check_same_cluster(self) -> None:
+        """The async calls do not name their connection."""
+        other = find_connection(self._app)
+        if isinstance(other, KafkaConnection):
+            bootstrap = other.cluster.settings.bootstrap
+            if bootstrap != self._settings.bootstrap:
+                raise ConfigError(
+                    f"{self._app.name} is already connected to {bootstrap}",
+                    hint="for a second cluster, use `with app.connect(...) as client:`",
+                )
 
     def _begin(self) -> _Block:
         if self._block is not None:
@@ -135,7 +146,7 @@ class _Block:
 
     def open(self) -> Connection:
         """Block until the worker, if there is one, is ready."""
-        if isinstance(tested := find_connection(self._app), MemoryConnection):
+        if (tested := find_connection(self._app)) and tested.is_test:
             return tested
         with ExitStack() as opened:
             if self._worker_options is not None:

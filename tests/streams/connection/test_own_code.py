@@ -10,6 +10,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection
 
+import anyio
 import pytest
 from confluent_kafka import Producer
 
@@ -295,3 +296,73 @@ def test_settings_reach_the_processes_of_start(app, totals, flowlog_broker, tmp_
     options = {"state_dir": str(tmp_path), "http": "127.0.0.1:0"}
     with pytest.raises(FlowlogError, match=r"no\.such"):
         app.start(flowlog_broker.bootstrap, settings={"no.such": 1}, **options)
+
+
+def test_a_loop_that_is_left_stops_its_follower_and_trio_works_too(app, views, totals):
+    async def program():
+        await views.send(View("/"))
+        async for record in views.subscribe(start="earliest"):
+            return record.value
+
+    with app.test():
+        assert anyio.run(program, backend="trio") == View("/")
+        [follower] = app._connection()._followers
+        gc.collect()
+        follower.join()
+        assert not follower.is_alive
+
+
+def test_a_step_cannot_send_outside_its_transaction(app, views):
+    @app.stream(views)
+    async def echo(view: View) -> None:
+        await views.send(view)
+
+    with app.test(), pytest.raises(ProcessingError, match=r"a step cannot call topic\.send"):
+        run(views.send(View("/")))
+
+
+@pytest.mark.thorough
+def test_caught_up_passes_patterns_sent_records_and_ordered_topics(flowlog_broker, tmp_path, app):
+    app = fl.App(app.name, partitions=2, version=2)
+    source = app.topic(f"in-{app.name}", value=int)
+    copies = app.topic(f"{app.name}-copies", value=int)
+
+    @app.stream(source)
+    def copy(number: int, ctx: fl.Ctx) -> None:
+        ctx.send(copies, number, key=str(number))
+
+    by_parity = copies.group_by(lambda number: str(number % 2), name="parity")
+    days = by_parity.count(name="days", window=fl.session("1d"))
+    matching = app.topics_matching(f"more-{app.name}", value=int)
+    matched = matching.group_by(lambda number: "all", name="all").count(name="matched")
+    other = fl.App(f"other-{app.name}")
+    more = other.topic(f"more-{app.name}", value=int)
+    more.count(name="counts")
+    bootstrap = flowlog_broker.bootstrap
+    with (
+        other.connect(bootstrap) as outside,
+        app.running(bootstrap, state_dir=str(tmp_path), http="127.0.0.1:0") as client,
+    ):
+        for count in 1, 2:
+            for number in range(10):
+                client.send(source, number)
+                outside.send(more, number)
+            client.caught_up()
+            assert client.get(matched, "all") == 10 * count
+            assert [window.value for window in run(days.windows("1"))] == [5 * count]
+        rows = client.changes(days, snapshot=True, timeout=WAIT)
+        found = {(window.key, value) for window, value in (next(rows), next(rows))}
+        assert found == {("0", 10), ("1", 10)}
+
+
+def test_a_record_never_goes_to_the_cluster_of_an_outer_block(app, views, totals, flowlog_broker):
+    async def elsewhere():
+        async with app.connect(f"{flowlog_broker.bootstrap},{flowlog_broker.bootstrap}"):
+            pass
+
+    with app.connect(flowlog_broker.bootstrap):
+        with pytest.raises(ConfigError, match="is already connected"):
+            run(elsewhere())
+        with app.test() as test:
+            run(views.send(View("/")))
+            assert len(test.read(views)) == 1
