@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.event_sourcing import TIMEOUT, Aggregate
 from flowlog.streams.reading import WAIT, Reader, read_options
 from flowlog.streams.records import Headers, Tombstone, Windowed
 from flowlog.streams.runtime.queries.local import QueryService
@@ -15,6 +17,7 @@ from flowlog.streams.stream import Topic
 from flowlog.streams.table import Table, WindowedTable
 
 from .calls import catching_up
+from .commands import HistoryEntry, Outcome, commands_of
 from .connection import Connection
 from .feeds import BlockingFeed
 from .kafka import KafkaConnection
@@ -58,14 +61,54 @@ class Client:
             with catching_up(self._connection, self._queries(), timeout_s) as done:
                 done.result(timeout_s)
 
+    @overload
     def get(
         self, table: Table[K, V], key: K, *, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> V | None: ...
+    @overload
+    def get(
+        self, table: Aggregate[K, V], key: K, *, at: Time | None = None, version: int | None = None
+    ) -> V: ...
+    def get(
+        self,
+        table: Table[K, V] | Aggregate[K, V],
+        key: K,
+        *,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+        at: Time | None = None,
+        version: int | None = None,
     ) -> V | None:
-        """See `Table.get`."""
-        self._check(table, Table, "a table without windows")
+        """See `Table.get` and `Aggregate.get`."""
+        self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
+        if isinstance(table, Aggregate):
+            return table._get(key, at, version)
+        if at is not None or version is not None:
+            raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
         reader = Reader[K, V](table._as_node(), self._queries())
         row = next(reader.queries.find(reader.query(key), read_options(wait, stale_ok)), None)
         return None if row is None else reader.value(row)
+
+    def execute(
+        self,
+        aggregate: Aggregate[K, V],
+        key: K,
+        command: object,
+        *,
+        id: str | None = None,
+        expected_version: int | None = None,
+        timeout: Duration = TIMEOUT,
+    ) -> Outcome[V]:
+        """See `Aggregate.execute`."""
+        self._check(aggregate, Aggregate, "an aggregate")
+        calls = commands_of(self._connection, aggregate._node)
+        request = calls.request(key, command, id, expected_version)
+        return calls.execute(request, to_ms(timeout) / 1000)
+
+    def history(self, aggregate: Aggregate[K, Any], key: K) -> Iterator[HistoryEntry]:
+        """See `Aggregate.history`."""
+        self._check(aggregate, Aggregate, "an aggregate")
+        return commands_of(self._connection, aggregate._node).history(key)
 
     def subscribe(
         self, topic: Topic[K, V], *, start: Time = "now", timeout: Duration | None = None

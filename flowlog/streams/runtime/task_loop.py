@@ -57,6 +57,7 @@ class TaskLoop:
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
+        self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
         self._next_turn: Task | None = None
         self._has_more_work = False
         """Whether buffered messages are ready to process."""
@@ -159,6 +160,10 @@ class TaskLoop:
         now_s = self._clock.monotonic_s()
         self._timekeeper.maybe_tick(now_s, interval_s)
         is_due = now_s >= self._committer.last_commit_s + interval_s
+        if (
+            self._answers and not self._has_more_work
+        ):  # Callers wait, so nothing is gained by waiting.
+            is_due |= any(task.outputs.has_rows(t) for task in tasks for t in self._answers)
         is_due |= any(task.calls.owes_commit and task.calls.may_go_on for task in tasks)
         dirty_count = sum(
             task.pipeline.dirty_count() for task in tasks if not task.calls.is_waiting

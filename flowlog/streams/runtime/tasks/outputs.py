@@ -59,6 +59,10 @@ class Outputs:
         """The topics that steps write, or have sent records to."""
         return self._rows.keys()
 
+    def has_rows(self, topic: str) -> bool:
+        """Whether rows for this topic wait to be sent."""
+        return bool(self._rows.get(topic))
+
     def row_count(self) -> int:
         """How many results wait to be sent."""
         return sum(map(len, self._rows.values()))
