@@ -411,6 +411,7 @@ class App:
         emit: EmitOption = "update",
         on_error: OnError | None = None,
         partitions: int | None = None,
+        backfill: bool = False,
     ) -> TableDecorator[K2, V]: ...
     @overload
     def table(
@@ -422,6 +423,7 @@ class App:
         ttl: Duration | None = None,
         emit: EmitOption = "update",
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> TableDecorator[K, V]: ...
     @overload
     def table(
@@ -465,6 +467,7 @@ class App:
         emit: EmitOption = "update",
         on_error: OnError | None = None,
         partitions: int | None = None,
+        backfill: bool = False,
     ) -> Table[K2, R]: ...
     @overload
     def table(
@@ -476,6 +479,7 @@ class App:
         ttl: Duration | None = None,
         emit: EmitOption = "update",
         on_error: OnError | None = None,
+        backfill: bool = False,
     ) -> Table[K, R]: ...
     def table(
         self,
@@ -494,6 +498,7 @@ class App:
         name: str | None = None,
         on_error: OnError | None = None,
         partitions: int | None = None,
+        backfill: bool = False,
     ) -> Any:
         """A topic as a table: `app.table(topic)`; or decorate a fold, or aggregate.
 
@@ -515,6 +520,7 @@ class App:
             ttl: delete keys that have not changed for this long in stream time, e.g. "7d".
             name: the table's name; defaults to the function's.
             partitions: the partition count of the repartition topic that `by` needs.
+            backfill: if the table is added to an app that has run, it first reads all earlier records.
 
         Raises:
             ConfigError: options that do not go together.
@@ -543,6 +549,7 @@ class App:
             name=name,
             on_error=on_error,
             partitions=partitions,
+            backfill=backfill,
         )
         if agg is not None:
             node = add_aggregation(self, source, agg, options)
@@ -1014,6 +1021,7 @@ class App:
         emit: EmitOption,
         late: str | Topic[Any, Any] | None,
         idle_close: Duration | None,
+        backfill: bool,
     ) -> Table[K, int] | WindowedTable[K, int]:
         """Implement `source.count(...)`."""
         options = TableOptions(
@@ -1022,6 +1030,7 @@ class App:
             late=late,
             idle_close=idle_close,
             name=name,
+            backfill=backfill,
         )
         node = add_count(self, source, options)
         return Table(self, node) if window is None else WindowedTable(self, node)

@@ -218,6 +218,7 @@ class TableOptions:
     name: str | None = None
     on_error: OnError | None = None
     partitions: int | None = None
+    backfill: bool = False
 
 
 class TableDecorator(Generic[K, V]):
@@ -449,6 +450,7 @@ def _fold_node(
         idle_close_ms=None if options.idle_close is None else to_ms(options.idle_close),
         ttl_ms=_ttl_ms(name, options, folds_rows=folds_rows),
         folds_rows=folds_rows,
+        backfill=options.backfill,
     )
     if options.window is None and options.emit.when is When.TIME:
         node.schedule = ScheduleNode(name=f"{name}-held")

@@ -173,7 +173,9 @@ class StreamLike(Generic[K, V]):
         return self.group_by(key_of, name=name, key=key, partitions=partitions)
 
     @overload
-    def count(self, *, name: str, emit: EmitOption = "update") -> Table[K, int]: ...
+    def count(
+        self, *, name: str, emit: EmitOption = "update", backfill: bool = False
+    ) -> Table[K, int]: ...
     @overload
     def count(
         self,
@@ -192,6 +194,7 @@ class StreamLike(Generic[K, V]):
         emit: EmitOption = "update",
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
+        backfill: bool = False,
     ) -> Table[K, int] | WindowedTable[K, int]:
         """A table of how many records each key has had; with a window, in each window.
 
@@ -201,7 +204,13 @@ class StreamLike(Generic[K, V]):
             ConfigError: options that do not go together.
         """
         return self._app._count(
-            self, name=name, window=window, emit=emit, late=late, idle_close=idle_close
+            self,
+            name=name,
+            window=window,
+            emit=emit,
+            late=late,
+            idle_close=idle_close,
+            backfill=backfill,
         )
 
 

@@ -21,6 +21,7 @@ from flowlog.streams.runtime.kafka.version_log import VersionLog
 from flowlog.streams.runtime.queries.local import QueryService, ReadOptions
 from flowlog.streams.runtime.queries.query import Query
 from flowlog.streams.runtime.versions.log import role_of
+from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
 
@@ -76,6 +77,7 @@ class CatchUp:
 
     def _catch_up(self) -> None:
         self._until(self._missing_topics)
+        self._until(self._backfill)
         writes = self._writes()
         topics, passed = set(writes), Offsets()
         while topics and not self.cancelled.is_set():
@@ -85,6 +87,7 @@ class CatchUp:
                 self._until(lambda: self._uncommitted(ends, gaps))  # noqa: B023 - called at once
             passed |= ends
             topics = {written for part in ends for written in writes[part.topic]}
+        self._until(self._backfill)  # The tasks behind a repartition topic end theirs later.
         changelogs = [self._topology.changelog_of(node) for _, node in self._topology.tables()]
         ends = self._view.end_offsets(self._partitions(changelogs))
         self._until(lambda: self._open_transaction(ends))
@@ -129,6 +132,16 @@ class CatchUp:
         names = {topic.name for topic in self._topology.internal_topics}
         missing = names.difference(self._view.topic_names()) if names else ()
         return f"a worker to create topic {min(missing)}" if missing else ""
+
+    def _backfill(self) -> str:
+        parts = self._topology.sub_topologies
+        targets = {one.topic.name: targets_of(part, one) for part in parts for one in part.sources}
+        positions = self._view.positions(self._topology.app) if any(targets.values()) else {}
+        for (topic, number), position in positions.items():
+            for name in targets.get(topic, ()):
+                if not position.has_filled(name):
+                    return f"the backfill of {name} from {Partition(topic, number)}"
+        return ""
 
     def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
         for one in self._view.commits(self._topology.app, [(p.topic, p.number) for p in ends]):

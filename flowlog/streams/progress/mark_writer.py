@@ -64,6 +64,8 @@ class MarkWriter:
         self.since_poll_s = 0.0
         """How long before the commit the worker last saw whether there is input."""
         self.sent: dict[str, SentTime] = {}
+        self.backfilled: Collection[str] = ()
+        """The topics that get earlier records, however far the task is in its input."""
         self.progress_topics = tuple(one.name for one in plan.writes if one.reports_progress)
         """The topics whose marks also say how far the task has read its input."""
         self._plan, self._upstream, self._inputs, self._outbox = plan, upstream, inputs, outbox
@@ -180,6 +182,9 @@ class MarkWriter:
                 state = IDLE
             if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
                 state = HOLDING
+            if topic in self.backfilled:
+                time_ms = processed_ms = self.sent[topic].time_ms
+                state = BEHIND
             if self._marked.get(topic) != (time_ms, state, batch_count):
                 self._marked[topic] = time_ms, state, batch_count
                 mark = pack_mark(written.number, time_ms, state)

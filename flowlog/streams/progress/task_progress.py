@@ -287,10 +287,10 @@ class TaskProgress:
         ends = polls.ends(self._plan.task, [t for t in topics if self.inputs[t].is_fetched])
         if len(ends) < len(topics):
             return False
-        self._recency.poll({t: self._processed_offset(t) for t in ends}, ends, polls.last_s)
+        self._recency.poll({t: self.processed_offset(t) for t in ends}, ends, polls.last_s)
         return self._recency.is_recent(now_s)
 
-    def _processed_offset(self, topic: str) -> int:
+    def processed_offset(self, topic: str) -> int:
         """The offset below which a topic is processed, the markers of transactions included."""
         one = self.inputs[topic]
         return max(self._next_offsets.get(topic, 0), 0 if one.buffered_count else one.end_offset)
@@ -298,7 +298,7 @@ class TaskProgress:
     def _skip_markers(self) -> None:
         """Count the markers at the end of a topic as consumed, or the task would appear to lag."""
         for topic in self.inputs:
-            if (offset := self._processed_offset(topic)) > self._next_offsets.get(topic, 0):
+            if (offset := self.processed_offset(topic)) > self._next_offsets.get(topic, 0):
                 self._next_offsets[topic], self.needs_commit = offset, True
                 if self.marks.is_idle:  # A reader may have taken the markers for new input.
                     self.marks.repeat()

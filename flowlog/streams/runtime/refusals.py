@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from flowlog.streams.errors import StateError
 from flowlog.streams.topology.names import reset_topic
 
@@ -43,4 +45,14 @@ def replaced(app: str, topic: str, option: str) -> StateError:
         hint="keep the app's tables and read the topic from the start; or recompute them: flowlog"
         f" app reset {app}{option}",
         try_command=f"flowlog groups reset {app} -t {topic} --to start --force --execute",
+    )
+
+
+def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> StateError:
+    """For a table that would not get each record once. Without `topics` it could start afresh."""
+    afresh = f"; or stop the app and delete {' and '.join(topics)}" if topics else ""
+    return StateError(
+        f"{table} cannot be backfilled: {reason}",
+        code="CANNOT_BACKFILL",
+        hint=f"raise the app's version= and run flowlog app rebuild{afresh}",
     )

@@ -19,6 +19,7 @@ from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.runtime.versions.guard import VersionGuard
 from flowlog.streams.state.budget import StateMemory
 
+from .backfiller import Backfiller
 from .commit_check import CommitsLostError
 from .committer import Committer
 from .intake import Intake
@@ -138,6 +139,7 @@ class Session:
             steps=steps,
             timekeeper=Timekeeper(links, tasks, steps, polls),
             committer=self.committer,
+            backfiller=stack.enter_context(closing(Backfiller(links, steps))),
             commit_interval_s=options.commit_interval_ms / 1000,
         )
         links.input.subscribe(self.membership)

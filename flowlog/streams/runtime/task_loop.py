@@ -11,6 +11,7 @@ from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
+from .backfiller import Backfiller
 from .committer import REDONE, Committer
 from .intake import Intake
 from .links import Links
@@ -43,6 +44,7 @@ class TaskLoop:
         steps: StepRunner,
         timekeeper: Timekeeper,
         committer: Committer,
+        backfiller: Backfiller,
         commit_interval_s: float,
     ) -> None:
         self._links = links
@@ -54,6 +56,7 @@ class TaskLoop:
         self._steps = steps
         self._timekeeper = timekeeper
         self._committer = committer
+        self._backfiller = backfiller
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
@@ -74,8 +77,10 @@ class TaskLoop:
         polled, is_behind = self._poll()
         try:
             self._membership.raise_restart()
+            self._backfiller.follow(self._tasks.running.values())
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
+            self._backfiller.read(self._tasks.running.values(), self._timekeeper.free_tasks)
             self._work()
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._check_time()
@@ -106,6 +111,8 @@ class TaskLoop:
         return polled, is_behind
 
     def _poll_wait_s(self) -> float:
+        if self._backfiller.is_reading:
+            return 0.0
         tasks = self._tasks.running.values()
         wait_s = min(self._timekeeper.wait_s, IDLE_POLL_S)
         if any(task.calls.is_waiting or task.calls.is_ahead for task in tasks):

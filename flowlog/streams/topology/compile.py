@@ -15,6 +15,7 @@ from flowlog.streams.on_error import Dlq, OnError
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
 
+from .backfill import check_backfills
 from .delays import (
     check_idle_close,
     holders,
@@ -112,6 +113,7 @@ def compile_topology(
 
     draft = Topology(app, on_error, cut(), (), ())  # loops show only now
     check_loops(draft)
+    check_backfills(draft)
     for sub_topology in draft.sub_topologies:
         check_idle_close(sub_topology.stores)
     histories = _add_histories(late_joins(draft))

@@ -12,8 +12,9 @@ from typing import Final
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.runtime.refusals import unfinished_reset
+from flowlog.streams.runtime.refusals import cannot_backfill, unfinished_reset
 from flowlog.streams.runtime.tasks.start_position import steps_moved_ahead
+from flowlog.streams.topology.backfill import is_backfilled, targets_of
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import changelog_topic, definition_topic
 from flowlog.streams.topology.nodes import (
@@ -87,7 +88,7 @@ def _new_on_consumed_topics(
         )
         topics = source_topics(node)
         topics += [topic for name in topics for topic in topology.topics_matching(name)]
-        if is_new and (old := consumed.intersection(topics)):
+        if is_new and not is_backfilled(node) and (old := consumed.intersection(topics)):
             yield node, min(old)
 
 
@@ -118,6 +119,7 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
         yield renamed
     yield from _deleted(topology, inventory)
     yield from _added(topology, inventory)
+    yield from _not_backfilled(topology, inventory)
     yield from _changed(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
@@ -229,6 +231,23 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
                 hint="raise the app's version= and run flowlog app rebuild, or recompute in place",
                 try_command=f"flowlog app reset {topology.app}",
             )
+
+
+def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Errors for backfills through a repartition topic that has had records before."""
+    used = {topic for (topic, _), position in inventory.positions.items() if position.offset > 0}
+    resumed = set(resumed_topics(topology, inventory))
+    for sub_topology in topology.sub_topologies:
+        for source in sub_topology.sources:
+            topic = source.topic.name
+            if not source.is_repartition or topic not in used:
+                continue
+            for name in sorted(targets_of(sub_topology, source)):
+                if name not in inventory.tables:
+                    yield cannot_backfill(name, f"other tables have read {topic} before")
+                elif topic in resumed:
+                    topics = topic, changelog_topic(topology.app, name)
+                    yield cannot_backfill(name, "it has rows of an earlier run", topics)
 
 
 def _changed(topology: Topology, inventory: Inventory) -> Iterator[StateError]:

@@ -26,8 +26,21 @@ from .first_format import decode_first_commit
 
 log: Final = logging.getLogger(__name__)
 
+END_UNKNOWN: Final = -1
 NOTHING_READ: Final = "flowlog: nothing read yet"
 """Metadata for an offset set by a flowlog command when no table holds records of the topic."""
+
+
+class Backfill(msgspec.Struct, frozen=True, array_like=True):
+    """The records of a topic that new tables still lack; see `tasks.backfills`.
+
+    targets: the names of these tables, or of the repartition topics before them.
+    """
+
+    topic: str
+    targets: tuple[str, ...]
+    offset: int
+    end_offset: int
 
 
 class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -44,6 +57,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         part of the definition instead.
     own_inputs: the topics that it writes and that the app also reads as streams.
     loading: the tables that have not been read to their end since the app's first start.
+    backfills: those that are not complete.
     commit_number: increases with each of the task's commits, and jumps when the task starts.
     jumps: the last of these jumps. The numbers in between were never committed, or the broker lost them.
     offset: the one that was committed with it; tools may change that and keep the metadata.
@@ -68,6 +82,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     definition: str | Definition = msgspec.field(default="", name="df")
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
+    backfills: tuple[Backfill, ...] = msgspec.field(default=(), name="b")
     commit_number: int = msgspec.field(default=0, name="n")
     jumps: tuple[tuple[int, int], ...] = msgspec.field(default=(), name="j")
     offset: int = msgspec.field(default=-1, name="x")
@@ -79,6 +94,11 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: int = msgspec.field(default=0, name="e")
     is_idle: bool = msgspec.field(default=False, name="z")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
+
+    def has_filled(self, target: str) -> bool:
+        """Whether the task has this table or writes this repartition topic, and owes it no backfill."""
+        is_known = target in self.stores or target in self.sent
+        return is_known and not any(target in one.targets for one in self.backfills)
 
     def lacks(self, commit_number: int) -> bool:
         """Whether this position does not follow from that commit, as after a broker's power cut."""

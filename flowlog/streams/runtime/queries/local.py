@@ -158,7 +158,7 @@ class LocalTables:
         partitions = [
             task.partition
             for task in list(self._host.running().values())
-            if task.sub_topology is sub_topology and task.is_loaded
+            if task.sub_topology is sub_topology and task.serves(query.table)
         ]
         return Rows(self._read_here, query, partitions, after=after)
 
@@ -199,6 +199,10 @@ class LocalTables:
         sub_topology, node = self.node(query.table)
         task_id = TaskId(sub_topology.number, partition)
         task = self._host.running().get(task_id)
+        if task is not None and query.table in task.backfills.incomplete:
+            raise NotHereError(
+                f"partition {partition} of table {query.table!r} is being backfilled"
+            )
         if task is not None and task.is_loaded:
             position = position_of(task)  # what is read may be newer, but not older
             with suppress(StoreClosedError):  # the task was just revoked

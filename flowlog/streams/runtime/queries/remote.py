@@ -180,7 +180,7 @@ class RoutedTables(LocalTables):
         elif not owner:
             found = "its worker does not serve queries: start it with --http"
         elif owner == self._worker.own_address:
-            found = owners.problem or "it is being read or restored here"
+            found = owners.problem or "it is being read, restored or backfilled here"
         else:
             # An unresponsive owner may have lost the task: leave time for another lookup.
             found = query_worker(owner, request, max(ATTEMPT_MIN_S, left_s / 2))

@@ -63,7 +63,7 @@ class Failures:
             ProcessingError: the step's policy is to stop.
             StateError: no record is to blame: the state cannot be read.
         """
-        policy = self._policy(step)
+        policy = self.policy_of(step)
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError) and not goes_on:
             raise error
@@ -83,9 +83,10 @@ class Failures:
 
     def strictest(self, steps: Iterable[Node]) -> Node | None:
         """The step whose policy is least willing to lose a record."""
-        return min(steps, key=lambda step: _leniency(self._policy(step)), default=None)
+        return min(steps, key=lambda step: _leniency(self.policy_of(step)), default=None)
 
-    def _policy(self, step: Node | None) -> OnError:
+    def policy_of(self, step: Node | None) -> OnError:
+        """What happens to a record that fails in a step."""
         if step is None:
             return self.default
         if step.on_error is not None:

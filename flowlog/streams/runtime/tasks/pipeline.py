@@ -122,6 +122,19 @@ class Pipeline:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
 
+    def bind_silent(
+        self,
+        segment: Segment,
+        origin: Node,
+        time_arguments: TimeArguments,
+        fail: Callable[..., None],
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment for records that its steps have had before: `ctx.send` writes nothing."""
+        silent: dict[str, Any] = {"fail": fail}
+        for parameter, (_, serde) in segment.contexts.items():
+            silent[parameter] = Ctx(serde, lambda *record: lambda: None)
+        return self._bind(segment, origin, time_arguments, replaced=silent)
+
     # Work
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
@@ -270,7 +283,12 @@ class Pipeline:
         )
 
     def _bind(
-        self, segment: Segment | None, origin: Node, time_arguments: TimeArguments, topic: str = ""
+        self,
+        segment: Segment | None,
+        origin: Node,
+        time_arguments: TimeArguments,
+        topic: str = "",
+        replaced: Mapping[str, Any] | None = None,
     ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment to this task; the result runs it and advances stream time."""
         if segment is None:
@@ -294,6 +312,7 @@ class Pipeline:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.writer.send, step))
+        arguments.update(replaced or {})
         look_ahead = self.calls.look_aheads.get(topic)
         if look_ahead is not None:
             look_ahead.replace(arguments)

@@ -25,6 +25,7 @@ from flowlog.streams.topology.progress import plan_progress
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId, Topology
 
+from .backfills import Backfills
 from .call_pool import CallPool
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
@@ -126,6 +127,7 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
+        self.backfills = Backfills(self, position, self._time_arguments)
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
         )
@@ -141,6 +143,10 @@ class Task:
     def stream_time_ms(self) -> int:
         """The latest event time that counts; -1 before any record."""
         return self.pipeline.stream_time_ms
+
+    def serves(self, table: str) -> bool:
+        """Whether one of its tables can be queried."""
+        return self.is_loaded and table not in self.backfills.incomplete
 
     # Work
 
@@ -239,6 +245,7 @@ class Task:
             done={name: one.pack_done() for name, one in self._merged.items()},
             own_inputs=tuple(sorted(self._stream_topics & written)),
             loading=self.inputs.loading,
+            backfills=tuple(self.backfills.pending),
             sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
             first_times=self.times.first_times(),
             owner=owner,
@@ -254,6 +261,7 @@ class Task:
         self.pipeline.written(self._inputs_read(), self._stamp.number)
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = self.position()
+        self.backfills.written()
         self._stamp.number += 1
         self._is_dirty = self.progress.needs_commit = False
         self.is_loaded = self.is_loaded or not self.inputs.is_loading

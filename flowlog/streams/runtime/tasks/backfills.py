@@ -1,0 +1,187 @@
+"""The backfills of one task: which are due, how far they are, and their records' way to the tables.
+
+A task whose last commit lacks a target (see `topology.backfill`) leaves its input waiting, and takes the
+records below its offset once more. The group's offset stays where it is; the commits say how far the
+backfill has come. A task behind a repartition topic runs as usual, and only keeps its table from queries.
+`Backfiller` does the reading.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from flowlog.streams.errors import StateError
+from flowlog.streams.on_error import Dlq
+from flowlog.streams.operators import command_records
+from flowlog.streams.operators.decider import SNAPSHOTS, EventMessage
+from flowlog.streams.runtime.kafka.positions import END_UNKNOWN, Backfill, TaskPosition
+from flowlog.streams.runtime.refusals import cannot_backfill
+from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.topology.backfill import (
+    Path,
+    compile_path,
+    is_backfilled,
+    origin_of,
+    targets_of,
+)
+from flowlog.streams.topology.nodes import DeciderNode, Node
+from flowlog.streams.topology.topology import Source
+
+if TYPE_CHECKING:
+    from .pipeline import TimeArguments
+    from .task import Task
+
+
+class Backfills:
+    """Used by the task thread; `incomplete` may be read by others."""
+
+    def __init__(self, task: Task, last: TaskPosition, time_arguments: TimeArguments) -> None:
+        """Raises StateError if a table cannot get each earlier record once."""
+        self._task = task
+        self._time_arguments = time_arguments
+        self._sources = {s.topic.name: s for s in task.sub_topology.sources}
+        self._run: Callable[[Sequence[Any]], None] | None = None
+        self.pending = [*self._resumed(last), *self._new(last)]
+        """The first one is running."""
+        self.incomplete: frozenset[str] = frozenset()
+        """The tables that must not be queried, as of the last commit."""
+        self.holds_input = False
+        """Whether the task reads earlier records, and so processes no new ones."""
+        self._note_change()
+        self.written()
+
+    def written(self) -> None:
+        """A commit is durable."""
+        if self.pending or self.incomplete:
+            names = {name for one in self.pending for name in one.targets}
+            stores = self._task.sub_topology.stores
+            self.incomplete = frozenset(node.name for node in stores if _follows(node, names))
+
+    def set_range(self, offset: int, end_offset: int) -> None:
+        """Move the running backfill. It ends when nothing is left."""
+        self._task.progress.needs_commit = True
+        self._task.progress.marks.heartbeat()
+        self.pending[0] = replace(self.pending[0], offset=offset, end_offset=end_offset)
+        if offset >= end_offset:
+            del self.pending[0]
+            self._run = None
+            self._note_change()
+
+    def process(self, messages: Sequence[Any]) -> None:
+        """Run the next messages of the running backfill.
+
+        Raises:
+            ProcessingError: a step raised and its policy is to stop.
+        """
+        if self._run is None:
+            self._run = self._bind(self.pending[0])
+        pipeline = self._task.pipeline
+        time_ms = pipeline.stream_time_ms
+        self._run(messages)
+        pipeline.stream_time_ms = time_ms
+        pipeline.process_stages()
+
+    def _note_change(self) -> None:
+        read = [one for one in self.pending if not self._sources[one.topic].is_repartition]
+        self.holds_input = bool(read)
+        self._task.progress.marks.backfilled = {name for one in read for name in one.targets}
+
+    # What is due
+
+    def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
+        task = self._task
+        present = {*task.stores, *task.progress.marks.sent}
+        for one in last.backfills:
+            names = tuple(name for name in one.targets if name in present)
+            if not names or one.topic not in task.topics:
+                continue
+            if unknown := set(names) - self._targets(self._sources[one.topic]).keys():
+                raise StateError(
+                    f"the backfill of {min(unknown)} from {one.topic} is not complete",
+                    code="CANNOT_BACKFILL",
+                    hint="keep backfill=True until it is; or raise the app's version= and run"
+                    " flowlog app rebuild",
+                )
+            yield replace(one, targets=names)
+
+    def _new(self, last: TaskPosition) -> Iterator[Backfill]:
+        task, known = self._task, {*last.stores, *last.sent}
+        for topic in task.topics:
+            source = self._sources[topic]
+            names = tuple(sorted(self._targets(source).keys() - known))
+            offset = task.committed_offsets.get(topic, 0) if last.commit_number else 0
+            origin = origin_of(source)
+            if not names or origin is None:
+                continue
+            if source.is_repartition:
+                if offset:
+                    raise cannot_backfill(names[0], f"other tables have read {topic} before")
+                yield Backfill(topic, names, 0, END_UNKNOWN)
+            elif isinstance(origin, DeciderNode) and origin.name in known:
+                # Its offset is behind the events that it has decided.
+                yield Backfill(topic, self._checked_empty(names), 0, END_UNKNOWN)
+            elif offset:
+                yield Backfill(topic, self._checked_empty(names), 0, offset)
+
+    def _targets(self, source: Source) -> Mapping[str, Node]:
+        return targets_of(self._task.sub_topology, source)
+
+    def _checked_empty(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        for name, store in self._task.stores.items():
+            if name in names and next(iter(store.scan(b"", None)), None) is not None:
+                changelog = self._task.pipeline.changelog_of(name)
+                raise cannot_backfill(name, "it has rows of an earlier run", [changelog])
+        return names
+
+    # The records' way
+
+    def _bind(self, backfill: Backfill) -> Callable[[Sequence[Any]], None]:
+        task = self._task
+        path = compile_path(task.sub_topology, self._sources[backfill.topic], backfill.targets)
+        run = task.pipeline.bind_silent(
+            path.segment, path.origin, self._time_arguments, partial(self._fail, path)
+        )
+        if isinstance(origin := path.origin, DeciderNode):
+            return lambda messages: run(list(self._known_events(origin, messages)))
+        return run
+
+    def _fail(self, path: Path, error: Exception, message: Any, row: Any = None) -> None:
+        """A step that has had the record before has written its dead letter then."""
+        failures = self._task.pipeline.writer.failures
+        step = path.segment.step_of(error.__traceback__)
+        if step not in path.shared or not isinstance(failures.policy_of(step), Dlq):
+            failures.handle(error, step, message, row, path.origin.value_serde)
+
+    def _known_events(self, node: DeciderNode, messages: Sequence[Any]) -> Iterator[Any]:
+        """Rows for the events that the aggregate has applied. It emits the others when it reads them."""
+        pipeline = self._task.pipeline
+
+        @cache
+        def version_of(key: bytes) -> int:
+            stored = self._task.stores[node.name].get(node.stored_key(key))
+            return 0 if stored is None else SNAPSHOTS.decode(unpack_value(stored)[1]).version
+
+        for message in messages:
+            key, raw, time_ms = message.key(), message.value(), message.timestamp()[1]
+            headers = message.headers() or []
+            version = dict(headers).get(command_records.VERSION) or b""
+            if key is None or not version.isdigit() or int(version) > version_of(key):
+                continue
+            tags = [*headers, (command_records.REPLAYED, b"")]
+            try:
+                event = node.model.events.decode(raw)
+            except Exception as error:
+                pipeline.writer.failures.handle(error, node, message)
+            else:
+                yield key, event, time_ms, EventMessage(message, raw, tags), time_ms, tags
+
+
+def _follows(node: Node, names: set[str]) -> bool:
+    """Whether it is one of these tables, or is computed from them."""
+    if node.name in names and is_backfilled(node):
+        return True
+    return any(_follows(parent, names) for parent in node.parents)

@@ -1,0 +1,180 @@
+"""The way from a topic to the tables with `backfill=True`: what it may be, and its code.
+
+A *target* is where that way ends in one task: the table, or the repartition topic before it. It goes by
+its name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from copy import copy
+from dataclasses import dataclass
+from types import CodeType
+from typing import Any
+
+from flowlog.streams.errors import TopologyError
+
+from .fuse import Fuser
+from .nodes import DeciderNode, FoldNode, MapNode, Node, SourceNode, StoreNode
+from .rekeying import leads_to_state
+from .segment import Segment
+from .topics import Topic, TopicPattern
+from .topology import Source, SubTopology, Topology
+
+
+@dataclass(frozen=True, slots=True)
+class Path:
+    """The steps from a source to some targets, without their other branches.
+
+    segment: takes messages; behind an aggregate, the rows of its events.
+    shared: those of its steps that also serve other steps, and so have had these records.
+    """
+
+    origin: Node
+    segment: Segment
+    shared: frozenset[Node]
+
+
+def backfills(node: Node) -> bool:
+    """Whether it is a table with `backfill=True`."""
+    return isinstance(node, FoldNode) and node.backfill
+
+
+def is_backfilled(node: Node) -> bool:
+    """Whether it is such a table, or gets its records only from such tables."""
+    return backfills(node) or (bool(node.parents) and all(map(is_backfilled, node.parents)))
+
+
+def origin_of(source: Source) -> Node | None:
+    """The step that emits a topic's records; None if they cannot lead to a backfill."""
+    node = source.node
+    if not isinstance(node, SourceNode):
+        return None
+    if node.owner is None:
+        return node
+    return node.owner if node in node.owner.parents else None
+
+
+def targets_of(sub_topology: SubTopology, source: Source) -> dict[str, Node]:
+    """By name; for a repartition topic, the step that writes it."""
+    written = {one.node: one.topic.name for one in sub_topology.writes}
+    found: dict[str, Node] = {}
+    origin = origin_of(source)
+    left = [] if origin is None else [origin]
+    while left:
+        node = left.pop()
+        for child in filter(_leads_to_backfill, node.children):
+            if node in written and leads_to_state(child):
+                found[written[node]] = node
+            elif backfills(child):
+                found[child.name] = child
+            else:
+                left.append(child)
+    return found
+
+
+def compile_path(sub_topology: SubTopology, source: Source, names: Collection[str]) -> Path:
+    """The code that carries a source's records to these targets, and nowhere else."""
+    targets = {node for name, node in targets_of(sub_topology, source).items() if name in names}
+    written = {one.node: one.topic for one in sub_topology.writes}
+    repartitions: dict[Node, Topic[Any, Any]] = {}
+    shared: set[Node] = set()
+    origin = origin_of(source)
+    assert origin is not None, source.topic.name
+
+    def pruned(node: Node) -> Node | None:
+        if isinstance(node, StoreNode) and node is not origin:
+            return node if node in targets else None
+        own = copy(node)
+        own.children = []
+        for child in node.children:
+            if node in written and leads_to_state(child):
+                if node in targets:
+                    repartitions[own] = written[node]
+                    own.children.append(child)
+            elif (kept := pruned(child)) is not None:
+                own.children.append(kept)
+        if len(own.children) < len(node.children) or not shared.isdisjoint(own.children):
+            shared.add(own)
+        return own if own.children else None
+
+    root = pruned(origin)
+    assert root is not None, names
+    has_marks = any(one.is_repartition for one in sub_topology.sources)
+    fuser = Fuser(f"backfill {source.topic.name}", repartitions, has_marks=has_marks)
+    if isinstance(root, SourceNode):
+        return Path(origin, fuser.fuse_source(root, moves_time=False), frozenset(shared))
+    return Path(origin, fuser.fuse_results(root), frozenset(shared))
+
+
+def check_backfills(topology: Topology) -> None:
+    """Raises TopologyError for a table that a backfill would not get right."""
+    written = {one.node for part in topology.sub_topologies for one in part.writes}
+    for sub_topology, table in topology.stores():
+        if backfills(table) and (reason := next(_obstacles(sub_topology, table, written), None)):
+            raise TopologyError(
+                f"{table.name} cannot be backfilled: {reason}",
+                code="CANNOT_BACKFILL",
+                hint="leave out backfill=True; to compute it from the first record, raise the app's"
+                " version= and run flowlog app rebuild",
+            )
+
+
+def _obstacles(
+    sub_topology: SubTopology, table: StoreNode, written: Collection[Node]
+) -> Iterator[str]:
+    if table.window is not None or table.ttl_ms is not None:
+        yield "the time of its earlier windows or rows has passed"
+    yield from _obstacles_before(table, written, is_repartitioned=False)
+    sources = sub_topology.sources
+    feeding = [one for one in sources if table.name in targets_of(sub_topology, one)]
+    if len(sources) > 1 and any(one.is_repartition for one in feeding):
+        yield "it is behind a repartition topic, and is joined or merged with other input there"
+    if len(feeding) > 1 and table.needs_order:
+        yield "its fold would not get the records of several topics in the order of time"
+
+
+def _obstacles_before(
+    node: Node, written: Collection[Node], *, is_repartitioned: bool
+) -> Iterator[str]:
+    for step in node.parents:
+        crosses = step in written and leads_to_state(node)
+        if isinstance(step, SourceNode) and isinstance(step.topic, TopicPattern):
+            yield "it reads a pattern"
+        if isinstance(step, SourceNode | DeciderNode):
+            continue
+        if isinstance(step, StoreNode) or step.tables_read:
+            yield f"its records pass {step.name}, whose state has moved on"
+        elif isinstance(step, MapNode) and step.global_table is not None:
+            yield f"its records pass {step.name}, whose table has moved on"
+        elif step.buffers:
+            yield f"{step.name} is async or takes batches, and would be called again"
+        elif any(_sends(getattr(function, "__code__", None)) for function in step.senders):
+            yield f"{step.name} sends records or commands, and would send them again"
+        elif crosses and is_repartitioned:
+            yield "its records pass two repartition topics"
+        elif crosses and (other := next(_others(filter(leads_to_state, step.children)), None)):
+            yield f"{other.name} reads the same repartition topic, and would get the records too"
+        yield from _obstacles_before(step, written, is_repartitioned=is_repartitioned or crosses)
+
+
+def _others(steps: Iterator[Node]) -> Iterator[Node]:
+    """Those of these steps, and of the ones after them, that are not on the way to a backfill."""
+    for step in steps:
+        if not _leads_to_backfill(step):
+            yield step
+        elif not backfills(step):
+            yield from _others(iter(step.children))
+
+
+def _leads_to_backfill(node: Node) -> bool:
+    if isinstance(node, StoreNode):
+        return backfills(node)
+    return any(map(_leads_to_backfill, node.children))
+
+
+def _sends(code: object) -> bool:
+    """Whether a function with an `fl.Ctx` visibly uses it to send. A backfill drops other sends."""
+    if not isinstance(code, CodeType):
+        return False
+    return not {"send", "execute"}.isdisjoint(code.co_names) or any(map(_sends, code.co_consts))
