@@ -77,11 +77,11 @@ class TaskLoop:
         polled, is_behind = self._poll()
         try:
             self._membership.raise_restart()
-            self._backfiller.follow(self._tasks.running.values())
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
             self._backfiller.read(self._tasks.running.values(), self._timekeeper.free_tasks)
             self._work()
+            self._backfiller.follow(self._tasks.running.values())
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._check_time()
             self._maybe_commit(is_behind=is_behind)

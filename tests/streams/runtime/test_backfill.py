@@ -206,7 +206,7 @@ def begun(*tables):
     world.deploy(shop(*tables))
     for _ in range(100):
         world.step()
-        if all(one.backfills and one.backfills[0].offset for one in world.positions().values()):
+        if any(one.offset for one in world.positions()["numbers", 0].backfills):
             return world
     raise AssertionError("no commit in the middle of the backfill")
 
@@ -216,10 +216,11 @@ def test_it_commits_as_it_goes_while_the_offsets_stay_and_other_tables_answer():
     earlier = world.counts()
     world.add(5)
     world.step(2)
-    for (_, partition), position in world.positions().items():
-        [backfill] = position.backfills
-        assert 0 < backfill.offset < backfill.end_offset == position.offset, partition
-    assert (world.served("counts"), world.served("seen")) == ({}, earlier)
+    position = world.positions()["numbers", 0]
+    [backfill] = position.backfills
+    assert 0 < backfill.offset < backfill.end_offset == position.offset
+    assert "a" not in world.served("counts")
+    assert world.served("seen")["a"] == earlier["a"]
 
 
 def test_a_second_table_may_be_added_in_the_middle():

@@ -39,13 +39,19 @@ if TYPE_CHECKING:
 class Backfills:
     """Used by the task thread; `incomplete` may be read by others."""
 
-    def __init__(self, task: Task, last: TaskPosition, time_arguments: TimeArguments) -> None:
-        """Raises StateError if a table cannot get each earlier record once."""
+    def __init__(
+        self, task: Task, last: TaskPosition, time_arguments: TimeArguments, *, is_test: bool
+    ) -> None:
+        """`is_test`: the app has no earlier version.
+
+        Raises:
+            StateError: a table cannot get each earlier record once.
+        """
         self._task = task
         self._time_arguments = time_arguments
         self._sources = {s.topic.name: s for s in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
-        self.pending = [*self._resumed(last), *self._new(last)]
+        self.pending = [] if is_test else [*self._resumed(last), *self._new(last)]
         """The first one is running."""
         self.incomplete: frozenset[str] = frozenset()
         """The tables that must not be queried, as of the last commit."""

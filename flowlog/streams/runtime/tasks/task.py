@@ -127,7 +127,9 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
-        self.backfills = Backfills(self, position, self._time_arguments)
+        self.backfills = Backfills(
+            self, position, self._time_arguments, is_test=topology.time_rules.is_test
+        )
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
         )
