@@ -1,6 +1,7 @@
 """The bank gets its later projection on a broker."""
 
 import asyncio
+import importlib.util
 import runpy
 import sys
 
@@ -11,9 +12,10 @@ import pytest
 def test_the_later_projection_counts_earlier_and_new_withdrawals(
     flowlog_broker, tmp_path, monkeypatch
 ):
-    bank = type(sys)("examples.event_bank.app")  # A copy: other tests use the bank as it is.
-    vars(bank).update(runpy.run_module("examples.event_bank.app"))
-    monkeypatch.setitem(sys.modules, bank.__name__, bank)
+    spec = importlib.util.find_spec("examples.event_bank.app")
+    bank = importlib.util.module_from_spec(spec)  # A copy: other tests use the bank as it is.
+    monkeypatch.setitem(sys.modules, spec.name, bank)
+    spec.loader.exec_module(bank)
 
     def running():
         return bank.app.running(flowlog_broker.bootstrap, state_dir=str(tmp_path))
