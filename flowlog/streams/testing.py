@@ -14,10 +14,13 @@ from typing import Any, Literal, Protocol, Self, TypeVar, cast, get_args, overlo
 
 from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import attach, detach
+from flowlog.streams.connection.client import Client
+from flowlog.streams.connection.commands import HistoryEntry, Outcome
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.event_sourcing import Aggregate
 from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
@@ -125,6 +128,34 @@ class TopologyTestDriver:
         row = key, value, at_ms, headers, None
         self._last = name, row, self._worker.write(name, row, partition).partition()
         self._work()
+
+    def execute(
+        self,
+        aggregate: Aggregate[K, V],
+        key: K,
+        command: object,
+        *,
+        id: str | None = None,
+        expected_version: int | None = None,
+    ) -> Outcome[V]:
+        """Like `Aggregate.execute`. The commands of process managers are decided too."""
+        client = Client(self._app, self._connection)
+        return client.execute(aggregate, key, command, id=id, expected_version=expected_version)
+
+    def state(
+        self,
+        aggregate: Aggregate[K, V],
+        key: K,
+        *,
+        at: Time | None = None,
+        version: int | None = None,
+    ) -> V:
+        """Like `Aggregate.get`."""
+        return aggregate._get(key, at, version)
+
+    def history(self, aggregate: Aggregate[K, Any], key: K) -> list[HistoryEntry]:
+        """Like `Aggregate.history`."""
+        return list(Client(self._app, self._connection).history(aggregate, key))
 
     def duplicate_last(self) -> None:
         """Write the last record once more, as a producer without idempotence may."""

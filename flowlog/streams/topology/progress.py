@@ -51,7 +51,11 @@ def plan_progress(
         follows_marks=follows_marks,
         needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
         loops_fed=loops_fed(topology, sub_topology) if follows_marks else {},
-        tables={source.topic.name for source in sub_topology.sources if not source.moves_time},
+        tables={
+            source.topic.name
+            for source in sub_topology.sources
+            if not source.moves_time and not any(node.replays for node in source.node.children)
+        },
         lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
         idle_close=_idle_close(topology, sub_topology),
     )

@@ -1,0 +1,59 @@
+"""Estimates how many bytes a buffer holds, from a sample of each batch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from heapq import heappop, heappush
+from typing import Any, Final
+
+STRIDE_MAX: Final = 64
+"""At least one message in so many is measured."""
+SAMPLE_MIN: Final = 16
+"""And at least so many of a batch, or all."""
+
+
+class Sizes:
+    """Each measured message stands for its neighbours, and counts until it is taken itself.
+
+    So the estimate follows the buffer when sizes change, and when messages leave out of order.
+    """
+
+    __slots__ = ("_measured", "total_bytes")
+
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        self._measured: list[tuple[tuple[int, ...], int]] = []
+        """A heap: where each is in the buffer's order, and the bytes that it stands for."""
+
+    def add(self, messages: Sequence[Any]) -> None:
+        """A batch that will be taken in the order of its offsets."""
+        for at, count in _sample(len(messages), messages[0].offset()):
+            self._push((messages[at].offset(),), messages[at], count)
+
+    def add_sorted(self, rows: Sequence[tuple[int, int, int, Any]]) -> None:
+        """Rows of a `MergedInput`, which are taken by time and offset."""
+        for at, count in _sample(len(rows), rows[0][1]):
+            self._push(rows[at][:2], rows[at][3], count)
+
+    def drop_before(self, head: tuple[int, ...] | None) -> None:
+        """The messages before this place are taken; None: all."""
+        while self._measured and (head is None or self._measured[0][0] < head):
+            self.total_bytes -= heappop(self._measured)[1]
+
+    def _push(self, place: tuple[int, ...], message: Any, count: int) -> None:
+        size_bytes = len(message.key() or b"") + len(message.value() or b"")
+        for name, value in message.headers() or ():
+            size_bytes += len(name) + len(value or b"")
+        heappush(self._measured, (place, size_bytes * count))
+        self.total_bytes += size_bytes * count
+
+
+def _sample(count: int, seed: int) -> Iterator[tuple[int, int]]:
+    """A position in each stretch of a batch, and the stretch's length.
+
+    The positions are scrambled, so that sizes in a regular pattern can neither hide nor dominate.
+    """
+    stride = max(1, min(STRIDE_MAX, count // SAMPLE_MIN))
+    for start in range(0, count, stride):
+        length, mixed = min(stride, count - start), (seed + start) * 2_654_435_761 % 2**32
+        yield start + (mixed * mixed >> 24) % length, length
