@@ -67,7 +67,7 @@ def describe_command(app: str) -> None:
 
     chosen = options.current()
     cluster = chosen.cluster()
-    name, topology = _resolve_app(cluster, app)
+    name, topology = resolve_app(cluster, app)
     inventory = take_inventory(cluster, name, topology)
     members = members_of(cluster, name)
     if topology is None:
@@ -148,6 +148,7 @@ def reset_command(
     from flowlog.clock import SystemClock
     from flowlog.streams.errors import StateError
     from flowlog.streams.runtime.admin.inventory import take_inventory
+    from flowlog.streams.runtime.admin.letters import AppLetters
     from flowlog.streams.runtime.admin.reset import execute_reset, plan_reset
 
     now_ms = SystemClock().now_ms()
@@ -161,7 +162,7 @@ def reset_command(
         )
     chosen = options.current()
     cluster = chosen.cluster()
-    name, topology = _resolve_app(cluster, app)
+    name, topology = resolve_app(cluster, app)
     if topology is not None:
         _refuse_other_version(cluster, name)
     plan_for = partial(
@@ -204,6 +205,8 @@ def reset_command(
         plan = plan_for(take_inventory(cluster, name, topology))  # A worker may have run meanwhile.
     try:
         execute_reset(cluster, plan)
+        if count := AppLetters(cluster, name, topology).drop_reread(plan):
+            chosen.note(f"dropped {plural(count, 'dead letter')}: the app reads their records again")
     except StateError:
         raise
     except FlowlogError as error:
@@ -227,7 +230,7 @@ def _is_code(app: str) -> bool:
     return ":" in app or app.endswith(".py")
 
 
-def _resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
+def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
     """The application id, and the topology if the app's code is given.
 
     A bare name means the live version.

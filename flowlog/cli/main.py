@@ -29,6 +29,7 @@ COMMANDS: Final = {
         "Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C.",
     ),
     "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
+    "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
     "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),
     "cluster": (
         "flowlog.cli.cluster",

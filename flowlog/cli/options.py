@@ -21,7 +21,7 @@ from flowlog.logs import configure_logging, escaped
 from flowlog.text_values import parse_duration
 
 OUTPUTS: Final = ("table", "wide", "json", "jsonl", "csv")
-_CONNECTING: Final = {"app", "consume", "groups", "produce", "topics", "txn", "worker"}
+_CONNECTING: Final = {"app", "consume", "dlq", "groups", "produce", "topics", "txn", "worker"}
 _LEVELS: Final = (logging.WARNING, logging.INFO, logging.DEBUG)
 
 

@@ -18,11 +18,13 @@ from flowlog.streams.connection.client import Client
 from flowlog.streams.connection.commands import HistoryEntry, Outcome
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
+from flowlog.streams.dead_letters import Letter
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.event_sourcing import Aggregate
 from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
+from flowlog.streams.runtime.memory.letters import MemoryLetters
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.queries.texts import Time
 from flowlog.streams.runtime.runnable import RunnableApp
@@ -226,6 +228,38 @@ class TopologyTestDriver:
                 for message in messages
             )
         return found
+
+    # Dead letters
+
+    def dead_letters(self, *, step: str | None = None, settled: bool = False) -> list[Letter]:
+        """The app's dead letters, oldest first: each has `step`, `error`, `key`, `value` and `state`.
+
+        Args:
+            step: only those of this step.
+            settled: also those that were replayed or dropped.
+        """
+        return [
+            letter
+            for letter in MemoryLetters(self._worker.cluster, self._worker.topology).read()
+            if step in (None, letter.step) and (settled or not letter.is_settled)
+        ]
+
+    def replay(self, *letters: Letter) -> list[Letter]:
+        """Give letters to the steps that failed, as `flowlog dlq replay` does.
+
+        Returns them with their new `state`: "replayed", or "refused" with the reason in `note`.
+        """
+        return self._ask(letters, "waiting")
+
+    def drop(self, *letters: Letter) -> list[Letter]:
+        """Give letters up, as `flowlog dlq drop` does. Returns them with their new `state`."""
+        return self._ask(letters, "dropped")
+
+    def _ask(self, letters: Sequence[Letter], state: Literal["waiting", "dropped"]) -> list[Letter]:
+        store = MemoryLetters(self._worker.cluster, self._worker.topology)
+        store.ask(letters, state)
+        self._work()
+        return store.outcomes(letters)
 
     # Tables
 

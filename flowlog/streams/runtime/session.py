@@ -26,6 +26,7 @@ from .links import Links
 from .lockstep_loop import LockstepLoop
 from .membership import Membership
 from .ports import Transport
+from .replays import Replays
 from .runnable import RunnableApp
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
@@ -127,6 +128,7 @@ class Session:
         steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
             tasks.waits_to_settle, steps.pace = False, OneByOne()
+        self.replays = stack.enter_context(closing(Replays(transport, links, steps)))
         self.committer = Committer(links, tasks, intake, steps, polls)
         self.membership = Membership(links, tasks, intake, self.committer, polls)
         self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
@@ -138,6 +140,7 @@ class Session:
             steps=steps,
             timekeeper=Timekeeper(links, tasks, steps, polls),
             committer=self.committer,
+            replays=self.replays,
             commit_interval_s=options.commit_interval_ms / 1000,
         )
         links.input.subscribe(self.membership)

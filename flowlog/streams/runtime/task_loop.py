@@ -16,6 +16,7 @@ from .intake import Intake
 from .links import Links
 from .membership import Membership
 from .ports import BATCH_RECORDS, Polled
+from .replays import Replays
 from .step_runner import StepRunner
 from .timekeeper import Timekeeper
 
@@ -43,6 +44,7 @@ class TaskLoop:
         steps: StepRunner,
         timekeeper: Timekeeper,
         committer: Committer,
+        replays: Replays,
         commit_interval_s: float,
     ) -> None:
         self._links = links
@@ -54,6 +56,7 @@ class TaskLoop:
         self._steps = steps
         self._timekeeper = timekeeper
         self._committer = committer
+        self._replays = replays
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
@@ -76,6 +79,8 @@ class TaskLoop:
             self._membership.raise_restart()
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
+            if self._replays.has_requests:
+                self._replays.run(self._tasks_to_run())
             self._work()
             self._intake.maybe_resume(is_busy=self._has_more_work)
             self._check_time()

@@ -11,7 +11,7 @@ from typing import Any, Final
 from flowlog.streams.serdes.serde import Serde
 
 from .nodes import GlobalTableNode, Node, StoreNode
-from .segment import Run, Segment, filename_of
+from .segment import InputNames, Run, Segment, filename_of
 from .topics import Topic
 
 _ALWAYS: Final = (
@@ -60,6 +60,8 @@ class CodeWriter:
         self._steps: list[Node | None] = []
         self._indent = 0
         self._step: Node | None = None
+        self._inputs: list[InputNames | None] = []
+        self._input: InputNames | None = None
         self._serial = 0
         self._constants = dict(constants)
         self._functions: dict[str, Node] = {}
@@ -104,6 +106,7 @@ class CodeWriter:
     def _line(self, line: str) -> None:
         self._lines.append("    " * (self._indent + 1) + line)
         self._steps.append(self._step)
+        self._inputs.append(self._input)
 
     def _name_for(self, what: str) -> str:
         self._serial += 1
@@ -158,6 +161,7 @@ class CodeWriter:
         for clock in self._clocks:
             self._lines.insert(1, f"        sent_{clock} = {clock}.time_ms")
             self._steps.insert(1, None)
+            self._inputs.insert(1, None)
             self._line(f"{clock}.time_ms = sent_{clock}")
         self._line("return stream_time")
 
@@ -168,7 +172,7 @@ class CodeWriter:
             if sum(bool(word.search(line)) for line in self._lines) == 1:
                 at = next(i for i, line in enumerate(self._lines) if word.search(line))
                 if self._lines[at].strip().startswith(f"{name} = "):
-                    del self._lines[at], self._steps[at]
+                    del self._lines[at], self._steps[at], self._inputs[at]
 
     def _finish(self) -> Segment:
         self._drop_unused("headers", "key")
@@ -201,6 +205,7 @@ class CodeWriter:
             aheads=self._aheads,
             units=self._units,
             step_lines=(None, *self._steps, None),
+            input_lines=(None, *self._inputs, None),
         )
 
 

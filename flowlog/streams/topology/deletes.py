@@ -14,18 +14,18 @@ from flowlog.streams.records import Headers
 from .nodes import FilterNode, KeyNode, MapNode, MergeNode, Node, StatefulNode
 from .rekeying import leads_to_state
 
-_HEADER: Final = "flowlog.delete"
+DELETE_HEADER: Final = "flowlog.delete"
 
 
 def with_delete(headers: Headers | None) -> Headers:
     """The headers of a delete in a repartition topic."""
-    return [(_HEADER, b""), *(headers or ())]
+    return [(DELETE_HEADER, b""), *(headers or ())]
 
 
 def is_delete(message: Any) -> bool:
     """Whether a message of a repartition topic, whose value is null or empty, is a delete."""
     headers = message.headers()
-    return bool(headers) and headers[0][0] == _HEADER
+    return bool(headers) and headers[0][0] == DELETE_HEADER
 
 
 def past_merges(node: Node) -> Iterator[Node]:

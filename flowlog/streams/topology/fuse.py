@@ -53,7 +53,7 @@ from .nodes import (
     TableSourceNode,
 )
 from .rekeying import grace_behind_ms, leads_to_state
-from .segment import Gate, Segment
+from .segment import UNREAD, Gate, InputNames, Segment
 from .table_rows import regrouper, subscriber
 from .topics import Topic
 
@@ -111,7 +111,7 @@ class Fuser(CodeWriter):
         `moves_time`: whether its timestamps move stream time.
         """
         topic = source.topic
-        self._step = source
+        self._step, self._input = source, UNREAD
         self._open("def run(messages, stream_time):")
         if self._has_marks and not is_repartition:
             self._line("latest = -1")
@@ -246,7 +246,9 @@ class Fuser(CodeWriter):
                 self._child(child, replace(cursor, is_shared=is_shared))
 
     def _child(self, child: Node, cursor: Cursor) -> None:
-        before, self._step = self._step, child
+        before, self._step = (self._step, self._input), child
+        names = InputNames(cursor.key, cursor.value, cursor.time, cursor.headers, cursor.raw)
+        self._input = None if isinstance(child, SinkNode) else names
         if cursor.may_delete and cursor.value and (taker := cut_off_from_deletes(child)):
             warn = partial(log.warning, _SKIPS_DELETES, child.name, taker.name, extra=RARELY)
             self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
@@ -276,7 +278,7 @@ class Fuser(CodeWriter):
                 self._rows_for(child, cursor)
             case _:
                 raise AssertionError(f"{child} is not a step after another")
-        self._step = before
+        self._step, self._input = before
 
     def _delete(self, source: SourceNode, cursor: Cursor, clock: str | None) -> None:
         """A record without a value goes to topics, and to the functions that take None."""
@@ -285,10 +287,10 @@ class Fuser(CodeWriter):
         sinks = [child for child in children if isinstance(child, SinkNode)]
         for sink in sinks:
             row = "key, None, message.timestamp()[1], message.headers(), message"
-            self._step = _answers_for(sink)
+            self._step, self._input = _answers_for(sink), None
             with self._on_exception(self._fail if sink.topic.partitioner else None):
                 self._line(f"{self._append_to(sink.topic)}(({row}))")
-        self._step = source
+        self._step, self._input = source, None if sinks else UNREAD
         if len(sinks) + len(takers) < len(children):
             self._line("dropped(message)")
         if not takers:
@@ -353,6 +355,8 @@ class Fuser(CodeWriter):
             take_back = f"{context}.take_back(); raise"
         result = self._name_for("value")
         if node.function.form is Form.GENERATOR:
+            self._line(f"{result} = UNSET")
+            self._input = self._input and self._input._replace(yielded=result)
             with self._on_exception(take_back):
                 self._loop(f"for {result} in {function}({arguments}):")
                 with self._on_exception(self._fail):
@@ -360,6 +364,8 @@ class Fuser(CodeWriter):
         else:
             with self._on_exception(take_back):
                 self._line(f"{result} = {function}({arguments})")
+            if take_back:  # What it has sent stays.
+                self._input = None
             self._after_function(node, replace(cursor, value=result))
 
     def _records_for(self, node: OperatorNode, cursor: Cursor) -> None:

@@ -65,6 +65,11 @@ def dlq_topic(app: str) -> str:
     return f"{name_and_version(app)[0]}-dlq"
 
 
+def replay_topic(app: str) -> str:
+    """The log of what was done with an app's dead letters, shared by all of its versions."""
+    return f"{dlq_topic(app)}-replays"
+
+
 def application_id(app: str, version: int) -> str:
     """What the group, the topics and the state of an app's version are named after.
 

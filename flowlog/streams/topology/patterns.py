@@ -79,7 +79,7 @@ def pattern_of(topology: Topology, topic: str) -> TopicPattern | None:
 def _is_own(topology: Topology, topic: str) -> bool:
     """Whether the app writes the topic, or any version of it may have made the topic for itself."""
     app = re.escape(name_and_version(topology.app)[0])
-    own = rf"{app}(\.v\d+)?(-.+-changelog|-.+-repartition|-dlq|\.versions|\.matches|\.key-spelling)"
+    own = rf"{app}(\.v\d+)?(-.+-changelog|-.+-repartition|-dlq(-replays)?|\.versions|\.matches|\.key-spelling)"
     return (
         re.fullmatch(own, topic) is not None
         or topic in topology.dead_letter_topics

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any
+from typing import Any, Final, NamedTuple
 
+from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 
 from .nodes import GlobalTableNode, Node, StoreNode
@@ -29,6 +30,31 @@ class Gate:
     serde: Serde[Any] | None
 
 
+class Given(NamedTuple):
+    """The record that a step was given. `raw` is its encoded value, if that is at hand."""
+
+    key: Any
+    value: Any
+    time_ms: int
+    headers: Any
+    raw: bytes | None = None
+
+
+class InputNames(NamedTuple):
+    """The variables with a step's `Given`. `yielded` is UNSET until a generator's first result."""
+
+    key: str
+    value: str | None
+    time: str
+    headers: str
+    raw: str | None
+    yielded: str | None = None
+
+
+UNREAD: Final = InputNames("key", None, "time", "headers", None)
+"""For the lines that read a message, before any step has it."""
+
+
 @dataclass(frozen=True, slots=True)
 class Segment:
     """Generated code, and what a task has to pass to its `make`.
@@ -44,6 +70,7 @@ class Segment:
     aheads: names of `AheadCheck`s, with the repartition topic or step they are for; None: the input.
     units: names of `UnitCheck`s, with the source or step whose times they check.
     step_lines: for each line of the source, the step it belongs to.
+    input_lines: for each line, where that step's record is; None once the step has had an effect.
     """
 
     name: str
@@ -60,6 +87,7 @@ class Segment:
     aheads: Mapping[str, str | None]
     units: Mapping[str, Node]
     step_lines: tuple[Node | None, ...]
+    input_lines: tuple[InputNames | None, ...]
 
     @property
     def filename(self) -> str:
@@ -74,6 +102,24 @@ class Segment:
                 step = self.step_lines[traceback.tb_lineno - 1]
             traceback = traceback.tb_next
         return step
+
+    def given_at(self, traceback: TracebackType, message: Any) -> Given | None:
+        """The record of the step that raised; None if it must not get that record again.
+
+        It is read from the frame that caught the exception, so other records cost nothing.
+        """
+        names, found = self.input_lines[traceback.tb_lineno - 1], traceback.tb_frame.f_locals
+        if names is None or (names.yielded and found[names.yielded] is not UNSET):
+            return None
+        if names is UNREAD:
+            return Given(message.key(), None, message.timestamp()[1], message.headers())
+        return Given(  # The code does not load a key or headers that it does not use.
+            found[names.key] if names.key in found else message.key(),
+            found.get(names.value or ""),
+            found[names.time],
+            found.get(names.headers, None if message is None else message.headers()),
+            found.get(names.raw or ""),
+        )
 
 
 def filename_of(name: str) -> str:

@@ -49,8 +49,8 @@ def _read_to_end(cluster: Cluster, topic: str, offset: int) -> list[ReceivedReco
     raise ClientError(f"cannot read topic {topic} to its end", code=TIMED_OUT)
 
 
-def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
-    """Append a record; create the topic if necessary.
+def append_to_log(cluster: Cluster, topic: str, *values: bytes) -> None:
+    """Append records; create the topic if necessary.
 
     Raises:
         ClientError: the cluster rejects the record or does not respond.
@@ -59,7 +59,10 @@ def append_to_log(cluster: Cluster, topic: str, value: bytes) -> None:
     if topic not in metadata.topics:
         _create(cluster, topic, _REPLICAS if len(metadata.brokers) >= _REPLICAS else -1)
     with with_new_topic(cluster, lambda: RecordWriter(cluster, topic)) as writer:
-        writer.write(OutgoingRecord(None, value, ((_FORMAT_HEADER, b"%d" % FORMAT),), partition=0))
+        for value in values:
+            writer.write(
+                OutgoingRecord(None, value, ((_FORMAT_HEADER, b"%d" % FORMAT),), partition=0)
+            )
     if writer.first_error is not None:
         raise writer.first_error
 

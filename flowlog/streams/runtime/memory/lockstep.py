@@ -24,7 +24,7 @@ from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
-from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.topology.names import dlq_topic, replay_topic
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
@@ -86,6 +86,7 @@ class LockstepWorker:
         self.tables = LocalTables(self)
         self._app = _App(topology.app, topology, partitions)
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
+        self._replay_news: object = None
         self._transport = _Transport(self.cluster)
         self._transport.machine.fetch_limit = lambda limit: ALL
         self.cluster.create_topic(dlq_topic(topology.app), partitions)
@@ -145,9 +146,10 @@ class LockstepWorker:
             loop = self._step(self.session, holds_commits=not commit)
             if commit and self._has_unread_input(self.session):
                 continue
-            if (pause_s := loop.next_pause_s()) == inf:
+            if (pause_s := loop.next_pause_s()) != inf:
+                self._clock.advance(pause_s)
+            elif not self._has_replay_news(self.session):
                 return
-            self._clock.advance(pause_s)
 
     def work(self, records: int) -> None:
         """Process at most so many records of each task, without committing."""
@@ -249,6 +251,12 @@ class LockstepWorker:
             yield
         finally:
             session.links.input.resume(parts)
+
+    def _has_replay_news(self, session: Session) -> bool:
+        if replay_topic(self.topology.app) not in self.cluster.topics:
+            return False
+        before, self._replay_news = self._replay_news, (session, session.replays.read_now())
+        return self._replay_news != before
 
     def _has_unread_input(self, session: Session) -> bool:
         topics = self.cluster.topics

@@ -2,7 +2,7 @@
 
 Dead letters carry the source record's key and value, its headers, and the headers of KIP-1034:
 `__streams.errors.exception`, `.message`, `.stacktrace`, `.topic`, `.partition`, `.offset`; and
-`.step` and `.timestamp`, which are ours.
+`.step`, `.timestamp` and `.input` (a `StepInput`), which are ours.
 
 A table's update, a closed window or a timer has no source record. Its dead letter has the key and
 the value that failed, and no topic, partition or offset.
@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
 from flowlog.streams.records import Tombstone, Windowed
@@ -27,24 +28,37 @@ from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, SourceNode
+from flowlog.streams.topology.segment import Given
 
 from .counters import Tally
 from .outputs import Outputs, OutRow
+from .step_inputs import HAS_EFFECTS, StepInputs
 
 log: Final = logging.getLogger(__name__)
 EXCERPT_CHARACTERS: Final = 4_000
-PREFIX: Final = "__streams.errors."
 OWN_CODE: Final = str(Path(__file__).parents[2])
 
 
 class Failures:
     """Applies each step's error policy and counts the failures."""
 
-    def __init__(self, app: str, default: OnError, outputs: Outputs, tally: Tally) -> None:
+    def __init__(
+        self, app: str, default: OnError, outputs: Outputs, tally: Tally, inputs: StepInputs
+    ) -> None:
         self._tally = tally
         self._app = app
         self.default = default
         self._outputs = outputs
+        self._inputs = inputs
+        self._replay: tuple[Node, Any, Dlq] | None = None
+
+    def expect_replay(self, step: Node, message: Any, topic: str) -> None:
+        """If this message fails in this step it becomes a letter again, whatever the step's policy."""
+        self._replay = step, message, Dlq(topic)
+
+    def end_replay(self) -> None:
+        """The task takes input again."""
+        self._replay = None
 
     def handle(
         self,
@@ -53,17 +67,20 @@ class Failures:
         message: Any,
         row: Sequence[Any] | None = None,
         serde: Serde[Any] | None = None,
+        given: Given | str = HAS_EFFECTS,
     ) -> None:
         """Skip the record or send it to the dead-letter topic.
 
         `row` begins with key, value and timestamp; it stands in where there is no message. `serde`
-        is that of its value, if known.
+        is that of its value, if known. `given`: the step's record, or why it cannot be replayed.
 
         Raises:
             ProcessingError: the step's policy is to stop.
             StateError: no record is to blame: the state cannot be read.
         """
         policy = self._policy(step)
+        if (replay := self._replay) and replay[0] is step and replay[1] is message:
+            policy = policy if isinstance(policy, Dlq) else replay[2]
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError) and not goes_on:
             raise error
@@ -76,7 +93,8 @@ class Failures:
         elif isinstance(policy, Dlq):
             counts["dead_letters"] += 1
             log.warning("dead letter: %s", text)
-            letter = _dead_letter(error, step, message, row or (), serde)
+            kept = self._inputs.describe(step, message, given)
+            letter = _dead_letter(error, step, message, row or (), serde, kept)
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=_line_of_user(error)) from error
@@ -120,7 +138,12 @@ def _leniency(policy: OnError) -> int:
 
 
 def _dead_letter(
-    error: Exception, step: Node | None, message: Any, row: Sequence[Any], serde: Serde[Any] | None
+    error: Exception,
+    step: Node | None,
+    message: Any,
+    row: Sequence[Any],
+    serde: Serde[Any] | None,
+    kept: StepInput,
 ) -> OutRow:
     fields = {
         "exception": type(error).__qualname__,
@@ -137,6 +160,7 @@ def _dead_letter(
         fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
     fields["timestamp"] = str(timestamp_ms)
     headers += [(PREFIX + name, _excerpt(text).encode()) for name, text in fields.items()]
+    headers.append((INPUT_HEADER, msgspec.json.encode(kept)))
     # With its event time, retention could delete it at once, or the topic refuse it.
     return key, value, time.time_ns() // 1_000_000, headers, None
 

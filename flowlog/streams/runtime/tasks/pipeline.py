@@ -75,7 +75,7 @@ class Pipeline:
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
-        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally)
+        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally, partition)
         self.outputs = self.writer.outputs
         self._counters = counters
         self._drops = Drops(self.tally)
@@ -121,6 +121,12 @@ class Pipeline:
         for source in self.sub_topology.sources:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
+
+    def bind_replay(
+        self, segment: Segment, step: Node, time_arguments: TimeArguments, topic: str
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment for dead letters, which no look-ahead has seen."""
+        return self._bind(segment, step, time_arguments, topic, looks_ahead=False)
 
     # Work
 
@@ -270,16 +276,20 @@ class Pipeline:
         )
 
     def _bind(
-        self, segment: Segment | None, origin: Node, time_arguments: TimeArguments, topic: str = ""
+        self,
+        segment: Segment | None,
+        origin: Node,
+        time_arguments: TimeArguments,
+        topic: str = "",
+        *,
+        looks_ahead: bool = True,
     ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment to this task; the result runs it and advances stream time."""
         if segment is None:
             return lambda rows: None
         bound = segment
         arguments = {**bound.constants, **time_arguments(bound, topic)}
-        arguments["fail"] = lambda error, message, row=None: self.writer.failures.handle(
-            error, bound.step_of(error.__traceback__), message, row, origin.value_serde
-        )
+        arguments["fail"] = self.writer.on_segment_failure(bound, origin)
         arguments["pulse"] = self._pulse
         arguments["dropped"] = self._drops.without_value
         arguments["keyless"] = self._drops.without_key
@@ -294,7 +304,7 @@ class Pipeline:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.writer.send, step))
-        look_ahead = self.calls.look_aheads.get(topic)
+        look_ahead = self.calls.look_aheads.get(topic) if looks_ahead else None
         if look_ahead is not None:
             look_ahead.replace(arguments)
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))

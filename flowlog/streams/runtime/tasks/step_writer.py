@@ -7,20 +7,24 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
+from msgspec import UNSET
+
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.operators.rows import OnFailure
+from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.topology.nodes import (
     Node,
     SinkNode,
 )
+from flowlog.streams.topology.segment import Given, Segment
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .counters import Tally
 from .failures import Failures
 from .outputs import Outputs, OutRow, Refused, SentBy
+from .step_inputs import HAS_EFFECTS, StepInputs
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -34,9 +38,11 @@ class StepWriter:
         sub_topology: SubTopology,
         partition_counts: Mapping[str, int],
         tally: Tally,
+        partition: int,
     ) -> None:
         self.outputs = Outputs(self._on_refused)
-        self.failures = Failures(topology.app, topology.on_error, self.outputs, tally)
+        inputs = StepInputs(topology.app, sub_topology, partition)
+        self.failures = Failures(topology.app, topology.on_error, self.outputs, tally, inputs)
         self._topology = topology
         self._sub_topology = sub_topology
         self._declared_topics = {topic.name: topic for topic in topology.external_topics}
@@ -105,7 +111,24 @@ class StepWriter:
     def on_failure(self, node: Node) -> OnFailure:
         """The function that applies a step's error policy to a row."""
         serde = node.parents[0].value_serde if len(node.parents) == 1 else None
-        return lambda error, row: self.failures.handle(error, node, row[3], row, serde)
+
+        def fail(error: Exception, row: Row) -> None:
+            given = Given(row[0], row[1], row[2], row[5] if len(row) > 5 else UNSET)
+            self.failures.handle(error, node, row[3], row, serde, given)
+
+        return fail
+
+    def on_segment_failure(self, segment: Segment, origin: Node) -> Callable[..., None]:
+        """The `fail` of generated code. `origin`: the step whose records the code runs on."""
+
+        def fail(error: Exception, message: Any, row: Any = None) -> None:
+            trace, given = error.__traceback__, None
+            if trace is not None and trace.tb_frame.f_code.co_filename == segment.filename:
+                given = segment.given_at(trace, message)
+            step, serde = segment.step_of(trace), origin.value_serde
+            self.failures.handle(error, step, message, row, serde, given or HAS_EFFECTS)
+
+        return fail
 
     def _on_refused(self, topic: str, refused: Refused) -> None:
         error, (key, value, timestamp_ms, _, origin) = refused

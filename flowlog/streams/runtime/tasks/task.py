@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from flowlog.streams.dead_letters import Letter, State
 from flowlog.streams.progress.inputs import Inputs, InputTopic, TimeOf, UnorderedInputs
 from flowlog.streams.progress.merged_input import MergedInput
 from flowlog.streams.progress.table_input import FoldedInput, TableInput
@@ -31,6 +32,7 @@ from .copartitioning import PlacementCheck
 from .counters import Counters
 from .pipeline import Pipeline
 from .pulse import Pulse
+from .replayer import Replayer
 from .task_calls import may_query
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
@@ -126,6 +128,7 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
+        self._replayer = Replayer(topology, self.pipeline, self._time_arguments)
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
         )
@@ -168,6 +171,7 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
+        self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
             self._is_dirty = True
             return fired
@@ -177,6 +181,11 @@ class Task:
                 count += more
             self.pipeline.process_stages()
         return count
+
+    def replay(self, letter: Letter, request: int) -> State:
+        """Between two batches; see `Replayer.run`."""
+        self._is_dirty = True
+        return self._replayer.run(letter, request, self.wall_clock())
 
     def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""

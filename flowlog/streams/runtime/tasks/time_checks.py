@@ -272,7 +272,12 @@ class TimeChecks:
             self._is_kept = True
             row = key, value, time_ms
             task.pipeline.writer.failures.handle(
-                self._error(time_ms), steps[0], message, row, gate.serde
+                self._error(time_ms),
+                steps[0],
+                message,
+                row,
+                gate.serde,
+                "its time is too far ahead",
             )
 
     def _error(self, time_ms: int) -> TimeAheadError:

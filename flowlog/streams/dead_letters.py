@@ -1,0 +1,231 @@
+"""A dead letter as it is stored, and the log of what was done with an app's letters.
+
+Commands append requests to the log. A task appends the outcome of a replay in the transaction that
+holds its effects. Everyone derives the same state from that order; see docs/decisions/0061-replays.md.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final, Literal
+
+import msgspec
+
+from flowlog.client.records import Headers, ReceivedRecord
+from flowlog.errors import FlowlogError
+from flowlog.streams.topology.names import dlq_topic, name_and_version
+
+log: Final = logging.getLogger("flowlog.streams.replays")
+
+PREFIX: Final = "__streams.errors."
+INPUT_HEADER: Final = PREFIX + "input"
+
+State = Literal["open", "waiting", "refused", "replayed", "dropped"]
+
+
+class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the step had been given when it failed. Letters of f987fd9 and b95a1ce7 lack it.
+
+    app: the application id, with its version.
+    topic, partition: an input of the step's task.
+    role: tells a `by=` function or a filter from another step of the same name.
+    key, value, headers: UNSET where they are those of the letter.
+    obstacle: why the letter cannot be replayed; "" if it can.
+    """
+
+    app: str
+    topic: str
+    partition: int
+    role: str = ""
+    time_ms: int = -1
+    key: bytes | None | msgspec.UnsetType = msgspec.UNSET
+    value: bytes | None | msgspec.UnsetType = msgspec.UNSET
+    headers: Headers | msgspec.UnsetType = msgspec.UNSET
+    obstacle: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Letter:
+    """A record whose step failed.
+
+    id: `PARTITION-OFFSET` in the dead-letter topic. `TOPIC-` comes first unless that is `<app>-dlq`.
+    state: "open"; "waiting" for a worker; "refused" by one; "replayed"; or "dropped".
+    note: why it cannot be replayed, or what happened to its replay.
+    """
+
+    id: str
+    record: ReceivedRecord
+    state: State = "open"
+    note: str = ""
+
+    @property
+    def step(self) -> str:
+        """The name of the step that failed."""
+        return self.field("step")
+
+    @property
+    def error(self) -> str:
+        """The exception's type and message."""
+        return ": ".join(filter(None, (self.field("exception"), self.field("message"))))
+
+    @property
+    def key(self) -> bytes | None:
+        """The key of the source record."""
+        return self.record.key
+
+    @property
+    def value(self) -> bytes | None:
+        """The value of the source record."""
+        return self.record.value
+
+    @property
+    def headers(self) -> Headers:
+        """The headers of the source record."""
+        return tuple(one for one in self.record.headers if not one[0].startswith(PREFIX))
+
+    @property
+    def origin(self) -> tuple[str, int, int] | None:
+        """The source record's topic, partition and offset; None if there is no such record."""
+        try:
+            return self.field("topic"), int(self.field("partition")), int(self.field("offset"))
+        except ValueError:
+            return None
+
+    @property
+    def input(self) -> StepInput | None:
+        """What the step had been given, if the letter says so."""
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(self.field("input"), type=StepInput)
+        return None
+
+    @property
+    def step_value(self) -> bytes | None:
+        """The value that the step got, if earlier steps had made it from the source record."""
+        given = self.input
+        return None if given is None or given.value is msgspec.UNSET else given.value
+
+    @property
+    def obstacle(self) -> str:
+        """Why no worker can ever replay it; "" if one may."""
+        given = self.input
+        return "" if given is None else given.obstacle
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether it was replayed or dropped."""
+        return self.state in ("replayed", "dropped")
+
+    @property
+    def identity(self) -> str:
+        """Its name in the log. The time tells it from a letter of a topic that was deleted."""
+        record = self.record
+        return f"{record.topic}-{record.partition}-{record.offset}@{record.timestamp_ms}"
+
+    def field(self, name: str) -> str:
+        """The header `__streams.errors.NAME`; "" if it has none."""
+        # A record that was copied from a letter has that one's headers first.
+        return (dict(self.record.headers).get(PREFIX + name) or b"").decode(errors="replace")
+
+
+class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A record of the log, in MessagePack: as JSON a large letter would not fit.
+
+    letter: the `Letter.identity`.
+    record: of a request to replay: a copy of the letter, which retention may delete meanwhile.
+    request: of an outcome: the offset of its request.
+    """
+
+    state: State
+    letter: str
+    record: ReceivedRecord | None = None
+    request: int = -1
+    note: str = ""
+
+
+def request(letter: Letter, state: Literal["waiting", "dropped"], note: str = "") -> bytes:
+    """The entry that asks for a replay, or drops the letter."""
+    if state == "dropped":
+        return msgspec.msgpack.encode(Entry(state, letter.identity, note=note))
+    return msgspec.msgpack.encode(Entry(state, letter.identity, letter.record))
+
+
+class ReplayLog:
+    """The state of an app's letters, after the entries that it has taken."""
+
+    def __init__(self) -> None:
+        self.waiting: dict[str, tuple[int, Letter]] = {}
+        """By identity, oldest request first: its offset, and the letter."""
+        self._states: dict[str, tuple[State, str]] = {}
+
+    def take(self, offset: int, value: bytes | None) -> None:
+        """Apply the next entry. A request counts only if the letter is open or was refused."""
+        try:
+            entry = msgspec.msgpack.decode(value or b"", type=Entry)
+        except msgspec.DecodeError as error:
+            log.warning("ignored offset %d of the replay log: %s", offset, error)
+            return
+        name = entry.letter
+        before, _ = self._states.get(name, ("open", ""))
+        if entry.state == "waiting":
+            if before not in ("open", "refused") or entry.record is None:
+                return
+            self.waiting[name] = offset, Letter(name, entry.record)
+        elif entry.state == "refused":
+            if name not in self.waiting or self.waiting[name][0] != entry.request:
+                return
+        elif before == "replayed":  # A drop comes too late for a replay that has begun.
+            return
+        if entry.state != "waiting":
+            self.waiting.pop(name, None)
+        self._states[name] = entry.state, entry.note
+
+    def applied_to(self, letter: Letter) -> Letter:
+        """The letter with its state."""
+        state, note = self._states.get(letter.identity, ("open", ""))
+        return replace(letter, state=state, note=letter.obstacle if state == "open" else note)
+
+
+def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) -> list[Letter]:
+    """The letters among these records, oldest first, except those of other apps.
+
+    `app`: the name without a version.
+    """
+    found = []
+    for record in sorted(records, key=lambda one: (one.timestamp_ms, one.partition, one.offset)):
+        place = f"{record.partition}-{record.offset}"
+        letter = Letter(
+            place if record.topic == dlq_topic(app) else f"{record.topic}-{place}", record
+        )
+        if (given := letter.input) is None or name_and_version(given.app)[0] == app:
+            found.append(replays.applied_to(letter))
+    return found
+
+
+def select(
+    letters: Collection[Letter], ids: Collection[str] = (), steps: Collection[str] = ()
+) -> list[Letter]:
+    """Those that have one of these ids and one of these steps; no ids or no steps means any.
+
+    Raises:
+        FlowlogError: LETTER_NOT_FOUND: no letter has one of the ids, or of the steps.
+    """
+    known_steps = {letter.step for letter in letters}
+    if missing := sorted(set(ids) - {letter.id for letter in letters}):
+        raise FlowlogError(
+            f"no dead letter has the id {', '.join(missing)}",
+            code="LETTER_NOT_FOUND",
+            hint="`flowlog dlq list APP --all` shows the ids",
+        )
+    if known_steps and (missing := sorted(set(steps) - known_steps)):
+        raise FlowlogError(
+            f"no dead letter is of the step {', '.join(missing)}",
+            code="LETTER_NOT_FOUND",
+            hint=f"steps with letters: {', '.join(sorted(known_steps))}",
+        )
+    wanted = set(ids)
+    return [
+        one for one in letters if (not ids or one.id in wanted) and (not steps or one.step in steps)
+    ]

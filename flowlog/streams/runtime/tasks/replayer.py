@@ -1,0 +1,255 @@
+"""Runs a dead letter through the step that failed, and through the steps after it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET
+
+from flowlog.client.records import Headers
+from flowlog.streams.dead_letters import Entry, Letter, State, StepInput
+from flowlog.streams.progress.marks import HEADER as TIME_HEADER
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.delays import reaches
+from flowlog.streams.topology.deletes import DELETE_HEADER
+from flowlog.streams.topology.functions import Form
+from flowlog.streams.topology.names import name_and_version, replay_topic
+from flowlog.streams.topology.nodes import KeyNode, MapNode, Node, SinkNode, SourceNode
+from flowlog.streams.topology.replay import (
+    gets_source_value,
+    replay_segment,
+    role_of,
+    routes,
+    takes_replays,
+)
+from flowlog.streams.topology.segment import Segment
+from flowlog.streams.topology.topology import Source, Topology
+
+from .pipeline import Pipeline, TimeArguments
+from .step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
+
+log: Final = logging.getLogger("flowlog.streams.replays")
+
+_NOT_RAISED_BY_STEPS: Final = (
+    "TimeAheadError",
+    "RecordTooLargeError",
+    "RecordTimeError",
+    "KeyMissingError",
+)
+_TRANSPORT_HEADERS: Final = (TIME_HEADER, DELETE_HEADER)
+
+
+class _ObstacleError(Exception):
+    """The letter cannot be replayed, and nothing has changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Message:
+    """The source record of a letter, with the methods of a client's message."""
+
+    letter: Letter
+    origin: tuple[str, int, int]
+
+    def topic(self) -> str:
+        return self.origin[0]
+
+    def partition(self) -> int:
+        return self.origin[1]
+
+    def offset(self) -> int:
+        return self.origin[2]
+
+    def key(self) -> bytes | None:
+        return self.letter.key
+
+    def value(self) -> bytes | None:
+        return self.letter.value
+
+    def headers(self) -> list[tuple[str, bytes | None]] | None:
+        return list(self.letter.headers) or None
+
+    def timestamp(self) -> tuple[int, int]:
+        """A letter of f987fd9 has the record's time as its own."""
+        text = self.letter.field("timestamp")
+        return 1, int(text) if text.removeprefix(
+            "-"
+        ).isdecimal() else self.letter.record.timestamp_ms
+
+
+def place_of(letter: Letter) -> tuple[str, int] | None:
+    """A partition that the letter's task reads; None if the letter does not say."""
+    if given := letter.input:
+        return given.topic, given.partition
+    return letter.origin and letter.origin[:2]
+
+
+class Replayer:
+    """For one task. It compiles a step's segment at the first letter of that step."""
+
+    def __init__(self, topology: Topology, pipeline: Pipeline, time: TimeArguments) -> None:
+        self._topology = topology
+        self._pipeline = pipeline
+        self._sub_topology = pipeline.sub_topology
+        self._time = time
+        self._runs: dict[tuple[Node, str], Callable[[Sequence[Any]], None]] = {}
+
+    def run(self, letter: Letter, request: int, now_ms: int) -> State:
+        """Replay a letter or refuse it, and add the outcome to the task's outputs.
+
+        The task may then wait for async calls.
+
+        Raises:
+            ProcessingError: a later step raised, and its policy is to stop.
+        """
+        state: State
+        try:
+            state, note = "replayed", self._replay(letter)
+        except _ObstacleError as obstacle:
+            state, note = "refused", str(obstacle)
+        if note:
+            log.warning("%s: %s letter %s: %s", self._topology.app, state, letter.identity, note)
+        outcome = msgspec.msgpack.encode(Entry(state, letter.identity, request=request, note=note))
+        topic = replay_topic(self._topology.app)
+        self._pipeline.outputs.append_to(topic)((None, outcome, now_ms, None, None))
+        return state
+
+    def _replay(self, letter: Letter) -> str:
+        """Return what the user must know about the result."""
+        source, step = self._find(letter)
+        message = letter.origin and _Message(letter, letter.origin)
+        given = letter.input or self._infer_input(letter, source, step, message)
+        if given.app != self._topology.app:
+            raise _ObstacleError(
+                f"{given.app} wrote it, and this version has read the record itself"
+            )
+        pipeline, steps = self._pipeline, self._pipeline.tally.steps
+        if step is source.node:
+            run, row = self._bound(step, "", lambda: source.segment, source.topic.name), message
+        else:
+            run, row = self._step_run(letter, given, source, step, message)
+        before = {name: counts.copy() for name, counts in steps.items()}
+        pipeline.writer.failures.expect_replay(step, message, letter.record.topic)
+        run([row])
+        pipeline.process_stages()
+        added = {
+            name: counts - before[name] if name in before else counts
+            for name, counts in steps.items()
+        }
+        late = sorted(name for name, counts in added.items() if counts["late"])
+        if late == [step.name] and step.has_windows and step.late_topic is None:
+            raise _ObstacleError(f"its window in {step.name} has closed")
+        if any(counts["dead_letters"] for counts in added.values()):
+            return "it failed again, and is a new letter"
+        if late:
+            return f"it was late for {', '.join(late)}: its window had closed"
+        return self._late_downstream(step, given.time_ms)
+
+    def _find(self, letter: Letter) -> tuple[Source, Node]:
+        given, place = letter.input, place_of(letter)
+        if letter.obstacle:
+            raise _ObstacleError(letter.obstacle)
+        if place is None:
+            raise _ObstacleError("it does not name its source record or its task")
+        sources = self._sub_topology.sources
+        source = next((one for one in sources if one.topic.name == place[0]), None)
+        if source is None or place[1] != self._pipeline.id.partition:
+            raise _ObstacleError(f"the app does not read {place[0]}-{place[1]}")
+        roots = [one.node for one in ([source] if letter.origin else sources)]
+        found = {
+            node
+            for node, _ in routes(self._sub_topology, roots)
+            if node.name == letter.step and (given is None or role_of(node) == given.role)
+        }
+        # A repartition topic's reader, a sink or a `by=` function may have the name of a step.
+        if usable := {node for node in found if takes_replays(node)}:
+            found = usable
+        elif source.node in found and isinstance(source.node, SourceNode):
+            if source.is_repartition:
+                raise _ObstacleError(f"it could not be read from the internal topic {place[0]}")
+            return source, source.node
+        if not found:
+            raise _ObstacleError(f"no step {letter.step} gets the records of {place[0]}")
+        if not usable:
+            raise _ObstacleError(NOT_A_RECORD)
+        if len(found) > 1:
+            raise _ObstacleError(f"several steps are named {letter.step}")
+        return source, found.pop()
+
+    def _infer_input(
+        self, letter: Letter, source: Source, step: Node, message: _Message | None
+    ) -> StepInput:
+        """For a letter of an earlier release, which has only the source record."""
+        assert message is not None, "it has a place"
+        app, topic, trace = self._topology.app, source.topic, letter.field("stacktrace")
+        if name_and_version(app)[1] > 1:
+            raise _ObstacleError("it does not say which version of the app wrote it")
+        is_generator = isinstance(step, MapNode) and step.function.form is Form.GENERATOR
+        is_result = step.buffers and f'"<flowlog {step.name}>"' in trace
+        if step is source.node:  # It answers for the partitioners of the topics that it is copied to.
+            is_result = any(isinstance(c, SinkNode) and c.topic.partitioner for c in step.children)
+        if is_generator or is_result or letter.field("exception") in _NOT_RAISED_BY_STEPS:
+            raise _ObstacleError("the step may have emitted results for this record")
+        if source.is_repartition and not letter.field("timestamp"):
+            raise _ObstacleError(f"its key has the first format of {topic.name}")
+        time_ms = message.timestamp()[1]
+        if step is not source.node:
+            nodes = [node for node, _ in routes(self._sub_topology, [source.node])]
+            is_rekeyed = any(
+                isinstance(n, KeyNode) and n is not step and reaches(n, step) for n in nodes
+            )
+            if is_rekeyed or not gets_source_value(self._sub_topology, topic.name, step):
+                raise _ObstacleError(f"{NOT_KEPT}: the letter has only the source record")
+            if topic.timestamp_of is not None and letter.value is not None:
+                try:
+                    time_ms = topic.timestamp_of(topic.value_serde.decode(letter.value))
+                except Exception as error:
+                    raise _ObstacleError(f"its time cannot be read: {error!s:.200}") from error
+        return StepInput(app, topic.name, message.partition(), time_ms=time_ms)
+
+    def _step_run(
+        self, letter: Letter, given: StepInput, source: Source, step: Node, message: Any
+    ) -> tuple[Callable[[Sequence[Any]], None], Any]:
+        """The segment that begins at the step, and the row for it."""
+        serde: Serde[Any] | None
+        if given.value is UNSET:
+            if not gets_source_value(self._sub_topology, source.topic.name, step):
+                raise _ObstacleError(f"{NOT_KEPT}: another step has been put before it")
+            raw, serde, form = letter.value, source.topic.value_serde, source.topic.name
+        else:
+            try:
+                raw, serde, form = given.value, kept_serde(step), "<kept>"
+            except TypeError as error:
+                raise _ObstacleError(str(error)) from error
+        if raw is None:
+            serde, form = None, "<delete>"
+        headers: Headers = letter.headers if given.headers is UNSET else given.headers
+        if source.is_repartition:
+            headers = tuple(one for one in headers if one[0] not in _TRANSPORT_HEADERS)
+        key = letter.key if given.key is UNSET else given.key
+        run = self._bound(
+            step, form, lambda: replay_segment(self._topology, self._sub_topology, step, serde)
+        )
+        return run, (key, raw, given.time_ms, message, list(headers) or None)
+
+    def _bound(
+        self, step: Node, form: str, segment: Callable[[], Segment], topic: str = ""
+    ) -> Callable[[Sequence[Any]], None]:
+        if (step, form) not in self._runs:
+            self._runs[step, form] = self._pipeline.bind_replay(segment(), step, self._time, topic)
+        return self._runs[step, form]
+
+    def _late_downstream(self, step: Node, time_ms: int) -> str:
+        """What happens after an async call, or in another task, is not known yet."""
+        behind_ms = self._pipeline.stream_time_ms - time_ms
+        is_at_risk = any(
+            one.grace_ms is not None and behind_ms > one.grace_ms and reaches(step, one.node)
+            for one in self._sub_topology.writes
+        ) or (
+            self._pipeline.calls.is_waiting
+            and any(n.has_windows and reaches(step, n) for n in self._sub_topology.stores)
+        )
+        return "it may be late for the windows of later steps" if is_at_risk else ""

@@ -1,0 +1,80 @@
+"""Keeps in a dead letter what its step had been given, so that a replay can begin at that step."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from flowlog.streams.dead_letters import StepInput
+from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.nodes import Node, OperatorNode, SourceNode
+from flowlog.streams.topology.replay import gets_source_value, role_of, takes_replays
+from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.topology import SubTopology
+
+VALUES_MAX_BYTES: Final = 500_000
+"""A letter keeps a second value only if both have this size together: the topic must take it."""
+
+HAS_EFFECTS: Final = "the step had already given a result for this record, and must not get it twice"
+NOT_A_RECORD: Final = (
+    "it is not one record of a stream: a timer, a row of a table, or a join's pair"
+)
+NOT_KEPT: Final = "the value that the step got was not kept"
+
+
+class StepInputs:
+    """For one task."""
+
+    def __init__(self, app: str, sub_topology: SubTopology, partition: int) -> None:
+        self._app = app
+        self._sub_topology = sub_topology
+        self._partition = partition
+
+    def describe(self, step: Node | None, message: Any, given: Given | str) -> StepInput:
+        """`given`: the step's record, or why the letter cannot be replayed."""
+        topic = self._sub_topology.sources[0].topic.name if message is None else message.topic()
+        kept = StepInput(self._app, topic, self._partition, "" if step is None else role_of(step))
+        if isinstance(given, str):
+            return replace(kept, obstacle=given)
+        if isinstance(step, SourceNode):  # No step has seen the record.
+            return replace(kept, time_ms=given.time_ms)
+        is_own_row = isinstance(step, OperatorNode) and message is None
+        if step is None or is_own_row or not takes_replays(step):
+            return replace(kept, obstacle=NOT_A_RECORD)
+        value: bytes | None | UnsetType = UNSET
+        if message is None or not gets_source_value(self._sub_topology, topic, step):
+            try:
+                value = _encoded(step, given)
+            except Exception as error:
+                return replace(kept, obstacle=f"{NOT_KEPT}: {str(error)[:200]}")
+            own_bytes = len((value if message is None else message.value()) or b"")
+            if len(value or b"") + own_bytes > VALUES_MAX_BYTES:
+                return replace(kept, obstacle=f"{NOT_KEPT}: it is too large")
+        key, headers = given.key, given.headers
+        if message is not None:
+            key = UNSET if key == message.key() else key
+            headers = UNSET if headers == message.headers() else headers
+        headers = headers if headers is UNSET else tuple(headers or ())
+        return replace(kept, time_ms=given.time_ms, key=key, value=value, headers=headers)
+
+
+def kept_serde(step: Node) -> Serde[Any]:
+    """The serde of `StepInput.value`. Raises TypeError if the step's input has no known type."""
+    serde = step.parents[0].value_serde
+    if serde is None:
+        raise TypeError(f"the result of {step.parents[0].name} has no annotation")
+    return with_round_trips(serde, "value", step.parents[0].name)
+
+
+def _encoded(step: Node, given: Given) -> bytes | None:
+    if given.raw is not None:
+        return given.raw
+    if given.value is None or given.value is Tombstone:
+        if not step.reads_values and given.value is None:
+            raise TypeError("the step does not read values")
+        return None
+    return kept_serde(step).encode(given.value)

@@ -1,0 +1,77 @@
+"""Finds the step of a dead letter in a task, and writes the segment that begins at that step."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from flowlog.streams.serdes.serde import Serde
+
+from .code_writer import Cursor
+from .fuse import Fuser
+from .nodes import FilterNode, KeyNode, MapNode, Node, OperatorNode, SourceNode
+from .rekeying import leads_to_state
+from .segment import Segment
+from .topology import SubTopology, Topology
+
+
+def role_of(step: Node) -> str:
+    """See `StepInput.role`."""
+    roles = {KeyNode: "key", FilterNode: "filter", SourceNode: "source"}
+    return roles.get(type(step), "")
+
+
+def takes_replays(step: Node) -> bool:
+    """Whether a record that failed here has left no trace, and does not stand for a table's row."""
+    if isinstance(step, KeyNode | MapNode | FilterNode):
+        return True
+    if not isinstance(step, OperatorNode) or len(step.parents) != 1:
+        return False
+    return not (step.carries_rows or step.parents[0].carries_rows or step.right_side)
+
+
+def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple[Node, bool]]:
+    """The task's steps from these sources on, and whether each gets the source's values there."""
+    writers = {written.node for written in sub_topology.writes}
+    left, seen = [(source, True) for source in sources], set[tuple[Node, bool]]()
+    while left:
+        if (found := left.pop()) not in seen:
+            seen.add(found)
+            yield found
+            node, is_unchanged = found
+            is_unchanged &= node.keeps_values or isinstance(node, SourceNode)
+            children = (c for c in node.children if node not in writers or not leads_to_state(c))
+            left += [(child, is_unchanged) for child in children]
+
+
+def gets_source_value(sub_topology: SubTopology, topic: str, step: Node) -> bool:
+    """Whether the step gets the values of a topic as they are, by whichever way they come."""
+    sources = [source.node for source in sub_topology.sources if source.topic.name == topic]
+    return {same for node, same in routes(sub_topology, sources) if node is step} == {True}
+
+
+def replay_segment(
+    topology: Topology, sub_topology: SubTopology, step: Node, serde: Serde[Any] | None
+) -> Segment:
+    """`run(rows, stream_time)` over rows (key, encoded value, time, message, headers) for a step.
+
+    `serde`: that of the values; None if the rows are deletes.
+    """
+    written = {one.node: one.topic for sub in topology.sub_topologies for one in sub.writes}
+    has_marks = any(source.is_repartition for source in sub_topology.sources)
+    return _ReplayFuser(f"replay of {step.name}", written, has_marks=has_marks).fuse(step, serde)
+
+
+class _ReplayFuser(Fuser):
+    def fuse(self, step: Node, serde: Serde[Any] | None) -> Segment:
+        self._step, self._fail = step, "fail(error, message, (key, raw, time))"
+        self._open("def run(rows, stream_time):")
+        self._loop("for key, raw, time, message, headers in rows:")
+        self._open("try:")
+        key_serde = step.input_key_serde if isinstance(step, MapNode) else step.parents[0].key_serde
+        value = "Tombstone" if serde is None else None
+        names = "time", "headers", "message"
+        self._child(step, Cursor(value, "raw", serde, "key", key_serde, *names, serde is None))
+        self._end_of_record(self._fail)
+        self._end_of_run()
+        return self._finish()
