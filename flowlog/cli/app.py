@@ -206,7 +206,9 @@ def reset_command(
     try:
         execute_reset(cluster, plan)
         if count := AppLetters(cluster, name, topology).drop_reread(plan):
-            chosen.note(f"dropped {plural(count, 'dead letter')}: the app reads their records again")
+            chosen.note(
+                f"dropped {plural(count, 'dead letter')}: the app reads their records again"
+            )
     except StateError:
         raise
     except FlowlogError as error:

@@ -41,8 +41,8 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     partition: int
     role: str = ""
     time_ms: int = -1
-    key: bytes | None | msgspec.UnsetType = msgspec.UNSET
-    value: bytes | None | msgspec.UnsetType = msgspec.UNSET
+    key: bytes | msgspec.UnsetType | None = msgspec.UNSET
+    value: bytes | msgspec.UnsetType | None = msgspec.UNSET
     headers: Headers | msgspec.UnsetType = msgspec.UNSET
     obstacle: str = ""
 

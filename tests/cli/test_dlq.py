@@ -69,7 +69,9 @@ def test_letters_are_replayed_once_by_two_commands_and_across_restarts(shop, ask
         shop.send("orders", 2)
         wait_until(holds(module.counts, "ada", 6), what="counted")
         wait_until(holds(module.spent, "all", 3213), what="each once")
-    assert sorted(one["state"] for one in listed(ask, shop, "--all")) == ["dropped"] + ["replayed"] * 4
+    assert (
+        sorted(one["state"] for one in listed(ask, shop, "--all")) == ["dropped"] + ["replayed"] * 4
+    )
 
 
 @pytest.mark.thorough
@@ -108,7 +110,12 @@ def test_list_and_show_keep_text_as_text(shop, ask, run):
     write_letter(shop, "=Zoë".encode(), step="one")
     write_letter(shop, b"\xff", step="two", timestamp="5")  # as b95a1ce7
     first, second = listed(ask, shop)
-    assert (first["id"], first["step"], first["key"], first["value"]) == ("0-0", "one", "007", "=Zoë")
+    assert (first["id"], first["step"], first["key"], first["value"]) == (
+        "0-0",
+        "one",
+        "007",
+        "=Zoë",
+    )
     assert (first["origin"], second["value_base64"]) == (f"{shop.name}-orders-0@7", "/w==")
     shown = ask("dlq", "show", shop.name, "0-0")
     assert all(text in shown for text in ("own=é", "=Zoë", "\n  here\n"))

@@ -1,5 +1,6 @@
 """Replays under `app.test()`: to the step that failed, once."""
 
+import asyncio
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -47,8 +48,6 @@ class Shop:
 
         @app.stream(price, to=self.mails)
         async def mail(price: int) -> int:
-            import asyncio
-
             await asyncio.sleep(0)
             return self.call("mail", price)
 
@@ -208,7 +207,7 @@ def test_a_record_that_could_not_be_decoded_goes_to_all_its_steps():
         assert not broken
         return 1_767_225_600_000 + number
 
-    numbers = app.topic("numbers", key=str, value=int, timestamp=time_of)
+    numbers = app.topic("numbers", key=str, value=int, ts=time_of)
     out = app.topic("out", key=str, value=int)
     app.stream(numbers, to=out, name="one")(lambda n: n)
     app.stream(numbers, to=out, name="two")(lambda n: n + 1)
@@ -250,7 +249,7 @@ def test_windows():
     app, broken = fl.App("a", on_error=fl.dlq()), {"fold", "report"}
     numbers, out = app.topic("numbers", key=str, value=int), app.topic("out", value=int)
 
-    @app.table(numbers, window=fl.tumbling("1m", grace="0s"), emit=fl.final)
+    @app.table(numbers, window=fl.tumbling("1m", grace="0s"), emit="close")
     def sums(total: int, number: int) -> int:
         assert number < 10 or "fold" not in broken
         return total + number
@@ -280,7 +279,7 @@ def test_a_step_with_state_and_a_key_function():
         assert number != 1 or "by" not in broken
         return str(number % 2)
 
-    @app.stream(numbers.group_by(parity), to=out)
+    @app.stream(numbers.group_by(parity, name="parity"), to=out)
     def running(number: int, total: fl.State[int]) -> int:
         total.value = (total.value or 0) + number
         assert number != 3 or "step" not in broken

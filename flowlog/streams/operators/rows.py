@@ -9,11 +9,11 @@ Row = tuple[bytes | None, Any, int, Any, int]
 """Key bytes, value, timestamp in ms, the message it came from (None: a table's update), and the
 task's stream time in ms including this record."""
 
-OnFailure = Callable[[Exception, Row], None]
-"""Called with a row whose function raised; returns to skip the row, or raises to stop."""
-
 Record = tuple[bytes | None, Any, int, Any, int, Any]
 """A `Row` plus headers."""
+
+OnFailure = Callable[[Exception, Row | Record], None]
+"""Called with a row whose function raised; returns to skip the row, or raises to stop."""
 
 Joined = tuple[bytes | None, Any, int, Any, int, None]
 """A `Record` that a join emits: it has no headers."""

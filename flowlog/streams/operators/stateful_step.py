@@ -82,7 +82,9 @@ class StatefulStep(KeyedStates):
             except Exception as error:
                 if saved is not None:
                     entry.value = self._serde.decode(saved)
-                self._on_failure(error, (key, value, timestamp_ms, message, stream_time_ms))
+                self._on_failure(
+                    error, (key, value, timestamp_ms, message, stream_time_ms, headers)
+                )
                 continue
             results += [
                 (key, result, timestamp_ms, message, stream_time_ms, headers) for result in given

@@ -9,7 +9,7 @@ from flowlog.streams.serdes.serde import Serde
 
 from .code_writer import Cursor
 from .fuse import Fuser
-from .nodes import FilterNode, KeyNode, MapNode, Node, OperatorNode, SourceNode
+from .nodes import FilterNode, FoldNode, KeyNode, MapNode, Node, SourceNode, StatefulNode
 from .rekeying import leads_to_state
 from .segment import Segment
 from .topology import SubTopology, Topology
@@ -25,9 +25,7 @@ def takes_replays(step: Node) -> bool:
     """Whether a record that failed here has left no trace, and does not stand for a table's row."""
     if isinstance(step, KeyNode | MapNode | FilterNode):
         return True
-    if not isinstance(step, OperatorNode) or len(step.parents) != 1:
-        return False
-    return not (step.carries_rows or step.parents[0].carries_rows or step.right_side)
+    return isinstance(step, FoldNode | StatefulNode) and not step.parents[0].carries_rows
 
 
 def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple[Node, bool]]:

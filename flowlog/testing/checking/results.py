@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from flowlog.logs import shortened
+from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.records import Windowed
 from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.queries.query import Query
-from flowlog.streams.runtime.tasks.failures import PREFIX
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.nodes import (
     FoldNode,

@@ -143,7 +143,7 @@ class AsyncStage:
             elif isinstance(result, TableMovingError) or not isinstance(result, Exception):
                 raise result
             else:
-                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
+                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms, headers))
         self._then(done)
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.context import Ctx
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import Record, Row
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
@@ -262,7 +262,7 @@ class Pipeline:
     def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
         counts, on_failure = self.tally.steps[node.name], self.writer.on_failure(node)
 
-        def fail(error: Exception, row: Row) -> None:
+        def fail(error: Exception, row: Row | Record) -> None:
             counts["records"] += 1
             on_failure(error, row)
 

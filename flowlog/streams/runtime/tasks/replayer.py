@@ -189,7 +189,9 @@ class Replayer:
             raise _ObstacleError("it does not say which version of the app wrote it")
         is_generator = isinstance(step, MapNode) and step.function.form is Form.GENERATOR
         is_result = step.buffers and f'"<flowlog {step.name}>"' in trace
-        if step is source.node:  # It answers for the partitioners of the topics that it is copied to.
+        if (
+            step is source.node
+        ):  # It answers for the partitioners of the topics that it is copied to.
             is_result = any(isinstance(c, SinkNode) and c.topic.partitioner for c in step.children)
         if is_generator or is_result or letter.field("exception") in _NOT_RAISED_BY_STEPS:
             raise _ObstacleError("the step may have emitted results for this record")

@@ -19,9 +19,11 @@ from flowlog.streams.topology.topology import SubTopology
 VALUES_MAX_BYTES: Final = 500_000
 """A letter keeps a second value only if both have this size together: the topic must take it."""
 
-HAS_EFFECTS: Final = "the step had already given a result for this record, and must not get it twice"
+HAS_EFFECTS: Final = (
+    "the step had already given a result for this record, and must not get it twice"
+)
 NOT_A_RECORD: Final = (
-    "it is not one record of a stream: a timer, a row of a table, or a join's pair"
+    "a timer, a table's row, a command, or a record in a join by time cannot be given again"
 )
 NOT_KEPT: Final = "the value that the step got was not kept"
 
@@ -45,7 +47,7 @@ class StepInputs:
         is_own_row = isinstance(step, OperatorNode) and message is None
         if step is None or is_own_row or not takes_replays(step):
             return replace(kept, obstacle=NOT_A_RECORD)
-        value: bytes | None | UnsetType = UNSET
+        value: bytes | UnsetType | None = UNSET
         if message is None or not gets_source_value(self._sub_topology, topic, step):
             try:
                 value = _encoded(step, given)

@@ -10,7 +10,7 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from flowlog.streams.errors import RecordTooLargeError
-from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.rows import OnFailure, Record, Row
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.topology.nodes import (
@@ -112,7 +112,7 @@ class StepWriter:
         """The function that applies a step's error policy to a row."""
         serde = node.parents[0].value_serde if len(node.parents) == 1 else None
 
-        def fail(error: Exception, row: Row) -> None:
+        def fail(error: Exception, row: Row | Record) -> None:
             given = Given(row[0], row[1], row[2], row[5] if len(row) > 5 else UNSET)
             self.failures.handle(error, node, row[3], row, serde, given)
 
