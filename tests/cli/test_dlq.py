@@ -125,3 +125,18 @@ def test_list_and_show_keep_text_as_text(shop, ask, run):
         code, _, err = run("dlq", "drop", shop.name, *wrong, "-y", "-b", shop.bootstrap)
         assert code != 0
         assert "LETTER_NOT_FOUND" in err
+
+
+@pytest.mark.thorough
+def test_a_request_behind_an_open_transaction_counts_as_waiting(shop, ask):
+    ask("topics", "create", f"{shop.name}-dlq")
+    ask("topics", "create", f"{shop.name}-dlq-replays")
+    write_letter(shop, b"1", step="one")
+    producer = Producer({"bootstrap.servers": shop.bootstrap, "transactional.id": shop.name})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce(f"{shop.name}-dlq-replays", b"", partition=0)
+    producer.flush()
+    assert "waiting" in ask("dlq", "replay", shop.name, "-y")
+    producer.abort_transaction()
+    wait_until(lambda: listed(ask, shop)[0]["state"] == "waiting", what="visible")

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pytest
 
@@ -11,6 +12,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX
 from flowlog.streams.runtime.memory.letters import MemoryLetters
+from flowlog.testing.workers import WorkerSimulation
 
 
 @dataclass
@@ -118,6 +120,40 @@ def test_crashes_and_repeated_requests_give_the_results_of_a_run_without_errors(
         assert t.table(shop.seen)["o"] == 12
         assert sum(t.table(shop.spent).get(user, 0) for user in "ab") == 132
         assert sorted(one.value for one in t.read(shop.mails)) == list(range(12))
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(1, 16))]
+)
+def test_workers_that_die_and_freeze_replay_each_letter_once(seed):
+    shop = Shop(partitions=3)
+    simulation = WorkerSimulation(shop.app, seed)
+    rng, cluster = simulation.random, simulation.cluster
+    letters = MemoryLetters(cluster, shop.app.topology())
+    try:
+        for number in range(12):
+            order = b'{"user":"u%d","price":%d}' % (number % 4, number)
+            simulation.write("orders", (b"o%d" % number, order, cluster.clock.now_ms(), None, None))
+        for broken in STEPS, ["taxed", "mail"], ["spent"], []:
+            shop.broken = set(broken)
+            simulation.start_workers(2)
+            simulation.wait_for_group()
+            for letter in letters.read() * 2:
+                simulation.plan(rng.uniform(0, 5), partial(letters.ask, [letter], "waiting"))
+            simulation.fail_next_commit()
+            simulation.disturb(6, 4)
+            simulation.start_workers(1)
+            simulation.settle(5)
+            while any(letter.state == "waiting" for letter in letters.read()):
+                assert cluster.clock.now_s < 5_000
+                simulation.settle(5)
+        assert {letter.state for letter in letters.read()} == {"replayed"}
+        assert sorted(int(one.value()) for one in cluster.read("out")) == list(range(0, 24, 2))
+        assert sorted(int(one.value()) for one in cluster.read("mails")) == list(range(12))
+        assert [shop.seen.local[f"o{number}"] for number in range(12)] == [1] * 12
+        assert sum(shop.spent.local[f"u{number}"] for number in range(4)) == 132
+    finally:
+        simulation.close()
 
 
 def test_a_task_that_starts_reads_the_log_to_its_end_before_it_replays():
@@ -315,3 +351,20 @@ def test_a_record_that_its_topic_refused_does_not_go_to_the_other_steps_again():
         t.send(lines, "x" * 1000)
         assert [one.state for one in t.replay(*t.dead_letters())] == ["refused"]
         assert len(seen) == 1
+
+
+def test_a_delete_is_replayed_as_a_delete():
+    app, broken = fl.App("a", on_error=fl.dlq()), [True]
+    names, out = app.topic("names", key=str, value=str), app.topic("out", key=str, value=str)
+
+    @app.stream(names, to=out)
+    def describe(name: str | None) -> str:
+        assert not broken
+        return name or "gone"
+
+    with app.test() as t:
+        t.send(names, None, key="k")
+        t.replay(*t.dead_letters())
+        broken.clear()
+        t.replay(*t.dead_letters())
+        assert [(r.key, r.value) for r in t.read(out)] == [("k", "gone")]

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final, Literal
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import RecordReader
 from flowlog.client.errors import TIMED_OUT, ClientError
-from flowlog.client.offsets import Partition, partitions_of, start_offsets
+from flowlog.client.offsets import (
+    Partition,
+    end_offsets,
+    last_stable_offsets,
+    partitions_of,
+    start_offsets,
+)
 from flowlog.client.records import ReceivedRecord
-from flowlog.streams.dead_letters import Letter, ReplayLog, letters_of, request
+from flowlog.streams.dead_letters import Letter, ReplayLog, State, letters_of, request
 from flowlog.streams.runtime.kafka.small_log import append_to_log, read_log
 from flowlog.streams.topology.names import dlq_topic, name_and_version, replay_topic
 from flowlog.streams.topology.topology import Topology
@@ -34,6 +41,9 @@ class AppLetters:
         self._cluster = cluster
         self._log = ReplayLog()
         self._next_offset = 0
+        self._unread: dict[str, State] = {}
+        """Its own requests, by letter, while an open transaction before them hides them."""
+        self._unread_end = 0
 
     def read(self) -> list[Letter]:
         """All letters, oldest first."""
@@ -48,6 +58,9 @@ class AppLetters:
         if letters:
             entries = (request(letter, state, note) for letter in letters)
             append_to_log(self._cluster, replay_topic(self.app), *entries)
+            part = Partition(replay_topic(self.app), 0)
+            self._unread_end = end_offsets(self._cluster, [part])[part]
+            self._unread |= {letter.identity: state for letter in letters}
 
     def outcomes(self, letters: Sequence[Letter], wait_s: float = 0.0) -> list[Letter]:
         """The letters as they are when none waits, or when `wait_s` have passed without news."""
@@ -55,7 +68,7 @@ class AppLetters:
         while True:
             if self._read_log():
                 end_s = time.monotonic() + wait_s
-            current = [self._log.applied_to(letter) for letter in letters]
+            current = list(map(self._current, letters))
             if all(one.state != "waiting" for one in current) or time.monotonic() >= end_s:
                 return current
             time.sleep(CHECK_S)
@@ -78,9 +91,19 @@ class AppLetters:
         self.ask(reread, "dropped", "the app was reset, and reads the record again")
         return len(reread)
 
+    def _current(self, letter: Letter) -> Letter:
+        letter = self._log.applied_to(letter)
+        if letter.identity in self._unread and not letter.is_settled:
+            return replace(letter, state=self._unread[letter.identity], note="")
+        return letter
+
     def _read_log(self) -> bool:
         topic = replay_topic(self.app)
-        if not self._next_offset and topic not in self._cluster.topic_names():
+        if self._unread:
+            part = Partition(topic, 0)
+            if last_stable_offsets(self._cluster, [part])[part] >= self._unread_end:
+                self._unread.clear()
+        elif not self._next_offset and topic not in self._cluster.topic_names():
             return False
         records = read_log(self._cluster, topic, self._next_offset)
         for record in records:

@@ -10,6 +10,7 @@ from flowlog.streams.runtime.memory.log import Message
 from flowlog.streams.runtime.tasks.counters import Tally
 from flowlog.streams.runtime.tasks.failures import PREFIX, Failures
 from flowlog.streams.runtime.tasks.outputs import Outputs, OutRow, Refused
+from tests.streams.runtime.tasks.test_failures import inputs
 
 
 class Recorder:
@@ -46,7 +47,7 @@ def test_rows_are_signed_and_sent_once_before_the_marks() -> None:
 def test_a_rejected_row_becomes_a_dead_letter_in_the_same_drain() -> None:
     outputs = Outputs(lambda _, refused: failures.handle(refused[0], None, refused[1][4]))
     tally = Tally()
-    failures, sender = Failures("shop.v2", Dlq(), outputs, tally), Recorder()
+    failures, sender = Failures("shop.v2", Dlq(), outputs, tally, inputs()), Recorder()
     source = Message("in", 2, 7, (b"k", b"v", -1, [("trace", b"1")], None))
     outputs.append_to("full")((None, b"result", 5, None, source))
     outputs.drain(sender)
