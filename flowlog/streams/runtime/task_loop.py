@@ -17,6 +17,7 @@ from .intake import Intake
 from .links import Links
 from .membership import Membership
 from .ports import BATCH_RECORDS, Polled
+from .replays import Replays
 from .step_runner import StepRunner
 from .timekeeper import Timekeeper
 
@@ -45,6 +46,7 @@ class TaskLoop:
         timekeeper: Timekeeper,
         committer: Committer,
         backfiller: Backfiller,
+        replays: Replays,
         commit_interval_s: float,
     ) -> None:
         self._links = links
@@ -57,6 +59,7 @@ class TaskLoop:
         self._timekeeper = timekeeper
         self._committer = committer
         self._backfiller = backfiller
+        self._replays = replays
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
         self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
@@ -80,6 +83,8 @@ class TaskLoop:
             self._committer.maybe_announce()
             self._intake.deliver(polled, self._clock.monotonic_s())
             self._backfiller.read(self._tasks.running.values(), self._timekeeper.free_tasks)
+            if self._replays.has_requests:
+                self._replays.run(self._tasks_to_run())
             self._work()
             self._backfiller.follow(self._tasks.running.values())
             self._intake.maybe_resume(is_busy=self._has_more_work)

@@ -10,7 +10,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.context import Ctx
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import Record, Row
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
@@ -75,7 +75,7 @@ class Pipeline:
         """Records advance it. The task may too."""
         self.tally = Tally()
         """What it has counted since the last commit."""
-        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally)
+        self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally, partition)
         self.outputs = self.writer.outputs
         self._counters = counters
         self._drops = Drops(self.tally)
@@ -134,6 +134,12 @@ class Pipeline:
         for parameter, (_, serde) in segment.contexts.items():
             silent[parameter] = Ctx(serde, lambda *record: lambda: None)
         return self._bind(segment, origin, time_arguments, replaced=silent)
+
+    def bind_replay(
+        self, segment: Segment, step: Node, time_arguments: TimeArguments, topic: str
+    ) -> Callable[[Sequence[Any]], None]:
+        """Bind a segment for dead letters, which no look-ahead has seen."""
+        return self._bind(segment, step, time_arguments, topic, looks_ahead=False)
 
     # Work
 
@@ -269,7 +275,7 @@ class Pipeline:
     def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
         counts, on_failure = self.tally.steps[node.name], self.writer.on_failure(node)
 
-        def fail(error: Exception, row: Row) -> None:
+        def fail(error: Exception, row: Row | Record) -> None:
             counts["records"] += 1
             on_failure(error, row)
 
@@ -289,15 +295,15 @@ class Pipeline:
         time_arguments: TimeArguments,
         topic: str = "",
         replaced: Mapping[str, Any] | None = None,
+        *,
+        looks_ahead: bool = True,
     ) -> Callable[[Sequence[Any]], None]:
         """Bind a segment to this task; the result runs it and advances stream time."""
         if segment is None:
             return lambda rows: None
         bound = segment
         arguments = {**bound.constants, **time_arguments(bound, topic)}
-        arguments["fail"] = lambda error, message, row=None: self.writer.failures.handle(
-            error, bound.step_of(error.__traceback__), message, row, origin.value_serde
-        )
+        arguments["fail"] = self.writer.on_segment_failure(bound, origin)
         arguments["pulse"] = self._pulse
         arguments["dropped"] = self._drops.without_value
         arguments["keyless"] = self._drops.without_key
@@ -313,7 +319,7 @@ class Pipeline:
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = Ctx(serde, partial(self.writer.send, step))
         arguments.update(replaced or {})
-        look_ahead = self.calls.look_aheads.get(topic)
+        look_ahead = self.calls.look_aheads.get(topic) if looks_ahead else None
         if look_ahead is not None:
             look_ahead.replace(arguments)
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
