@@ -22,12 +22,15 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
     from flowlog.streams.app import App as App
+    from flowlog.streams.call_options import retry as retry
     from flowlog.streams.connection.client import Client as Client
     from flowlog.streams.connection.commands import HistoryEntry as HistoryEntry
     from flowlog.streams.connection.commands import Outcome as Outcome
     from flowlog.streams.connection.feeds import Feed as Feed
     from flowlog.streams.connection.records import Record as Record
+    from flowlog.streams.context import Batch as Batch
     from flowlog.streams.context import Ctx as Ctx
+    from flowlog.streams.context import Resource as Resource
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
     from flowlog.streams.errors import CommandError as CommandError
@@ -63,6 +66,7 @@ _HOMES = {
     "Aggregate": "streams.event_sourcing",
     "Answer": "streams.reading",
     "App": "streams.app",
+    "Batch": "streams.context",
     "Broker": "broker.embedded",
     "Client": "streams.connection.client",
     "CommandError": "streams.errors",
@@ -75,6 +79,7 @@ _HOMES = {
     "Rec": "streams.records",
     "Record": "streams.connection.records",
     "Reject": "streams.errors",
+    "Resource": "streams.context",
     "State": "streams.context",
     "StateMap": "streams.context",
     "Stream": "streams.stream",
@@ -105,6 +110,7 @@ _HOMES = {
     "min": "streams.aggregates",
     "quantile": "streams.aggregates",
     "rec": "streams.records",
+    "retry": "streams.call_options",
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
     "sum": "streams.aggregates",

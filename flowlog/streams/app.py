@@ -13,6 +13,7 @@ from flowlog.errors import ConfigError
 from flowlog.platforms import naming_platform
 from flowlog.streams import on_error as policies
 from flowlog.streams.aggregates import Aggregation
+from flowlog.streams.call_options import Retry, checked_options
 from flowlog.streams.connection.attached import connection_of, find_connection
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
@@ -21,6 +22,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.topology.compile import Root, compile_topology
+from flowlog.streams.topology.functions import caller_locals
 from flowlog.streams.topology.horizon import TimeRules
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
 from flowlog.streams.topology.nodes import (
@@ -31,6 +33,7 @@ from flowlog.streams.topology.nodes import (
     SourceNode,
     TableSourceNode,
 )
+from flowlog.streams.topology.resources import DeclaredResource, Fakes, read_resource
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.topology.topics import TopicPattern, checked_partitioner, timestamp_reader
 from flowlog.streams.topology.topology import Topology
@@ -38,6 +41,7 @@ from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
 from .decorators import (
+    BatchDecorator,
     StreamDecorator,
     TableDecorator,
     TableOptions,
@@ -68,6 +72,7 @@ K2 = TypeVar("K2")
 V = TypeVar("V")
 W = TypeVar("W")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 S = TypeVar("S")
 
 Processing = Literal["exactly_once", "at_least_once"]
@@ -133,6 +138,7 @@ class App:
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
         self._global_tables: dict[str, GlobalTableNode] = {}
         self._topic_tables: list[TopicTable[Any, Any]] = []
+        self._resources: list[DeclaredResource] = []
         self._topology: Topology | None = None
         self._query_service: QueryService | None = None
 
@@ -311,6 +317,9 @@ class App:
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        retry: Retry | None = None,
+        timeout: Duration | None = None,
+        rate: str | None = None,
     ) -> StreamDecorator[K, V]: ...
     @overload
     def stream(
@@ -322,7 +331,42 @@ class App:
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        retry: Retry | None = None,
+        timeout: Duration | None = None,
+        rate: str | None = None,
     ) -> StreamDecorator[str, Any]: ...
+    @overload
+    def stream(
+        self,
+        source: StreamLike[K, V],
+        *more: StreamLike[K, V],
+        batch: int,
+        within: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        concurrency: int | None = None,
+        ordered: Order | None = None,
+        retry: Retry | None = None,
+        timeout: Duration | None = None,
+        rate: str | None = None,
+    ) -> BatchDecorator[K, V]: ...
+    @overload
+    def stream(
+        self,
+        source: str,
+        *more: str,
+        batch: int,
+        within: Duration | None = None,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        concurrency: int | None = None,
+        ordered: Order | None = None,
+        retry: Retry | None = None,
+        timeout: Duration | None = None,
+        rate: str | None = None,
+    ) -> BatchDecorator[str, Any]: ...
     def stream(
         self,
         source: str | StreamLike[Any, Any],
@@ -332,7 +376,12 @@ class App:
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
-    ) -> StreamDecorator[Any, Any]:
+        retry: Retry | None = None,
+        timeout: Duration | None = None,
+        rate: str | None = None,
+        batch: int | None = None,
+        within: Duration | None = None,
+    ) -> Any:
         """Decorate a function that is called with every value of the source, or of several.
 
         A plain function maps (`None` drops, `fl.Tombstone` deletes, `fl.rec` sets key, time and
@@ -344,20 +393,48 @@ class App:
             to: a topic for the results, or its name.
             name: the step's name; defaults to the function's.
             on_error: this step's error policy; defaults to the app's.
-            concurrency: how many calls of an `async def` run at a time in one worker; 16 unless given.
+            concurrency: how many calls run at a time in one worker: for an `async def` 16 unless
+                given, for a plain function 1. A plain function runs in threads if it has this
+                option, `retry`, `timeout`, `rate` or `batch`.
             ordered: which of its calls run one after the other: those of one "key" (the default),
                 those of one "partition", or "none". Results keep the order of their records.
+            retry: `fl.retry(5, backoff="200ms")` calls it again before `on_error` applies.
+            timeout: an attempt that takes longer fails with a `TimeoutError`.
+            rate: the most attempts that the whole app makes, as "120/s", "500/m" or "10/5s".
+            batch: call it with an `fl.Batch` of at most so many values of one partition. It returns
+                None, or a list with a result for each value.
+            within: how long a batch that is not full waits for more records; by default it does not.
         """
         if on_error is not None:
             policies.checked(on_error)
-        if concurrency is not None and concurrency < 1:
-            raise ConfigError("concurrency must be at least 1")
-        if ordered not in (None, "key", "partition", "none"):
-            raise ConfigError(f"ordered={ordered!r}", hint='"key", "partition" or "none"')
+        options = checked_options(
+            concurrency=concurrency,
+            ordered=ordered,
+            retry=retry,
+            timeout=timeout,
+            rate=rate,
+            batch=batch,
+            within=within,
+        )
         sources = (source, *more)
         for one in sources:
             self._check_source(one, "@app.stream(topic)")
-        return StreamDecorator(self, sources, to, name, on_error, concurrency, ordered)
+        return StreamDecorator(self, sources, to, name, on_error, options)
+
+    def resource(self, function: F) -> F:
+        """Decorate a function that opens something for steps to share, such as an HTTP client.
+
+        Each worker calls it once, when it starts. It may be async. If it yields the object, the code
+        after the `yield` runs when the worker ends. A parameter `fl.Resource[T]` gets the resource
+        whose result is annotated as T; among several, the one that has the parameter's name.
+
+        Raises:
+            ConfigError: it has a parameter other than earlier resources.
+            TopologyError: its result is not annotated, or its name is taken.
+        """
+        self._resources.append(read_resource(function, caller_locals(1), self._resources))
+        self._changed()
+        return function
 
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...
@@ -851,19 +928,21 @@ class App:
                 declared=list(self._topics.values()),
                 global_tables=list(self._global_tables.values()),
                 time_rules=self._time_rules,
+                resources=self._resources,
             )
         return self._topology
 
     @naming_platform()
-    def test(self, *, partitions: int = 1) -> TopologyTestDriver:
+    def test(self, *, partitions: int = 1, resources: Fakes | None = None) -> TopologyTestDriver:
         """Run the app without a broker: synchronous, with a clock that stands still.
 
         Args:
             partitions: the partition count of topics that do not specify one.
+            resources: objects that replace resources, by function or name: `{http: fake}`.
         """
         from flowlog.streams.testing import TopologyTestDriver
 
-        return TopologyTestDriver(self, partitions=partitions)
+        return TopologyTestDriver(self, partitions=partitions, resources=resources)
 
     @naming_platform()
     def run(

@@ -1,10 +1,10 @@
-"""Optional parameters of user functions: `fl.Ctx` (the current record), `fl.State`, `fl.StateMap`."""
+"""Special parameters of user functions: `fl.Ctx`, `fl.State`, `fl.Resource` and the like."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from datetime import datetime
-from typing import Any, Generic, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
 
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.operators.command_records import is_replayed
@@ -44,6 +44,14 @@ class TakesCommands(Protocol):
     ) -> tuple[Any, Headers]: ...
 
 
+class Ids(Protocol):
+    """See `runtime.tasks.record_ids.RecordIds`."""
+
+    def next_number(self, message: Any) -> int: ...
+
+    def id_of(self, message: Any, key: bytes | None, number: int) -> str: ...
+
+
 def _refuse_to_send(*_: Any) -> NoReturn:
     raise RuntimeError("ctx.send after its step has ended: await every task that sends")
 
@@ -51,12 +59,26 @@ def _refuse_to_send(*_: Any) -> NoReturn:
 class Ctx:
     """The current record. The object is reused for every record: do not keep it."""
 
-    __slots__ = ("_key", "_key_serde", "_message", "_send", "_sent", "timers", "timestamp")
+    __slots__ = (
+        "_ids",
+        "_key",
+        "_key_serde",
+        "_message",
+        "_number",
+        "_send",
+        "_sent",
+        "timers",
+        "timestamp",
+    )
 
     timestamp: int
     """The record's time in ms since 1970."""
 
-    def __init__(self, key_serde: Serde[Any], send: Send) -> None:
+    def __init__(
+        self, key_serde: Serde[Any], send: Send, ids: Ids | None = None, number: int = 0
+    ) -> None:
+        self._ids = ids
+        self._number = number
         self._key_serde = key_serde
         self._send = send
         self._key: bytes | None = None
@@ -81,6 +103,17 @@ class Ctx:
     def close(self) -> None:
         """Refuse further records; the runtime calls this when an async function has ended."""
         self._send = _refuse_to_send
+
+    @property
+    def id(self) -> str:
+        """An idempotency key: a UUID that is the same whenever this step gets this record again.
+
+        It differs between steps, records, timers and the results of a generator. A table's update
+        is not redone as it was, so it gets a new id each time, which only its retries share.
+        """
+        if self._ids is None:
+            raise RuntimeError("this function's fl.Ctx has no id")
+        return self._ids.id_of(self._message, self._key, self._number)
 
     @property
     def key(self) -> Any:
@@ -183,6 +216,41 @@ class Ctx:
                 f'timer "{name}" needs a step with fl.State, and @STEP.on_timer("{name}")'
             )
         return self.timers, self._key
+
+
+class NumberedCtx(Ctx):
+    """For a step that may get several records from one source record, and may ask for their ids."""
+
+    __slots__ = ()
+
+    def bind(self, message: Any, key: bytes | None, timestamp_ms: int) -> None:
+        assert self._ids is not None
+        super().bind(message, key, timestamp_ms)
+        self._number = self._ids.next_number(message)
+
+
+class Batch(list[V]):
+    """The values that a step with `batch=` gets: a list, in the order of one partition."""
+
+    __slots__ = ("contexts",)
+
+    contexts: Sequence[Ctx]
+    """An `fl.Ctx` for each value, with its `key`, `id`, `timestamp` and `send`."""
+
+    def __init__(self, values: Iterable[V] = (), contexts: Sequence[Ctx] = ()) -> None:
+        """The app passes a `Batch` to functions; create one to call such a function in a test."""
+        super().__init__(values)
+        self.contexts = contexts
+
+
+class ResourceParameter(Generic[T]):
+    """`fl.Resource[T]`: the parameter gets the `@app.resource` of type T. Type checkers see a T."""
+
+
+if TYPE_CHECKING:
+    Resource: TypeAlias = Annotated[T, "resource"]
+else:
+    Resource = ResourceParameter
 
 
 class State(Generic[T]):

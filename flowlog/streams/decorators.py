@@ -6,13 +6,24 @@ one implementation.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeGuard, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeGuard,
+    TypeVar,
+    overload,
+)
 
 from flowlog.errors import ConfigError
 from flowlog.streams.aggregates import Aggregation
-from flowlog.streams.context import Ctx, State, StateMap
+from flowlog.streams.call_options import CallOptions
+from flowlog.streams.context import Batch, Ctx
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import STOP, OnError
@@ -22,11 +33,16 @@ from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import session_serde, windowed_serde
-from flowlog.streams.topology.checks import check_arguments, check_returns, fits, given_by
+from flowlog.streams.topology.checks import (
+    STEP_INJECTABLE,
+    check_arguments,
+    check_returns,
+    fits,
+    given_by,
+)
 from flowlog.streams.topology.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
-    CONCURRENCY,
     ExpiringFoldNode,
     FoldNode,
     KeyedFoldNode,
@@ -75,16 +91,14 @@ class StreamDecorator(Generic[K, V]):
         to: str | Topic[Any, Any] | None,
         name: str | None,
         on_error: OnError | None,
-        concurrency: int | None,
-        ordered: str | None,
+        options: CallOptions,
     ) -> None:
         self._app = app
         self._sources = sources
         self._to = to
         self._name = name
         self._on_error = on_error
-        self._concurrency = concurrency
-        self._ordered = ordered
+        self._options = options
 
     @overload
     def __call__(
@@ -117,10 +131,11 @@ class StreamDecorator(Generic[K, V]):
             ConfigError: a function that cannot be a step.
             TopologyError: types that do not fit.
         """
-        read = read_function(function, caller_locals(1))
+        read = read_function(function, caller_locals(1), is_batch=self._options.batch is not None)
+        self._check_batch(read)
         name = checked_name(self._name or step_name(function), "step")
         parent = self._app._input(self._sources, read.first_type)
-        check_arguments(read, [given_by(parent)], injectable=(Ctx, State, StateMap))
+        check_arguments(read, [given_by(parent)], injectable=STEP_INJECTABLE)
         check_returns(read, wants_result=self._to is not None)
         self._check_async(read)
         node = self._step(name, read, parent)
@@ -151,17 +166,40 @@ class StreamDecorator(Generic[K, V]):
             on_error=self._on_error,
             function=read,
             input_key_serde=parent.key_serde,
-            concurrency=self._concurrency or CONCURRENCY,
-            ordered=self._ordered or "key",
+            options=self._options,
         )
 
+    def _check_batch(self, read: Function) -> None:
+        if self._options.batch is None:
+            if read.parameters and read.parameters[0].origin is Batch:
+                raise ConfigError(
+                    f"{read.name} takes an fl.Batch, and has no batch=",
+                    hint="@app.stream(..., batch=200)",
+                )
+        elif read.takes_context:
+            raise ConfigError(
+                f"{read.name} gets many records at once, so it has no fl.Ctx",
+                hint="its fl.Batch has one for each record, in .contexts",
+            )
+
     def _check_async(self, read: Function) -> None:
-        """Check the options that require an `async def`, and those that forbid it."""
-        is_async = read.form is Form.COROUTINE
-        if not is_async and (self._concurrency is not None or self._ordered is not None):
+        """Check the options that need the pool of calls, which a step with state cannot use."""
+        is_async, options = read.form is Form.COROUTINE, self._options
+        if read.has_state and options.needing_pool:
+            raise ConfigError(
+                f"{read.name} has state, so it cannot have {' or '.join(options.needing_pool)}",
+                hint="call the service in a step without state, before or after it",
+            )
+        is_pooled = is_async or (
+            not read.has_state and (options.concurrency or options.needing_pool)
+        )
+        if not is_pooled and (options.concurrency or options.ordered):
+            reason = (
+                "has state" if read.has_state else "is not an async def and has no concurrency="
+            )
             warn_deprecated(
-                "concurrency= or ordered= on a plain function",
-                f"{read.name} is not an async def, so its calls run one after the other",
+                "concurrency= or ordered= on such a function",
+                f"{read.name} {reason}, so its calls run one after the other",
                 depth=2,
             )
         if is_async and read.has_state:
@@ -175,6 +213,37 @@ class StreamDecorator(Generic[K, V]):
                 code="TYPE_UNKNOWN",
                 hint="fl.State[Account], with the class of the state",
             )
+
+
+class BatchDecorator(Protocol[K, V]):
+    """A `StreamDecorator` with `batch=`, as type checkers see it."""
+
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Awaitable[None]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[None], K, None]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]]]
+    ) -> StreamFunction[
+        Concatenate[Batch[V], P], Awaitable[Iterable[Rec[K2, R] | None]], K2, R
+    ]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Awaitable[Iterable[R | None]], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[Rec[K2, R] | None], K2, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], Iterable[R | None]]
+    ) -> StreamFunction[Concatenate[Batch[V], P], Iterable[R | None], K, R]: ...
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[Batch[V], P], None]
+    ) -> StreamFunction[Concatenate[Batch[V], P], None, K, None]: ...
 
 
 def _state_map(step: str, read: Function, parameter: str, parent: Node) -> StateMapNode:

@@ -30,6 +30,17 @@ class ProcessingError(FlowlogError):
         )
 
 
+class ResourceError(FlowlogError):
+    """A function under `@app.resource` raised."""
+
+    def __init__(self, name: str, what: str, error: BaseException) -> None:
+        super().__init__(
+            f"resource {name} {what}: {type(error).__name__}: {error}",
+            code="RESOURCE_FAILED",
+            hint="is its service there? In a test, replace it: app.test(resources={...})",
+        )
+
+
 class StateError(FlowlogError):
     """A store that cannot be opened or does not fit its changelog."""
 

@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
@@ -18,6 +17,7 @@ from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.topology.checks import (
+    STEP_INJECTABLE,
     check_arguments,
     check_returns,
     class_of,
@@ -397,7 +397,7 @@ def add_timer(step: Node, name: str, handler: Function, *, wall_clock: bool) -> 
         raise ConfigError(f"{handler.name} handles a timer and cannot be async", hint="use def")
     if checked_name(name, "timer") in step.timers | step.wall_timers:
         raise ConfigError(f'{step.name} has two functions for timer "{name}"', hint="rename one")
-    check_arguments(handler, [], injectable=(Ctx, State, StateMap))
+    check_arguments(handler, [], injectable=STEP_INJECTABLE)
     check_returns(handler, wants_result=False)
     own = step.function
     _check_same_state(handler, own)

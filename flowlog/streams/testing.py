@@ -30,6 +30,7 @@ from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topics import Topic
 
 K = TypeVar("K")
@@ -48,9 +49,16 @@ class _KeyedTable(Protocol[K, V]):
 class TopologyTestDriver:
     """Runs an app without a broker. Use it as a context manager; see the module docstring."""
 
-    def __init__(self, app: RunnableApp, *, partitions: int = 1, now_ms: int = START_MS) -> None:
+    def __init__(
+        self,
+        app: RunnableApp,
+        *,
+        partitions: int = 1,
+        now_ms: int = START_MS,
+        resources: Fakes | None = None,
+    ) -> None:
         self._app = app
-        topology = app.topology().for_tests()
+        topology = app.topology().for_tests(resources)
         self._worker = LockstepWorker(topology, partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
         self._last: tuple[str, OutRow, int] | None = None
@@ -58,8 +66,8 @@ class TopologyTestDriver:
         self._waits = False
 
     def __enter__(self) -> Self:
-        self._app.set_query_service(self._worker.tables)
         self._worker.start()
+        self._app.set_query_service(self._worker.tables)
         self._connection = MemoryConnection(self._app.topology(), self._worker.tables, self)
         attach(self._app, self._connection)
         return self

@@ -28,10 +28,38 @@ class Fired:
     name: str
 
 
+@dataclass(eq=False, slots=True)
+class TimerCause:
+    """Stands for the source message of a timer's call and of its results, for `ctx.id`."""
+
+    step: str
+    name: str
+    state_key: bytes
+    due_ms: int
+
+    def topic(self) -> str:
+        return ""
+
+    def partition(self) -> int:
+        return -1
+
+    def offset(self) -> int:
+        return -1
+
+    def headers(self) -> None:
+        return None
+
+
+def source_message(message: Any) -> Any:
+    """A row's message if it was read from a topic; else None."""
+    return None if type(message) is TimerCause else message
+
+
 class _Clock:
     """The timers of one partition that use the same clock."""
 
-    def __init__(self, schedule: Schedule, names: Collection[str]) -> None:
+    def __init__(self, step: str, schedule: Schedule, names: Collection[str]) -> None:
+        self.step = step
         self.schedule = schedule
         self.names = names
         self.firing_ms = -1
@@ -58,8 +86,10 @@ class _Clock:
 class StreamTimers(_Clock):
     """Timers that fire between records, as stream time passes them."""
 
-    def __init__(self, schedule: Schedule, names: Collection[str], *, stream_time_ms: int) -> None:
-        super().__init__(schedule, names)
+    def __init__(
+        self, step: str, schedule: Schedule, names: Collection[str], *, stream_time_ms: int
+    ) -> None:
+        super().__init__(step, schedule, names)
         self._now_ms = stream_time_ms
         self.on_late: Callable[[Sequence[Row]], None] = lambda _: None
         """Told of records that are older than a timer that has fired for their key."""
@@ -89,16 +119,17 @@ class StreamTimers(_Clock):
                 self._fired_ms.clear()
             self._fired_ms[key] = at_ms
             # Downstream steps have not seen time jump yet, so the results are not late.
-            yield key, fired, at_ms, None, max(at_ms, self._now_ms), None
+            cause = TimerCause(self.step, fired.name, key, at_ms)
+            yield key, fired, at_ms, cause, max(at_ms, self._now_ms), None
 
 
 class WallClockTimers(_Clock):
     """Timers that fire without any record. Their results do not move event time."""
 
     def __init__(
-        self, schedule: Schedule, names: Collection[str], clock: Callable[[], int]
+        self, step: str, schedule: Schedule, names: Collection[str], clock: Callable[[], int]
     ) -> None:
-        super().__init__(schedule, names)
+        super().__init__(step, schedule, names)
         self._clock = clock
 
     def now_ms(self, timestamp_ms: int) -> int:
@@ -106,8 +137,9 @@ class WallClockTimers(_Clock):
 
     def until(self, wall_ms: int, stream_time_ms: int) -> Iterator[Record]:
         """The timers that are due. Call the step one by one."""
-        for key, fired, _ in self._due(self.schedule.pop_due, wall_ms):
-            yield key, fired, max(0, stream_time_ms), None, stream_time_ms, None
+        for key, fired, at_ms in self._due(self.schedule.pop_due, wall_ms):
+            cause = TimerCause(self.step, fired.name, key, at_ms)
+            yield key, fired, max(0, stream_time_ms), cause, stream_time_ms, None
 
 
 class Timers:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
@@ -12,6 +13,7 @@ from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.restoring.standbys import Standbys
+from flowlog.streams.runtime.tasks.call_rate import share_of
 from flowlog.streams.runtime.tasks.counters import Counters
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.pulse import Pulse
@@ -99,6 +101,7 @@ class Session:
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
         runner = stack.enter_context(closing(transport.open_calls()))
+        runner.open(topology, links.stop)
         restorer = stack.enter_context(closing(Restorer(transport, links.view)))
         tasks = self.tasks = TaskSet(
             topology,
@@ -117,6 +120,7 @@ class Session:
             counters=options.counters,
         )
         stack.callback(tasks.drop)
+        runner.share_of = partial(share_of, topology, links.topics.counts, tasks.running)
         links.guard.running_parts = tasks.running_parts
         self.standbys = self._start_standbys(stack, transport) if options.keeps_standbys else None
         stack.callback(links.input.close)  # First: that may still revoke partitions.

@@ -6,14 +6,13 @@ run time, passes.
 
 from __future__ import annotations
 
-import inspect
 import types
 import typing
 from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State, StateMap
+from flowlog.streams.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.typed_json import type_name
@@ -24,11 +23,17 @@ from .nodes import Node, TableKeyNode
 Given = tuple[str, Any]
 """Where a value comes from, and its type (UNSET: not known)."""
 
-_ANNOTATIONS: Final = {Ctx: "fl.Ctx", State: "fl.State[T]", StateMap: "fl.StateMap[K, V]"}
-_POSITIONAL: Final = (
-    inspect.Parameter.POSITIONAL_ONLY,
-    inspect.Parameter.POSITIONAL_OR_KEYWORD,
-)
+_ANNOTATIONS: Final = {
+    Ctx: "fl.Ctx",
+    State: "fl.State[T]",
+    StateMap: "fl.StateMap[K, V]",
+    ResourceParameter: "fl.Resource[T]",
+}
+_MAY_REPEAT: Final = (StateMap, ResourceParameter)
+
+
+STEP_INJECTABLE: Final = (Ctx, State, StateMap, ResourceParameter)
+"""What a function under `@app.stream`, or that of its timer, may ask for."""
 
 
 def given_by(node: Node) -> Given:
@@ -84,7 +89,7 @@ def check_arguments(
     """
     if function.parameters is None:
         return
-    positional = [p for p in function.parameters if p.kind in _POSITIONAL]
+    positional = [p for p in function.parameters if p.is_positional]
     values = [p for p in positional[: len(given)] if not p.is_injected]
     takes_all = any(p.kind is p.kind.VAR_POSITIONAL for p in function.parameters)
     if len(values) < len(given) and not takes_all:
@@ -118,7 +123,7 @@ def _check_others(
     """Check the parameters after the values: each is injected by annotation or has a default."""
     may_follow, seen = True, set[Any]()
     for parameter in parameters:
-        if parameter.kind in (parameter.kind.VAR_POSITIONAL, parameter.kind.VAR_KEYWORD):
+        if parameter.is_variadic:
             continue
         if not parameter.is_injected and not parameter.is_required:
             may_follow = False
@@ -130,12 +135,12 @@ def _check_others(
                 f"{function.name}: nothing can fill its parameter {parameter.name}",
                 hint=" or ".join([*suggestions, "give it a default"]),
             )
-        if kind in seen and kind is not StateMap:
+        if kind in seen and kind not in _MAY_REPEAT:
             raise ConfigError(
                 f"{function.name} asks for {_ANNOTATIONS[kind]} twice",
                 hint="combine both in one class",
             )
-        if not may_follow or parameter.kind not in _POSITIONAL:
+        if not may_follow or not parameter.is_positional:
             raise ConfigError(
                 f"{function.name}: {parameter.name} must come right after the values",
                 hint="parameters with defaults come last",

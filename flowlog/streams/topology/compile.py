@@ -46,6 +46,7 @@ from .nodes import (
 )
 from .patterns import check_patterns
 from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
+from .resources import DeclaredResource, check_resources
 from .topics import Topic, TopicPattern
 from .topology import (
     DELETES_KEPT_MS,
@@ -82,6 +83,7 @@ def compile_topology(
     declared: Sequence[Topic[Any, Any]] = (),
     global_tables: Sequence[GlobalTableNode] = (),
     time_rules: TimeRules | None = None,
+    resources: Sequence[DeclaredResource] = (),
 ) -> Topology:
     """Compile.
 
@@ -92,6 +94,7 @@ def compile_topology(
     _check_names(list(_with_side_stores(nodes)))
     for node in _with_side_stores(nodes):
         node.check()
+    check_resources(resources, nodes)
     _check_own_topics(nodes)
     update_joined_tables_at_once(nodes)
     policies = [on_error, *(node.on_error for node in nodes)]
@@ -132,6 +135,7 @@ def compile_topology(
         },
         dead_letter_topics=frozenset(dead_letters),
         time_rules=time_rules or TimeRules(),
+        resources=tuple(resources),
     )
 
 

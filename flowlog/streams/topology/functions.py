@@ -16,18 +16,19 @@ from collections.abc import (
     Iterable,
     Iterator,
     Mapping,
+    Sequence,
 )
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State, StateMap
+from flowlog.streams.context import Batch, Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import without_none
 
 _ITERABLES: Final = (Iterator, Iterable, Generator)
-_INJECTED: Final = (Ctx, State, StateMap)
+_INJECTED: Final = (Ctx, State, StateMap, ResourceParameter)
 
 
 class Form(Enum):
@@ -49,8 +50,23 @@ class Parameter:
 
     @property
     def is_injected(self) -> bool:
-        """Whether its annotation says what it gets: `fl.Ctx`, `fl.State` or `fl.StateMap`."""
+        """Whether its annotation says what it gets, as `fl.Ctx` does."""
         return self.origin in _INJECTED
+
+    @property
+    def is_resource(self) -> bool:
+        """Whether it is an `fl.Resource`."""
+        return self.origin is ResourceParameter
+
+    @property
+    def is_positional(self) -> bool:
+        """Whether it takes one argument by position."""
+        return self.kind in (self.kind.POSITIONAL_ONLY, self.kind.POSITIONAL_OR_KEYWORD)
+
+    @property
+    def is_variadic(self) -> bool:
+        """Whether it is `*args` or `**kwargs`."""
+        return self.kind in (self.kind.VAR_POSITIONAL, self.kind.VAR_KEYWORD)
 
     @property
     def origin(self) -> Any:
@@ -111,18 +127,27 @@ class Function:
         return {one.name: typing.get_args(one.type) for one in maps}
 
     @property
+    def resources(self) -> list[Parameter]:
+        """Its parameters `fl.Resource[T]`."""
+        return [one for one in self.parameters or () if one.is_resource]
+
+    @property
     def has_state(self) -> bool:
         """Whether it asks for an `fl.State` or an `fl.StateMap`."""
         return self.state_type is not UNSET or bool(self.map_types)
 
 
 def read_function(
-    function: Callable[..., Any], locals_: Mapping[str, Any] | None = None
+    function: Callable[..., Any],
+    locals_: Mapping[str, Any] | None = None,
+    *,
+    is_batch: bool = False,
 ) -> Function:
     """Read a function's signature.
 
     Args:
         locals_: names of the place where it is defined, for annotations that need them.
+        is_batch: it takes an `fl.Batch`. The types that are read are those of one record.
 
     Raises:
         ConfigError: this form of function cannot be a step.
@@ -130,9 +155,11 @@ def read_function(
     hints = annotations_of(function, locals_)
     result = hints.get("return", UNSET)
     form = _form_of(function, result)
-    if form is not Form.PLAIN and result is not UNSET:
+    parameters = parameters_of(function, hints)
+    if is_batch:
+        parameters, result = _of_one_record(function, parameters), _batch_item(function, result)
+    elif form is not Form.PLAIN and result is not UNSET:
         result = _item_type(result)
-    parameters = _parameters_of(function, hints)
     may_be_none = result in (None, type(None), Any, object) or without_none(result) != result
     key_type: Any = UNSET
     if result is not UNSET:
@@ -204,9 +231,10 @@ def caller_locals(depth: int) -> Mapping[str, Any]:
     return sys._getframe(depth + 1).f_locals
 
 
-def _parameters_of(
+def parameters_of(
     function: Callable[..., Any], hints: Mapping[str, Any]
 ) -> tuple[Parameter, ...] | None:
+    """The parameters with these annotations; None where Python cannot tell."""
     try:
         found = signature_of(function).parameters.values()
     except ValueError:
@@ -265,6 +293,34 @@ def _item_type(result: Any) -> Any:
     if typing.get_origin(result) in (*_ITERABLES, Awaitable):
         return typing.get_args(result)[0]
     return result
+
+
+def _of_one_record(
+    function: Callable[..., Any], parameters: tuple[Parameter, ...] | None
+) -> tuple[Parameter, ...] | None:
+    """Give the first parameter, an `fl.Batch[V]`, the type V."""
+    if not parameters or parameters[0].type in (UNSET, Any):
+        return parameters
+    first = parameters[0]
+    if first.origin is not Batch:
+        raise ConfigError(
+            f"{getattr(function, '__name__', function)} has batch=, so it gets an fl.Batch",
+            hint=f"{first.name}: fl.Batch[V], with the type of one value",
+        )
+    return replace(first, type=(*typing.get_args(first.type), UNSET)[0]), *parameters[1:]
+
+
+def _batch_item(function: Callable[..., Any], result: Any) -> Any:
+    """The R of a batch step's `list[R]`."""
+    if result in (UNSET, Any, type(None)):
+        return result
+    results = without_none(result)
+    if _origin(results) not in (list, Sequence, Batch, *_ITERABLES):
+        raise ConfigError(
+            f"{getattr(function, '__name__', function)} has batch=, so it returns a list or None",
+            hint="-> list[R], with one result for each record",
+        )
+    return (*typing.get_args(results), UNSET)[0]
 
 
 def _without_markers(result: Any) -> Any:

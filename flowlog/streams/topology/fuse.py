@@ -340,7 +340,7 @@ class Fuser(CodeWriter):
                 self._close()
                 self._open("else:")
             arguments += f", {other}"
-        if node.function.form is Form.COROUTINE:
+        if node.buffers:
             self._gather_for_results(node, f"({arguments},)", cursor)
             return
         function = self._function_of(node, node.function.call)

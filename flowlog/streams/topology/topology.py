@@ -24,6 +24,7 @@ from .nodes import (
     StoreNode,
     TableSourceNode,
 )
+from .resources import DeclaredResource, Fakes, with_fakes
 from .segment import Segment
 from .topics import Topic, TopicPattern
 
@@ -212,10 +213,12 @@ class Topology:
     dead_letter_topics: frozenset[str] = frozenset()
     matches: Matches = ()
     time_rules: TimeRules = field(default_factory=TimeRules)
+    resources: tuple[DeclaredResource, ...] = ()
 
-    def for_tests(self) -> Topology:
-        """The topology as `app.test()` runs it."""
-        return replace(self, time_rules=replace(self.time_rules, is_test=True))
+    def for_tests(self, fakes: Fakes | None = None) -> Topology:
+        """The topology as `app.test()` runs it. Raises as `with_fakes`."""
+        resources = with_fakes(self.resources, fakes or {})
+        return replace(self, time_rules=replace(self.time_rules, is_test=True), resources=resources)
 
     def describe(self) -> dict[str, Any]:
         """The topology as plain data; see `describe.describe`."""

@@ -11,6 +11,7 @@ from typing import Final
 
 from flowlog.errors import ConfigError
 from flowlog.streams.app import App
+from flowlog.streams.topology.resources import Fakes
 
 from .inputs import GivenInputs, steps_of
 from .results import Difference, Results, differences
@@ -29,6 +30,7 @@ def check(
     seed: int | None = None,
     runs: int | None = None,
     partitions: int | None = None,
+    resources: Fakes | None = None,
 ) -> None:
     """Check that an app gives the same results on several workers that fail as on one that does not.
 
@@ -42,6 +44,7 @@ def check(
         runs: how many seeds to try, from 0 on; 3 to 10 unless given, fewer for more records.
         partitions: the partition count of topics that do not specify one. Unless given it is the
             app's, or that of a topic that has one, or 3.
+        resources: objects that replace resources, as in `app.test()`. All workers and runs share them.
 
     Raises:
         AssertionError: a result differs, or the app fails only with faults. The message has the seed.
@@ -56,7 +59,7 @@ def check(
         raise ConfigError("seed= makes one run", hint="leave out runs=")
     steps = steps_of(app.topology(), inputs)
     runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
-    comparison = _Comparison(Runs(app, steps, partitions))
+    comparison = _Comparison(Runs(app, steps, partitions, resources))
     with _without_logs():
         for one in range(runs) if seed is None else [seed]:
             if problem := comparison.problem(one):

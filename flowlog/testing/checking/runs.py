@@ -17,6 +17,7 @@ from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.queries.local import QueryService
 from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY
+from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topology import Topology
 from flowlog.testing.workers import QUIET_S, WORKERS_MAX, Faults, WorkerSimulation
 
@@ -43,9 +44,9 @@ class _StillClock(VirtualClock):
 class _TestedApp:
     """A `RunnableApp` with the time rules of a test, and several partitions."""
 
-    def __init__(self, app: RunnableApp, partitions: int | None) -> None:
+    def __init__(self, app: RunnableApp, partitions: int | None, fakes: Fakes | None) -> None:
         self._app = app
-        self._topology = app.topology().for_tests()
+        self._topology = app.topology().for_tests(fakes)
         declared = (topic.partitions for topic in self._topology.external_topics)
         self.name, self.processing = app.name, app.processing
         self.replication_factor = None
@@ -62,12 +63,16 @@ class Runs:
     """Runs one app on one input, any number of times."""
 
     def __init__(
-        self, app: RunnableApp, steps: Sequence[Send | Advance], partitions: int | None
+        self,
+        app: RunnableApp,
+        steps: Sequence[Send | Advance],
+        partitions: int | None,
+        fakes: Fakes | None = None,
     ) -> None:
-        self._app = _TestedApp(app, partitions)
+        self._app = _TestedApp(app, partitions, fakes)
         self._steps = steps
         topology = self._app.topology()
-        self.variables = Variables(topology)
+        self.variables = Variables(app.topology())  # without the fakes: all workers share those
         is_timed = any(node.depends_on_time for _, node in topology.stores())
         self._quiet_s = QUIET_S if is_timed else 0.25
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Sequence
 from typing import Final
@@ -17,7 +18,8 @@ CHECK_S: Final = 0.05
 class SteppedCalls(CallPool):
     """`start` runs the calls to their end, in real time. The worker sees each end `Machine.call_s` later.
 
-    So what the worker does depends on the seed alone, not on the pool's thread.
+    So what the worker does depends on the seed alone, not on the pool's thread. Backoffs and rate
+    limits take no time.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -40,11 +42,15 @@ class SteppedCalls(CallPool):
         super().check()
         now_s = self._clock.monotonic_s()
         for end_s, call in self._hidden:
-            call.is_done = end_s <= now_s
+            if end_s <= now_s:
+                call.end()
         self._hidden = [entry for entry in self._hidden if not entry[1].is_done]
 
     def has_free_place(self, step: MapNode) -> bool:
         return True
+
+    async def sleep(self, duration_s: float) -> None:
+        await asyncio.sleep(0)
 
     def _note_end(self, call: Call) -> None:
         self._ended.release()

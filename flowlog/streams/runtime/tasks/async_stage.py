@@ -1,4 +1,4 @@
-"""The stage of an `async def` step. Its results keep the order of their records."""
+"""The stage of a step whose calls go to the pool. Its results keep the order of their records."""
 
 from __future__ import annotations
 
@@ -7,19 +7,17 @@ from collections.abc import Callable, Hashable, Sequence
 from inspect import CO_COROUTINE
 from typing import Any, Final
 
-from flowlog.streams.context import Ctx
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.operators.rows import OnFailure
-from flowlog.streams.records import Headers
-from flowlog.streams.serdes.serde import STR
+from flowlog.streams.topology.functions import Form
 from flowlog.streams.topology.nodes import MapNode
 from flowlog.streams.topology.topology import TaskId
 
+from .attempts import Attempts, Item, PrepareSend
+from .batching import Batcher
 from .call_pool import AsyncFunction, Call, Caller, CallPool, as_result
 from .pulse import Pulse
-
-PrepareSend = Callable[[Any, Any, Any, int, Headers | None, Any], Callable[[], object]]
-"""Like `Send`, but it only encodes the record. It returns the function that adds it to the outputs."""
+from .record_ids import RecordIds
 
 _SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
 _NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
@@ -50,17 +48,25 @@ class AsyncStage:
         pool: CallPool,
         pulse: Pulse,
         *,
+        ids: RecordIds,
         prepare_send: PrepareSend,
         fail: OnFailure,
         then: Callable[[Sequence[Any]], None],
     ) -> None:
         self.inputs: Sequence[list[Any]] = ([],)
         self.node = node
-        self.may_suspend = may_suspend(node.function.call)
-        function = node.function.call
-        if node.function.takes_context:
-            function = _closing_context(function)
-        self.caller = Caller(node, task, function)
+        function, options = node.function, node.options
+        needs_pool = bool(options.needing_pool or function.resources)
+        self.may_suspend = needs_pool or may_suspend(function.call)
+        self._is_bare = function.form is Form.COROUTINE and not (
+            needs_pool or function.takes_context
+        )
+        """Whether a call is only the function's, with the values as its arguments."""
+        run = function.call if self._is_bare else Attempts(node, pool, ids, prepare_send).run
+        self.caller = Caller(node, task, run, has_rate=options.rate_per_s is not None)
+        self.batcher = None if options.batch is None else Batcher(self.caller, pool, options.batch)
+        self._gives_many = function.form is Form.GENERATOR and options.batch is None
+        self._ordered = node.ordered
         self.calls: list[Call] = []
         """For the first rows of `inputs`. `LookAhead` adds those that it has started."""
         self.is_waiting = False
@@ -69,7 +75,7 @@ class AsyncStage:
         self._done_count = 0
         self._pool = pool
         self._pulse = pulse
-        self._prepare_send = prepare_send
+        self._ids = ids
         self._fail = fail
         self._then = then
 
@@ -78,15 +84,30 @@ class AsyncStage:
         [rows] = self.inputs
         if not rows:
             return
-        new = [self.new_call(*row[:4]) for row in rows[len(self.calls) :]]
+        ids = self._ids
+        new = [
+            self.new_call(
+                row[0], row[1], row[2], row[3], ids.next_number(row[3]) if ids.is_numbered else 0
+            )
+            for row in rows[len(self.calls) :]
+        ]
         self.calls += new
         if self.may_suspend:
-            self._pool.start(new)
+            self.start(new)
+            if new and self.batcher is not None:  # The task waits, so no more records will come.
+                self.batcher.flush()
         else:
             self._call_at_once(new)
         self.is_waiting = not self.are_calls_done()
         if not self.is_waiting:
             self._emit(rows)
+
+    def start(self, calls: list[Call]) -> None:
+        """Hand calls to the pool, or to the next batches."""
+        if self.batcher is None:
+            self._pool.start(calls)
+        else:
+            self.batcher.add(calls)
 
     def are_calls_done(self) -> bool:
         """Whether `process` would emit."""
@@ -95,25 +116,22 @@ class AsyncStage:
         return self._done_count == len(self.calls)
 
     def new_call(
-        self, key: bytes | None, values: tuple[Any, ...], timestamp_ms: int, message: Any
+        self,
+        key: bytes | None,
+        values: tuple[Any, ...],
+        timestamp_ms: int,
+        message: Any,
+        number: int = 0,
     ) -> Call:
-        """The call for a record. It is not started."""
-        if not self.node.function.takes_context:
-            return Call(self.caller, self._lane(key), values)
-        sends: list[Callable[[], object]] = []
-
-        def send(*record: Any) -> Callable[[], None]:
-            sends.append(self._prepare_send(*record))
-            return sends.clear
-
-        context = Ctx(self.node.input_key_serde or STR, send)
-        context.bind(message, key, timestamp_ms)
-        return Call(self.caller, self._lane(key), (*values, context), sends)
+        """The call for a record; see `RecordIds` for its `number`. It is not started."""
+        if not self._is_bare:
+            values = (Item(key, values, timestamp_ms, message, number),)
+        return Call(self.caller, self._lane(key), values)
 
     def _lane(self, key: bytes | None) -> Hashable | None:
-        if self.node.ordered == "partition":
+        if self._ordered == "partition":
             return self.caller.task
-        return None if key is None or self.node.ordered == "none" else (self.caller.task, key)
+        return None if key is None or self._ordered == "none" else (self.caller.task, key)
 
     def _call_at_once(self, calls: Sequence[Call]) -> None:
         for call in calls:
@@ -137,23 +155,15 @@ class AsyncStage:
         for (key, values, timestamp_ms, message, row_time_ms, headers), call in ended:
             result = call.result
             if not isinstance(result, BaseException):
-                for add in call.sends:
+                for add in () if self._is_bare else call.arguments[0].sends:
                     add()
-                done.append((key, result, timestamp_ms, message, row_time_ms, headers))
+                rest = timestamp_ms, message, row_time_ms, headers
+                if self._gives_many:
+                    done += [(key, one, *rest) for one in result or (None,)]
+                else:
+                    done.append((key, result, *rest))
             elif isinstance(result, TableMovingError) or not isinstance(result, Exception):
                 raise result
             else:
                 self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms))
         self._then(done)
-
-
-def _closing_context(function: AsyncFunction) -> AsyncFunction:
-    """A task that outlives the call must not send: its record may have failed, or be committed."""
-
-    async def call(*arguments: Any) -> Any:
-        try:
-            return await function(*arguments)
-        finally:
-            arguments[-1].close()
-
-    return call

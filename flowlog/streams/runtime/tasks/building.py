@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.late_warning import LateWarning
 from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.timers import source_message
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import Node, OperatorNode, StepContext
 
@@ -83,6 +84,8 @@ class OperatorStages:
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
             on_failure=pipeline.writer.on_failure(node),
             send=partial(pipeline.writer.send, node),
+            new_ctx=partial(pipeline.new_ctx, node),
+            resource=pipeline.resources.get,
         )
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
@@ -97,7 +100,7 @@ class OperatorStages:
                 try:
                     if value is not None and serde is not None:
                         append((key, serde.encode(value), timestamp_ms, None, message))
-                    elif message is not None:
+                    elif source_message(message) is not None:
                         append((key, message.value(), timestamp_ms, None, message))
                 except Exception as error:
                     failures.handle(error, node, message, (key, value, timestamp_ms), serde)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
+from flowlog.streams.operators.timers import source_message
 from flowlog.streams.topology.nodes import OperatorNode
 
 from .counters import Tally
@@ -44,6 +45,9 @@ class Drops:
     def in_operator(self, node: OperatorNode, count: int, keyless: Any) -> None:
         """Count the rows that an operator has left out; `keyless` is the message of one, or None."""
         self._steps[node.name]["dropped"] += count
-        if keyless is not None and (_NO_KEY_IN_TOPIC, keyless.topic()) not in self._warned:
+        if (
+            source_message(keyless) is not None
+            and (_NO_KEY_IN_TOPIC, keyless.topic()) not in self._warned
+        ):
             self._warned.add((_NO_KEY_IN_TOPIC, keyless.topic()))
             log.warning(_NO_KEY_IN_TOPIC, node.name, keyless.topic(), node.keyless_advice)

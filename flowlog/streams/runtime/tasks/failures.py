@@ -22,6 +22,7 @@ import msgspec
 
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
+from flowlog.streams.operators.timers import source_message
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
@@ -63,6 +64,7 @@ class Failures:
             ProcessingError: the step's policy is to stop.
             StateError: no record is to blame: the state cannot be read.
         """
+        message = source_message(message)
         policy = self._policy(step)
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError) and not goes_on:

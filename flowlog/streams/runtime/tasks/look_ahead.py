@@ -62,6 +62,8 @@ class LookAhead:
             source.is_repartition and sends_deletes(source.node)
         ):
             self._find_ways(source.node, stages)
+        maps = (node for node in self._next if isinstance(node, MapNode))
+        self._functions = {node: pool.resources.bind(node.function) for node in maps}
         self._seen: deque[_Seen] = deque()
         """The first messages of the input buffer."""
         self._size_bytes = self._ready_count = 0
@@ -83,7 +85,7 @@ class LookAhead:
         """How many more messages it wants to see."""
         wanted = 0
         for node, stage in self._stages.items():
-            most = max(QUEUED, 4 * stage.node.concurrency)
+            most = max(QUEUED, 4 * stage.node.concurrency, 2 * (stage.node.options.batch or 0))
             queued = self._handed_counts[node] - stage.caller.started_count
             if queued < most or self._pool.has_free_place(stage.node):
                 wanted = max(wanted, most)
@@ -91,7 +93,7 @@ class LookAhead:
 
     def see(self, messages: Sequence[Any]) -> None:
         """Start the calls for the next messages, or for the first of them if that takes long."""
-        calls: list[Call] = []
+        calls: dict[Node, list[Call]] = {node: [] for node in self._stages}
         if self._pulse.is_due:
             self._pulse.beat()
         try:
@@ -101,14 +103,25 @@ class LookAhead:
                 self._seen.append(seen)
                 self._size_bytes += seen.size_bytes
                 self._read(seen, raw)
-                calls += seen.calls.values()
+                for node, call in seen.calls.items():
+                    calls[node].append(call)
                 if self._pulse.is_due:
                     self._pulse.beat()
                     return
                 if self._size_bytes >= BYTES_MAX:
                     return
         finally:
-            self._pool.start(calls)
+            for node, own in calls.items():
+                self._stages[node].start(own)
+
+    def maybe_flush(self, buffered_count: int) -> None:
+        """Start the batches that are not full, if they have waited long enough or cannot grow."""
+        may_grow = len(self._seen) < MESSAGES_MAX and self._size_bytes < BYTES_MAX
+        if may_grow and buffered_count > len(self._seen) and self.room():
+            return
+        for stage in self._stages.values():
+            if stage.batcher is not None:
+                stage.batcher.maybe_flush(may_grow=may_grow)
 
     def _read(self, seen: _Seen, raw: bytes | None) -> None:
         message, topic = seen.message, self._source.topic
@@ -146,7 +159,7 @@ class LookAhead:
                     return
                 key = node.key_serde.encode(key)
             case MapNode():
-                seen.results[node] = value = node.function.call(value)
+                seen.results[node] = value = self._functions[node](value)
                 if type(value) is Rec:
                     if value.key is not UNSET and value.key is not None:
                         if node.function.key_type is UNSET or node.key_serde is None:
@@ -209,6 +222,9 @@ class LookAhead:
             dropped += seen.calls.values()
         self._ready_count = min(self._ready_count, len(self._seen))
         self._pool.cancel(dropped)
+        for stage in self._stages.values():
+            if stage.batcher is not None:  # Another step may have started on their records.
+                stage.batcher.flush()
 
     def clear(self) -> None:
         """Forget all messages, and cancel their calls."""
@@ -241,6 +257,4 @@ def _is_plain(node: Node) -> bool:
     if node.table is not None or node.global_table is not None:
         return False
     form = node.function.form
-    return form is Form.COROUTINE or (
-        form is not Form.GENERATOR and not node.function.takes_context
-    )
+    return node.buffers or (form is not Form.GENERATOR and not node.function.takes_context)

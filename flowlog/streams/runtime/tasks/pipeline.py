@@ -13,6 +13,7 @@ from flowlog.streams.context import Ctx
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
+from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.budget import USUAL_ROW_BYTES, StateMemory
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
@@ -31,6 +32,7 @@ from .call_pool import CallPool
 from .counters import Counters, Tally, TaskCounts
 from .drops import Drops
 from .pulse import Pulse
+from .record_ids import RecordIds
 from .stages import OperatorStage, TaskStage
 from .step_writer import StepWriter
 from .task_calls import TaskCalls
@@ -77,6 +79,8 @@ class Pipeline:
         """What it has counted since the last commit."""
         self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally)
         self.outputs = self.writer.outputs
+        self.resources = runner.resources
+        self._ids: dict[Node, RecordIds] = {}
         self._counters = counters
         self._drops = Drops(self.tally)
         self._memory = memory
@@ -231,6 +235,8 @@ class Pipeline:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             stage.written(self._memory)
         self._counters.commit(self.id, self.tally)
+        for ids in self._ids.values():
+            ids.committed()
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
@@ -253,6 +259,15 @@ class Pipeline:
 
     # Wiring
 
+    def new_ctx(self, step: Node, key_serde: Serde[Any]) -> Ctx:
+        """A context for a step that runs on the task thread."""
+        return self._ids_of(step).context(key_serde, partial(self.writer.send, step))
+
+    def _ids_of(self, step: Node) -> RecordIds:
+        if step not in self._ids:
+            self._ids[step] = RecordIds(self._topology.app, step)
+        return self._ids[step]
+
     def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
         counts, on_failure = self.tally.steps[node.name], self.writer.on_failure(node)
 
@@ -266,7 +281,14 @@ class Pipeline:
 
         send = partial(self.writer.prepare_send, node)
         return AsyncStage(
-            node, self.id, runner, self._pulse, prepare_send=send, fail=fail, then=then
+            node,
+            self.id,
+            runner,
+            self._pulse,
+            ids=self._ids_of(node),
+            prepare_send=send,
+            fail=fail,
+            then=then,
         )
 
     def _bind(
@@ -293,7 +315,10 @@ class Pipeline:
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
         for parameter, (step, serde) in bound.contexts.items():
-            arguments[parameter] = Ctx(serde, partial(self.writer.send, step))
+            arguments[parameter] = self.new_ctx(step, serde)
+        for parameter, step in bound.functions.items():
+            if isinstance(step, MapNode):
+                arguments[parameter] = self.resources.bind(step.function)
         look_ahead = self.calls.look_aheads.get(topic)
         if look_ahead is not None:
             look_ahead.replace(arguments)

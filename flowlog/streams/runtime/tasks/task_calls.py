@@ -88,6 +88,7 @@ class TaskCalls:
         for topic, one in self.look_aheads.items():
             if room := one.room():
                 one.see(inputs[topic].peek(one.seen_count, room))
+            one.maybe_flush(len(inputs[topic]))
 
     def allowed_count(self, topic: str, limit: int) -> int:
         """How many of a topic's next messages the task may take, at most `limit`."""

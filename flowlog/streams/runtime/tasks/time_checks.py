@@ -15,6 +15,7 @@ from flowlog.logs import RARELY
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TimeAheadError
 from flowlog.streams.on_error import Dlq
+from flowlog.streams.operators.timers import source_message
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds, time_text, unit_advice
@@ -132,6 +133,7 @@ class UnitCheck:
         """
         if time_ms > TIMESTAMP_MAX_MS or (time_ms < 0 and not self._is_step):
             refuse_timestamp(time_ms)
+        message = source_message(message)
         written_ms = self._task.wall_clock() if message is None else message.timestamp()[1]
         if self._is_needed and self._begins_in_seconds(time_ms, written_ms):
             refuse_timestamp(time_ms)
@@ -248,7 +250,7 @@ class TimeChecks:
 
     def set_aside(self, gate: Gate, key: Any, value: Any, time_ms: int, message: Any) -> None:
         """Keep a record that is too far ahead in `late=` topics, or else as a dead letter."""
-        task = self._task
+        task, message = self._task, source_message(message)
         for topic in gate.late_topics:
             # With its own time, the topic would refuse it.
             headers = [(TIME_HEADER, b"%d" % time_ms)]

@@ -114,6 +114,11 @@ class Node:
         return self.key_serde
 
     @property
+    def functions(self) -> list[Function]:
+        """Its functions that may ask for resources."""
+        return []
+
+    @property
     def senders(self) -> list[Callable[..., Any]]:
         """Its functions that take an `fl.Ctx`, and so may call `ctx.send`."""
         return []
@@ -207,8 +212,12 @@ class FunctionNode(Node):
         return self.function.form is Form.GENERATOR
 
     @property
+    def functions(self) -> list[Function]:
+        return [self.function]
+
+    @property
     def senders(self) -> list[Callable[..., Any]]:
-        return [self.function.call] if self.function.takes_context else []
+        return [function.call for function in self.functions if function.takes_context]
 
 
 @dataclass(eq=False, kw_only=True)

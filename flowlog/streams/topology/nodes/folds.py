@@ -156,7 +156,7 @@ class FoldNode(UserStateNode):
         if self.folds_rows:
             guard = self.needs_guard(context)
             init = self.init if ready is None else ready.init
-            ctx = Ctx(self.state_key_serde, context.send)
+            ctx = context.new_ctx(self.state_key_serde)
             bind = ctx.bind if self.takes_context or self.undo_takes_context else None
             fold = context.pulse.before(_row_fold(self, ctx))
             return Fold(
@@ -176,7 +176,7 @@ class FoldNode(UserStateNode):
             return count(self.name)
         function, bind = self.function, None
         if self.takes_context:
-            ctx = Ctx(self.state_key_serde, context.send)
+            ctx = context.new_ctx(self.state_key_serde)
             function, bind = _with_context(function, ctx), ctx.bind
         if self.input_value_serde in (None, self.state_serde) and not self.state_serde.is_immutable:
             function = _with_own_state(function, self.running_serde(context))

@@ -17,7 +17,7 @@ from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTime
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.functions import Form, Function
+from flowlog.streams.topology.functions import Form, Function, Parameter
 
 from .base import FunctionNode, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
@@ -79,15 +79,14 @@ class StatefulNode(FunctionNode, UserStateNode):
         return self.wall_schedule is not None
 
     @property
-    def senders(self) -> list[Callable[..., Any]]:
-        functions = self.function, *self.timers.values(), *self.wall_timers.values()
-        return [function.call for function in functions if function.takes_context]
+    def functions(self) -> list[Function]:
+        return [self.function, *self.timers.values(), *self.wall_timers.values()]
 
     def wiring(self, delay_ms: int) -> Iterator[str]:
         return key_origins(self)
 
     def build(self, context: StepContext) -> StatefulStep:
-        ctx, state = Ctx(self.state_key_serde, context.send), State[Any]()
+        ctx, state = context.new_ctx(self.state_key_serde), State[Any]()
         maps = {name: context.operator_of(one, StateMaps) for name, one in self.maps.items()}
         check = self.running_serde(context).encode if context.goes_on else None
         inject = partial(
@@ -98,10 +97,12 @@ class StatefulNode(FunctionNode, UserStateNode):
             state=state,
             maps=maps,
             check=check,
+            resource=context.resource,
         )
         call, timers, wall_timers = inject(self.function), None, None
         if self.schedule is not None:
             timers = StreamTimers(
+                self.name,
                 context.operator_of(self.schedule, Schedule),
                 self.timers,
                 stream_time_ms=context.now_ms,
@@ -109,7 +110,7 @@ class StatefulNode(FunctionNode, UserStateNode):
             timers.on_late = LateWarning(self.name, context.partition, AFTER_TIMER)
         if self.wall_schedule is not None:
             schedule = context.operator_of(self.wall_schedule, Schedule)
-            wall_timers = WallClockTimers(schedule, self.wall_timers, context.wall_clock)
+            wall_timers = WallClockTimers(self.name, schedule, self.wall_timers, context.wall_clock)
         if handlers := self.timers | self.wall_timers:
             ctx.timers = all_timers = Timers(filter(None, (timers, wall_timers)))
             call = all_timers.dispatcher(
@@ -149,6 +150,7 @@ def _with_injected(
     state: State[Any],
     maps: Mapping[str, StateMaps],
     check: Callable[[Any], object] | None,
+    resource: Callable[[Parameter], Any],
 ) -> Callable[..., Sequence[Any]]:
     """Wrap a function to inject its context and state, and to return a list of results.
 
@@ -157,6 +159,8 @@ def _with_injected(
     injected = [
         StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
         if p.origin is StateMap
+        else resource(p)
+        if p.is_resource
         else {Ctx: context, State: state}[p.origin]
         for p in function.parameters or ()
         if p.is_injected

@@ -1,11 +1,12 @@
-"""The steps without a store. `fuse` writes their code; an async `MapNode` has a stage."""
+"""The steps without a store. `fuse` writes their code; a `MapNode` that uses the pool has a stage."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
+from flowlog.streams.call_options import CallOptions
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.functions import Form
 from flowlog.streams.topology.topics import Topic
@@ -29,8 +30,7 @@ class MapNode(FunctionNode):
     """
 
     input_key_serde: Serde[Any] | None
-    concurrency: int = CONCURRENCY
-    ordered: str = "key"
+    options: CallOptions = field(default_factory=CallOptions)
     table: StoreNode | None = None
     history: StoreNode | None = None
     global_table: GlobalTableNode | None = None
@@ -39,11 +39,34 @@ class MapNode(FunctionNode):
 
     @property
     def kind(self) -> str:
+        if self.options.batch is not None:
+            return "batch map"
         return _KINDS[self.function.form] if self.table is None else "join"
 
     @property
     def buffers(self) -> bool:
-        return self.function.form is Form.COROUTINE
+        """Whether its calls go to the pool; those of a plain function then run in threads."""
+        is_async, options = self.function.form is Form.COROUTINE, self.options
+        return is_async or options.concurrency is not None or bool(options.needing_pool)
+
+    @property
+    def concurrency(self) -> int:
+        """A plain function need not be safe in threads, unless it says `concurrency=`."""
+        is_async = self.function.form is Form.COROUTINE
+        return self.options.concurrency or (CONCURRENCY if is_async else 1)
+
+    @property
+    def ordered(self) -> str:
+        """Which of its calls must not overlap."""
+        return self.options.ordered or "key"
+
+    @property
+    def reuses_results(self) -> bool:
+        return super().reuses_results or self.options.batch is not None
+
+    @property
+    def senders(self) -> list[Callable[..., Any]]:
+        return super().senders if self.options.batch is None else [self.function.call]
 
     @property
     def given_key_serde(self) -> Serde[Any] | None:

@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from flowlog.streams.context import Send
+from flowlog.streams.context import Ctx, Send
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnFailure
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.functions import Parameter
 
 if TYPE_CHECKING:
     from .base import Node, OperatorNode
@@ -41,6 +42,8 @@ class StepContext:
     goes_on: whether the step goes on after a record has failed.
     expects_records: whether records in flight may still need the current rows of the task's tables.
     partition_of: returns the partition of a key in a topic.
+    new_ctx: makes an `fl.Ctx` that shows keys of this serde.
+    resource: returns the object for a parameter `fl.Resource[T]`.
     stores: the task's, by name.
     delays_ms: `Stage.delay_ms` of each of the task's stages.
     """
@@ -52,6 +55,8 @@ class StepContext:
     goes_on: bool
     on_failure: OnFailure
     send: Send
+    new_ctx: Callable[[Serde[Any]], Ctx]
+    resource: Callable[[Parameter], Any]
     pulse: Pulse
     wall_clock: Callable[[], int]
     expects_records: Callable[[], bool]

@@ -1,0 +1,56 @@
+"""Gathers the records of a batch step, in one task, into calls."""
+
+from __future__ import annotations
+
+from .call_pool import Call, Caller, CallPool
+
+
+class Batcher:
+    """Each record has a `Call` that never runs itself: it is a member of one that does."""
+
+    def __init__(self, caller: Caller, pool: CallPool, size: int) -> None:
+        self._caller = caller
+        self._pool = pool
+        self._size = size
+        self._within_s = 0 if pool.is_test else caller.step.options.within_ms / 1000
+        self._lane = None if caller.step.ordered == "none" else caller.task
+        self._waiting: list[Call] = []
+        self._since_s = 0.0
+        """When the first waiting record came."""
+        self._last: Call | None = None
+
+    def add(self, members: list[Call]) -> None:
+        """Start the batches that these records fill."""
+        if not members:
+            return
+        waiting = [one for one in self._waiting if not one.is_cancelled]
+        if not waiting or len(waiting) + len(members) >= self._size:
+            self._since_s = self._pool.now_s()
+        waiting += members
+        full_count = len(waiting) - len(waiting) % self._size
+        self._waiting = waiting[full_count:]
+        self._start(waiting[:full_count])
+
+    def maybe_flush(self, *, may_grow: bool) -> None:
+        """Start a batch that is not full, unless it should wait. Behind another it goes on growing."""
+        is_behind = self._lane is not None and self._last is not None and not self._last.is_done
+        if self._waiting and not is_behind:
+            is_due = self._pool.now_s() >= self._since_s + self._within_s
+            if is_due or not may_grow:
+                self.flush()
+
+    def flush(self) -> None:
+        """Start the waiting records."""
+        waiting, self._waiting = self._waiting, []
+        self._start([one for one in waiting if not one.is_cancelled])
+
+    def _start(self, members: list[Call]) -> None:
+        calls = []
+        for at in range(0, len(members), self._size):
+            own = members[at : at + self._size]
+            items = tuple(one.arguments[0] for one in own)
+            self._last = Call(self._caller, self._lane, items, members=own)
+            calls.append(self._last)
+            for one in own:
+                one.batch = self._last
+        self._pool.start(calls)
