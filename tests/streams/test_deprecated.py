@@ -123,11 +123,26 @@ def test_idle_close_beside_a_second_tumbling_window_moves_the_time_of_both():
 
 
 @pytest.mark.parametrize("options", [{"concurrency": 8}, {"ordered": "none"}])
-def test_a_plain_function_takes_the_options_of_an_async_one(options):
+def test_a_step_with_state_takes_the_options_of_an_async_one(options):
+    app = fl.App("shop")
+    with pytest.warns(DeprecationWarning, match="total has state"):
+
+        @app.stream("amounts", to="out", **options)
+        def total(amount: int, state: fl.State[int]) -> int:
+            state.value = (state.value or 0) + amount
+            return state.value
+
+    with app.test() as t:
+        t.send("amounts", 1, key="a")
+        t.send("amounts", 2, key="a")
+        assert [record.value for record in t.read("out")] == [1, 3]
+
+
+def test_a_plain_function_takes_ordered_without_concurrency():
     app = fl.App("shop")
     with pytest.warns(DeprecationWarning, match="greet is not an async def") as caught:
 
-        @app.stream("names", to="out", **options)
+        @app.stream("names", to="out", ordered="none")
         def greet(name: str) -> str:
             return f"hello {name}"
 

@@ -14,7 +14,11 @@ from mypy import api
 
 HERE = Path(__file__).parent
 
-PROGRAMS = [*(HERE.parents[1] / "examples").glob("*.py"), HERE / "typed_example.py"]
+PROGRAMS = [
+    *(HERE.parents[1] / "examples").glob("*.py"),
+    HERE.parents[1] / "examples/enrich_orders/enrich.py",
+    HERE / "typed_example.py",
+]
 MISTAKES = """
 import flowlog as fl
 app = fl.App("wrong")

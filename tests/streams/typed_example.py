@@ -226,6 +226,49 @@ assert_type(
 )
 
 
+class Geo:
+    def country(self, page: str) -> str:
+        return page
+
+
+@app.resource
+def geo() -> Iterator[Geo]:
+    yield Geo()
+
+
+@app.stream(clicks, retry=fl.retry(3, on=(OSError, KeyError)), timeout="1s", rate="5/s")
+async def located(click: Click, ctx: fl.Ctx, geo: fl.Resource[Geo]) -> str:
+    assert_type(geo, Geo)
+    assert_type(ctx.id, str)
+    return geo.country(click.page)
+
+
+@app.stream(clicks, batch=10, within="1s")
+def lengths(rows: fl.Batch[Click]) -> list[int | None]:
+    assert_type(rows[0], Click)
+    return [len(row.page) or None for row in rows]
+
+
+@app.stream(clicks, batch=10)
+async def rekeyed_batch(rows: fl.Batch[Click], geo: fl.Resource[Geo]) -> list[fl.Rec[str, int]]:
+    return [fl.rec(1, key=geo.country(row.page)) for row in rows]
+
+
+@app.stream(lengths, batch=10)
+async def stored(rows: fl.Batch[int]) -> None:
+    assert_type(rows.contexts[0].id, str)
+
+
+@app.stream("pages", batch=10)
+def stored_by_name(rows: fl.Batch[str]) -> None:
+    pass
+
+
+located_stream: fl.Stream[int, str] = located
+lengths_stream: fl.Stream[int, int] = lengths
+rekeyed_batch_stream: fl.Stream[str, int] = rekeyed_batch
+
+
 async def ask() -> None:
     assert_type(await counts.get("x"), int | None)
     for window in await page_stats.windows("/home", since="-1h"):

@@ -8,6 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import ProcessingError
+from flowlog.streams.runtime.memory.calls import SteppedCalls
 from flowlog.streams.runtime.step_runner import FINISH_S
 from flowlog.streams.runtime.tasks import look_ahead
 
@@ -282,3 +283,48 @@ def test_ordered_decides_which_calls_overlap(ordered, most):
         for n in range(6):
             test.send("in", n, key=f"k{n % 3}")
     assert max(counts) == most
+
+
+def batched(bench, app, source):
+    @app.stream(source, to=bench.out, batch=3, within="2s")
+    async def store(rows: fl.Batch[int]) -> list[int]:
+        await bench.call(sum(rows))
+        return rows
+
+
+def test_a_batch_waits_until_it_is_full_or_due_and_commits_after_its_call(monkeypatch):
+    bench = Bench(monkeypatch, batched)
+    bench.send(0, 1, 2, 4)
+    bench.run(2.5)
+    assert (bench.called, bench.results(), bench.committed[IN]) == ([3], [], 0)
+    bench.send(5)  # The batch that is due cannot start yet, so it grows.
+    bench.run(2)
+    assert (bench.called, bench.results(), bench.committed[IN]) == ([3, 9], [0, 1, 2], 3)
+    bench.send(7, part=OTHER)
+    bench.run(1.5)
+    assert bench.called == [3, 9]
+    bench.run(1)
+    assert bench.called == [3, 9, 7]
+
+
+def test_a_worker_has_the_share_of_the_rate_that_it_has_of_the_partitions(monkeypatch):
+    pauses = []
+
+    async def sleep(pool, duration_s):
+        pauses.append(duration_s)
+
+    def build(bench, app, source):
+        @app.stream(source, rate="4/s", retry=fl.retry(3, backoff=0), on_error="skip")
+        async def fails(seconds: int) -> None:
+            bench._durations.append(0)
+            raise OSError
+
+    monkeypatch.setattr(SteppedCalls, "sleep", sleep)
+    bench = Bench(monkeypatch, build, parts=(IN,))
+    bench.send(1)
+    bench.run(0.5)
+    partition_count = len(bench.cluster.topics["in"])
+    assert partition_count > 1
+    assert [one for one in pauses if one] == pytest.approx(
+        [partition_count / 4, partition_count / 2]
+    )

@@ -303,6 +303,6 @@ def _encoded(value: Any, serde: Serde[Any] | None, message: Any) -> bytes | None
 def _record_text(message: Any, key: bytes | None) -> str:
     """A record's place and key in its source topic."""
     place = "a record"
-    if message is not None:
+    if source_message(message) is not None:
         place, key = f"{message.topic()}-{message.partition()}@{message.offset()}", message.key()
     return place if key is None else f"{place} (key {key.decode(errors='replace')!r:.80})"
