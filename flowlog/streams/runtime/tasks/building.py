@@ -85,7 +85,7 @@ class OperatorStages:
             on_failure=pipeline.writer.on_failure(node),
             send=partial(pipeline.writer.send, node),
             new_ctx=partial(pipeline.new_ctx, node),
-            resource=pipeline.resources.get,
+            resource=lambda parameter: pipeline.pool.resources.get(parameter),
         )
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:

@@ -79,7 +79,7 @@ class Pipeline:
         """What it has counted since the last commit."""
         self.writer = StepWriter(topology, sub_topology, partition_counts, self.tally)
         self.outputs = self.writer.outputs
-        self.resources = runner.resources
+        self.pool = runner
         self._ids: dict[Node, RecordIds] = {}
         self._counters = counters
         self._drops = Drops(self.tally)
@@ -317,8 +317,8 @@ class Pipeline:
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = self.new_ctx(step, serde)
         for parameter, step in bound.functions.items():
-            if isinstance(step, MapNode):
-                arguments[parameter] = self.resources.bind(step.function)
+            if isinstance(step, MapNode) and step.function.resources:
+                arguments[parameter] = self.pool.resources.bind(step.function)
         look_ahead = self.calls.look_aheads.get(topic)
         if look_ahead is not None:
             look_ahead.replace(arguments)
