@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
     from flowlog.streams.aggregates import count as count
+    from flowlog.streams.aggregates import count_distinct as count_distinct
     from flowlog.streams.aggregates import distinct as distinct
     from flowlog.streams.aggregates import first as first
     from flowlog.streams.aggregates import last as last
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import min as min
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
+    from flowlog.streams.aggregates import top as top
     from flowlog.streams.app import App as App
     from flowlog.streams.connection.client import Client as Client
     from flowlog.streams.connection.feeds import Feed as Feed
@@ -76,6 +78,7 @@ _HOMES = {
     "changes": "streams.windows.emit",
     "collect": "streams.aggregates",
     "count": "streams.aggregates",
+    "count_distinct": "streams.aggregates",
     "custom_windows": "streams.windows.kinds",
     "distinct": "streams.aggregates",
     "dlq": "streams.on_error",
@@ -94,6 +97,7 @@ _HOMES = {
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
     "sum": "streams.aggregates",
+    "top": "streams.aggregates",
     "tumbling": "streams.windows.kinds",
 }
 

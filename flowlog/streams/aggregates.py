@@ -18,10 +18,12 @@ import re
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from functools import partial
 from math import ceil, log
 from operator import attrgetter, itemgetter
+from types import UnionType
 from typing import Any, Final, Generic, NoReturn, TypeVar, overload
 
 import msgspec
@@ -31,6 +33,7 @@ from flowlog.streams.serdes.numbers import json_decoder
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.functions import signature_of
 
+from . import sketches
 from .records import UNSET
 from .serdes.exact import atoms_of, proof_for
 from .serdes.packed import packer, unpacker
@@ -55,6 +58,7 @@ class Column:
     kind: str
     of: Of | None = None
     level: float = 0.0
+    size: int = 0
 
 
 def count(of: Of | None = None) -> Column:
@@ -100,6 +104,30 @@ def collect(of: Of) -> Column:
 def distinct(of: Of) -> Column:
     """The exact number of distinct values, which are all stored; 0 if there are none."""
     return Column("distinct", of)
+
+
+def count_distinct(of: Of) -> Column:
+    """The approximate number of distinct values, in about 4 kB of state at most (HyperLogLog).
+
+    The standard error is 1.6 %. The same values give the same count, in any order and process.
+    It needs `pip install 'flowlog[sketches]'`.
+    """
+    return Column("count_distinct", of)
+
+
+def top(size: int, *, by: Of) -> Column:
+    """The `size` values whose `by` is greatest, as a list that begins with the greatest.
+
+    Each record counts on its own. Among equals, the values' bytes decide, and not their order.
+
+    Raises:
+        ConfigError: the size is not a positive whole number.
+    """
+    if type(size) is not int or size < 1:
+        raise ConfigError(f"top({size!r}) needs a size of 1 or more", hint='fl.top(5, by="views")')
+    if not (isinstance(by, str) or callable(by)):
+        raise ConfigError(f"by={by!r} is not a field or a function", hint='fl.top(5, by="views")')
+    return Column("top", by, size=size)
 
 
 def quantile(of: Of, level: float) -> Column:
@@ -220,6 +248,7 @@ _TEXT: Final = (str, bytes)
 _TIMES: Final = (date, datetime, timedelta)
 _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
+_PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
 _UNDOABLE: Final = ("count", "sum", "mean", "quantile")
 
 
@@ -296,8 +325,10 @@ class _Generator:
 
     def _type_of(self, column: Column) -> Any:
         """The column's result type; Any if JSON preserves the type."""
+        if column.kind == "top":
+            return _collect(self._value_type).type
         kind: Any = Any if column.of is None else self._reads[column.of][1]
-        if kind in (Any, bool, int, float) or column.kind in ("count", "distinct", "quantile"):
+        if kind in (Any, bool, int, float) or column.kind in _PLAIN_RESULTS:
             return Any
         if column.kind == "collect":
             return _collect(kind).type
@@ -336,9 +367,37 @@ class _Generator:
                 return f"quantile_of(s.{bins}, {column.level!r})"
             case "distinct":
                 return f"len(s.{self._part(f'distinct {known}', x, _distinct(kind))})"
+            case "count_distinct":
+                return self._count_distinct(name, known, x, kind)
+            case "top":
+                return self._top(name, column.size, known, x, kind)
             case "collect":
                 return f"list(s.{self._part(f'list {known}', x, _collect(kind))})"
         return "s." + self._part(f"{column.kind} {known}", x, _one(column.kind, kind))
+
+    def _count_distinct(self, name: str, known: str, x: str, kind: Any) -> str:
+        if not _may_be(kind, sketches.COUNTABLE):
+            raise ConfigError(
+                f"{name}: fl.count_distinct cannot count {known}, a {type_name(kind)}",
+                hint=sketches.COUNTABLE_HINT,
+            )
+        self._constants.update(sketches=sketches, estimate=sketches.count_estimator())
+        return f"estimate(s.{self._part(f'registers {known}', x, _REGISTERS)})"
+
+    def _top(self, name: str, size: int, known: str, x: str, kind: Any) -> str:
+        if not _may_be(kind, _SCORES):
+            raise ConfigError(
+                f"{name}: fl.top cannot rank by {known}, a {type_name(kind)}",
+                hint="by= takes numbers, text, times and tuples of them",
+            )
+        if self._aggregation.into is None and models_in(self._value_type):
+            raise ConfigError(
+                f"{name}: fl.top gives pydantic models, which a dict of results cannot hold",
+                hint="name a pydantic model for the results: fl.agg(Best, top=fl.top(...))",
+            )
+        part = self._part(f"top {size} {known}", x, _ranking(kind))
+        self._constants[f"of_{part}"] = sketches.Top(size, serde_for(self._value_type))
+        return f"of_{part}.result(s.{part})"
 
     def _part(self, known: str, x: str, part: _Part) -> str:
         """The name of the state field for `known`, which is added if it is new."""
@@ -400,7 +459,7 @@ class _Generator:
 
     def _check_line(self) -> str:
         """Tries a state of this record alone, unless the values that it keeps have their types."""
-        kept = {x for _, part, x in self._parts.values() if part not in (_COUNT, _BINS)}
+        kept = {x for _, part, x in self._parts.values() if part not in (_COUNT, _BINS, _REGISTERS)}
         tests = ["True"]
         for x, kind in self._reads.values():
             if x in kept:
@@ -450,6 +509,22 @@ _BINS: Final = _Part(
     undo_compute="try: {p} = bin_of({x})\nexcept Exception: refuse_{p}({x})",
     undo_store="s.{p}[{p}] = s.{p}.get({p}, 0) - 1\nif s.{p}[{p}] == 0: del s.{p}[{p}]",
 )
+_REGISTERS: Final = _Part(
+    sketches.Registers,
+    {},
+    compute="{p} = sketches.register_of({x})",
+    store="s.{p} = sketches.with_rank(s.{p}, *{p})",
+    merge="a.{p} = sketches.merge_registers(a.{p}, b.{p})",
+)
+_SCORES: Final = (int, float, Decimal, tuple, time, *_TEXT, *_TIMES)
+
+
+def _may_be(kind: Any, classes: tuple[type, ...]) -> bool:
+    """False if a declared type rules out these classes."""
+    origin = typing.get_origin(kind) or kind
+    if origin in (typing.Union, UnionType):
+        return all(_may_be(one, classes) for one in typing.get_args(kind))
+    return origin in (Any, object) or not isinstance(origin, type) or issubclass(origin, classes)
 
 
 def _refuse_number(column: str, field: str, value: Any) -> NoReturn:
@@ -522,6 +597,17 @@ def _distinct(kind: Any) -> _Part:
 def _collect(kind: Any) -> _Part:
     kind = _stored(kind)
     return _Part(list[kind], [], store="s.{p}.append({x})", merge="a.{p} += b.{p}", is_exact=False)
+
+
+def _ranking(kind: Any) -> _Part:
+    kind = _stored(kind)
+    return _Part(
+        list[tuple[kind, bytes]],
+        [],
+        compute="{p} = of_{p}.add(s.{p}, {x}, v)",
+        store="s.{p} = {p}",
+        merge="a.{p} = of_{p}.merge(a.{p}, b.{p})",
+    )
 
 
 _MIDDLE: Final = 1 << 20

@@ -1,0 +1,143 @@
+"""The states of the columns that stay bounded: `fl.count_distinct` and `fl.top`.
+
+Both are plain data, and neither depends on the order of records or merges.
+
+A distinct count is a HyperLogLog of 4,096 registers. The low 12 bits of a value's hash choose a
+register, which keeps the highest rank (leading zeros plus one) of the other 52. The registers and
+the hash are stored formats, so they are defined here; the package `datasketch` estimates the count.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from hashlib import blake2b
+from typing import Any, Final
+from uuid import UUID
+
+from flowlog.errors import ConfigError
+from flowlog.streams.serdes.serde import Serde
+
+_PRECISION: Final = 12
+REGISTER_COUNT: Final = 1 << _PRECISION
+_SPARSE_MAX: Final = 128
+
+Registers = dict[int, int] | bytearray
+"""The ranks by register: a dict while few are set, and then one byte for each."""
+
+
+def register_of(value: Any) -> tuple[int, int]:
+    """A value's register and rank. Raises TypeError if its type has no stable hash."""
+    hashed = int.from_bytes(blake2b(_spelling(value), digest_size=8).digest())
+    return hashed % REGISTER_COUNT, 65 - _PRECISION - (hashed >> _PRECISION).bit_length()
+
+
+def _spelling(value: Any) -> bytes:
+    """The same bytes for equal values, in every process."""
+    match value:
+        case str():
+            return b"s" + value.encode(errors="surrogatepass")
+        case bytes():
+            return b"b" + value
+        case int():
+            return b"n%x/1" % value
+        case float() | Decimal():
+            if Decimal(value).is_finite():
+                return b"n%x/%x" % value.as_integer_ratio()
+            return b"n%r" % float(value)
+        case Enum():
+            return _spelling(value.value)
+        case UUID():
+            return b"u" + value.bytes
+        case datetime() if value.utcoffset() is not None:
+            return b"t" + value.astimezone(UTC).isoformat().encode()
+        case date() | time():
+            return b"t" + value.isoformat().encode()
+        case timedelta():
+            return b"d%x" % (value // timedelta.resolution)
+        case tuple():
+            return b"(" + b"".join(b"%x:%b" % (len(one), one) for one in map(_spelling, value))
+        case None:
+            return b""
+    raise TypeError(f"fl.count_distinct cannot count a {type(value).__name__}: {COUNTABLE_HINT}")
+
+
+COUNTABLE: Final = (str, bytes, int, float, Decimal, Enum, UUID, date, time, timedelta, tuple)
+COUNTABLE_HINT: Final = "it takes text, bytes, numbers, times, UUIDs, enums and tuples of them"
+
+
+def with_rank(registers: Registers, register: int, rank: int) -> Registers:
+    """Raise a register to a rank, in place if possible."""
+    if isinstance(registers, dict):
+        registers[register] = max(rank, registers.get(register, 0))
+        return registers if len(registers) <= _SPARSE_MAX else _dense(registers)
+    if rank > registers[register]:
+        registers[register] = rank
+    return registers
+
+
+def merge_registers(first: Registers, second: Registers) -> Registers:
+    """The union. It may change `first`, and shares nothing with `second`."""
+    if not isinstance(second, dict):
+        return bytearray(map(max, _dense(first), second))
+    for register, rank in second.items():
+        first = with_rank(first, register, rank)
+    return first
+
+
+def _dense(registers: Registers) -> bytearray:
+    if not isinstance(registers, dict):
+        return registers
+    dense = bytearray(REGISTER_COUNT)
+    for register, rank in registers.items():
+        dense[register] = rank
+    return dense
+
+
+def count_estimator() -> Callable[[Registers], int]:
+    """The function that estimates a count. Raises ConfigError if the extra is not installed."""
+    try:
+        import numpy
+        from datasketch import HyperLogLogPlusPlus
+    except ImportError as error:
+        raise ConfigError(
+            f"fl.count_distinct needs the package datasketch: {error}",
+            hint="pip install 'flowlog[sketches]', or count exactly with fl.distinct",
+        ) from None
+
+    def estimate(registers: Registers) -> int:
+        ranks = numpy.frombuffer(_dense(registers), dtype=numpy.int8)
+        return round(float(HyperLogLogPlusPlus(reg=ranks).count()))
+
+    return estimate
+
+
+Ranking = list[tuple[Any, bytes]]
+"""Scores and encoded values, lowest first. Equal scores are ordered by those bytes."""
+
+
+class Top:
+    """The functions of one `fl.top`. Values are kept encoded, so no other step can change them."""
+
+    def __init__(self, size: int, serde: Serde[Any]) -> None:
+        self._size = size
+        self._serde = serde
+
+    def add(self, ranking: Ranking, score: Any, value: Any) -> Ranking:
+        """The ranking with one more value; the given one is not changed."""
+        if score != score or (len(ranking) == self._size and score < ranking[0][0]):
+            return ranking
+        ranking = ranking.copy()
+        insort(ranking, (score, self._serde.encode(value)))
+        return ranking[-self._size :]
+
+    def merge(self, first: Ranking, second: Ranking) -> Ranking:
+        """The best of both."""
+        return sorted(first + second)[-self._size :]
+
+    def result(self, ranking: Ranking) -> list[Any]:
+        """The values, highest score first."""
+        return [self._serde.decode(encoded) for _, encoded in reversed(ranking)]
