@@ -306,6 +306,7 @@ class App:
         *more: StreamLike[K, V],
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
+        ttl: Duration | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
@@ -317,6 +318,7 @@ class App:
         *more: str,
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
+        ttl: Duration | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
@@ -327,6 +329,7 @@ class App:
         *more: str | StreamLike[Any, Any],
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
+        ttl: Duration | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
@@ -341,6 +344,8 @@ class App:
                 of the type that the function takes.
             to: a topic for the results, or its name.
             name: the step's name; defaults to the function's.
+            ttl: forget a key's `fl.State` after this long in stream time without a record, e.g.
+                "7d", and each entry of an `fl.StateMap` that has not been set or changed for so long.
             on_error: this step's error policy; defaults to the app's.
             concurrency: how many calls of an `async def` run at a time in one worker; 16 unless given.
             ordered: which of its calls run one after the other: those of one "key" (the default),
@@ -355,7 +360,7 @@ class App:
         sources = (source, *more)
         for one in sources:
             self._check_source(one, "@app.stream(topic)")
-        return StreamDecorator(self, sources, to, name, on_error, concurrency, ordered)
+        return StreamDecorator(self, sources, to, name, on_error, concurrency, ordered, ttl=ttl)
 
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...

@@ -40,6 +40,7 @@ from flowlog.streams.topology.nodes import (
     WindowedFoldNode,
     WindowRowsNode,
 )
+from flowlog.streams.topology.nodes.stateful import set_ttl
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.kinds import (
@@ -77,10 +78,12 @@ class StreamDecorator(Generic[K, V]):
         on_error: OnError | None,
         concurrency: int | None,
         ordered: str | None,
+        ttl: Duration | None = None,
     ) -> None:
         self._app = app
         self._sources = sources
         self._to = to
+        self._ttl = ttl
         self._name = name
         self._on_error = on_error
         self._concurrency = concurrency
@@ -124,6 +127,8 @@ class StreamDecorator(Generic[K, V]):
         check_returns(read, wants_result=self._to is not None)
         self._check_async(read)
         node = self._step(name, read, parent)
+        if self._ttl is not None:
+            set_ttl(node, self._ttl)
         node.takes_deletes = read.takes_none(0)
         if self._to is not None:
             add_sink(node, self._app._sink_topic(self._to, node))

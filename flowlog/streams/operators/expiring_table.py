@@ -10,13 +10,14 @@ before the next scan are remembered.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from flowlog.streams.records import UNSET
 from flowlog.streams.state.entry import Entry, Flushed, unpack_value
+from flowlog.streams.state.store import Store
 
-from .keyed_table import KeyedTable
+from .keyed_table import KeyedStates, KeyedTable
 from .rows import LEFT, Row
 
 SWEEPS_PER_TTL: Final = 10
@@ -38,19 +39,84 @@ def read_at(
             table.now_ms = now_ms
 
 
-class ExpiringTable(KeyedTable):
-    """One partition of a table with a `ttl`."""
+class Aging:
+    """Finds the keys of a store that may have expired."""
+
+    def __init__(self, store: Store, ttl_ms: int) -> None:
+        self._store = store
+        self._ttl_ms = ttl_ms
+        self._heap: list[tuple[int, bytes]] = []
+        """All keys that were last changed before `_noted_ms`, and some changed since."""
+        self._noted_ms = -1
+
+    def take_old(self, now_ms: int) -> Iterator[bytes]:
+        """Every stored key that has expired, and some that have changed again."""
+        before_ms = now_ms - self._ttl_ms
+        if before_ms > self._noted_ms:
+            self._noted_ms = before_ms + self._ttl_ms // SWEEPS_PER_TTL
+            self._heap = [
+                (timestamp_ms, key)
+                for key, stored in self._store.scan(b"", None)
+                if (timestamp_ms := unpack_value(stored)[0]) < self._noted_ms
+            ]
+            heapq.heapify(self._heap)
+        while self._heap and self._heap[0][0] < before_ms:
+            yield heapq.heappop(self._heap)[1]
+
+    def note(self, flushed: Flushed) -> None:
+        """Remember the written keys that will expire before the next scan."""
+        for key, encoded, timestamp_ms in flushed.changelog:
+            if timestamp_ms < self._noted_ms and encoded is not None and key is not None:
+                heapq.heappush(self._heap, (timestamp_ms, key))
+
+
+class ExpiringStates(KeyedStates):
+    """One partition of states with a `ttl`; subclasses change the states and keep `now_ms`."""
 
     def __init__(self, *arguments: Any, ttl_ms: int, stream_time_ms: int, **options: Any) -> None:
-        """`stream_time_ms` is the task's, as of the last commit; the others: see `KeyedTable`."""
+        """`stream_time_ms` is the task's, as of the last commit; the others: see `KeyedStates`."""
         super().__init__(*arguments, **options)
         self._ttl_ms = ttl_ms
         self.now_ms = stream_time_ms
-        self._aging: list[tuple[int, bytes]] = []
-        """A heap of all keys that were last changed before `_noted_ms`, and of some changed since."""
-        self._noted_ms = -1
+        self._aging = Aging(self._store, ttl_ms)
         self.on_late: Callable[[Sequence[Row]], None] = lambda rows: None
         """Gets rows that find no state, and are so far behind that it may have expired too early."""
+
+    def value_of(self, key: bytes) -> tuple[Any, int]:
+        return self.value_at(key, self.now_ms)
+
+    def value_at(self, key: bytes, stream_time_ms: int) -> tuple[Any, int]:
+        """The state and its timestamp as of a stream time; see `Lookup`."""
+        value, timestamp_ms = super().value_of(key)
+        if value is not None and timestamp_ms + self._ttl_ms < stream_time_ms:
+            return None, timestamp_ms + self._ttl_ms
+        return value, timestamp_ms
+
+    def lookup_at(self, key: bytes | None, stream_time_ms: int) -> Any:
+        """Like `lookup`, as of a stream time."""
+        return None if key is None else self.value_at(key, stream_time_ms)[0]
+
+    def flush(self) -> Flushed:
+        for entry in self._dirty:
+            self._end_if_old(entry, self.now_ms)
+        for key in self._aging.take_old(self.now_ms):
+            self._end_if_old(self._young.get(key) or self._load(key), self.now_ms)
+        flushed = super().flush()
+        self._aging.note(flushed)
+        return flushed
+
+    def _end_if_old(self, entry: Entry, now_ms: int) -> None:
+        if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms >= now_ms:
+            return
+        entry.value = UNSET
+        entry.timestamp_ms += self._ttl_ms
+        if not entry.is_dirty:
+            entry.is_dirty = True
+            self._dirty.append(entry)
+
+
+class ExpiringTable(ExpiringStates, KeyedTable):
+    """One partition of a table with a `ttl`."""
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         for row in rows:
@@ -71,50 +137,3 @@ class ExpiringTable(KeyedTable):
     def advance(self, stream_time_ms: int) -> None:
         """Record the current stream time."""
         self.now_ms = stream_time_ms
-
-    def value_of(self, key: bytes) -> tuple[Any, int]:
-        return self.value_at(key, self.now_ms)
-
-    def value_at(self, key: bytes, stream_time_ms: int) -> tuple[Any, int]:
-        """The state and its timestamp as of a stream time; see `Lookup`."""
-        value, timestamp_ms = super().value_of(key)
-        if value is not None and timestamp_ms + self._ttl_ms < stream_time_ms:
-            return None, timestamp_ms + self._ttl_ms
-        return value, timestamp_ms
-
-    def lookup_at(self, key: bytes | None, stream_time_ms: int) -> Any:
-        """Like `lookup`, as of a stream time."""
-        return None if key is None else self.value_at(key, stream_time_ms)[0]
-
-    def flush(self) -> Flushed:
-        for entry in self._dirty:
-            self._end_if_old(entry, self.now_ms)
-        self._end_old_keys(self.now_ms - self._ttl_ms)
-        flushed = super().flush()
-        for key, encoded, timestamp_ms in flushed.changelog:
-            if timestamp_ms < self._noted_ms and encoded is not None and key is not None:
-                heapq.heappush(self._aging, (timestamp_ms, key))
-        return flushed
-
-    def _end_if_old(self, entry: Entry, now_ms: int) -> None:
-        if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms >= now_ms:
-            return
-        entry.value = UNSET
-        entry.timestamp_ms += self._ttl_ms
-        if not entry.is_dirty:
-            entry.is_dirty = True
-            self._dirty.append(entry)
-
-    def _end_old_keys(self, before_ms: int) -> None:
-        """Expire all keys that were last changed before `before_ms`."""
-        if before_ms > self._noted_ms:
-            self._noted_ms = before_ms + self._ttl_ms // SWEEPS_PER_TTL
-            self._aging = [
-                (timestamp_ms, key)
-                for key, stored in self._store.scan(b"", None)
-                if (timestamp_ms := unpack_value(stored)[0]) < self._noted_ms
-            ]
-            heapq.heapify(self._aging)
-        while self._aging and self._aging[0][0] < before_ms:
-            _, key = heapq.heappop(self._aging)
-            self._end_if_old(self._young.get(key) or self._load(key), self.now_ms)

@@ -40,6 +40,12 @@ Changes = list[tuple[bytes, bytes | None, bool]]
 """For each changed entry: its key, its new value (None: deleted), and whether it is new."""
 
 
+def split_row_key(row_key: bytes) -> tuple[bytes, bytes]:
+    """The prefix that all rows of a record's key share, and the entry's key."""
+    end = 4 + int.from_bytes(row_key[:4])
+    return row_key[:end], row_key[end:]
+
+
 class StateMaps(Operator):
     """One partition of one `fl.StateMap`. Reads and writes go to the map of the current record's key.
 

@@ -7,9 +7,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx, State, StateMap
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.operators.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.fold import Bind
-from flowlog.streams.operators.late_warning import AFTER_TIMER, LateWarning
+from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.operators.stateful_step import StatefulStep
@@ -19,7 +22,7 @@ from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.functions import Form, Function
 
-from .base import FunctionNode, ScheduleNode, SideStoreNode, UserStateNode
+from .base import FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
 from .step_context import Pulse, StepContext
 
@@ -34,7 +37,10 @@ class StateMapNode(SideStoreNode, UserStateNode):
         yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
 
     def build(self, context: StepContext) -> StateMaps:
-        return StateMaps(context.stores[self.name], self.running_serde(context))
+        store, serde = context.stores[self.name], self.running_serde(context)
+        if self.ttl_ms is None:
+            return StateMaps(store, serde)
+        return ExpiringMaps(store, serde, ttl_ms=self.ttl_ms)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -68,7 +74,7 @@ class StatefulNode(FunctionNode, UserStateNode):
 
     @property
     def measures_gaps(self) -> bool:
-        return self.schedule is not None
+        return self.schedule is not None or self.ttl_ms is not None
 
     @property
     def own_delay_ms(self) -> int | None:
@@ -116,7 +122,7 @@ class StatefulNode(FunctionNode, UserStateNode):
                 call, {name: inject(one) for name, one in handlers.items()}
             )
         bind = ctx.bind if self.function.takes_context or handlers else None
-        return StatefulStep(
+        return self._step_class(context)(
             self.name,
             context.stores[self.name],
             self.running_serde(context),
@@ -129,6 +135,36 @@ class StatefulNode(FunctionNode, UserStateNode):
             wall_timers=wall_timers,
             cache_entries=context.cache_entries,
         )
+
+    def _step_class(self, context: StepContext) -> Callable[..., StatefulStep]:
+        if self.ttl_ms is None:
+            return StatefulStep
+        maps = [context.operator_of(one, ExpiringMaps) for one in self.maps.values()]
+
+        def expiring(*arguments: Any, **options: Any) -> StatefulStep:
+            step = ExpiringStep(
+                *arguments, maps=maps, ttl_ms=self.ttl_ms, stream_time_ms=context.now_ms, **options
+            )
+            if self.is_table:
+                step.on_late = LateWarning(self.name, context.partition, AFTER_EXPIRY)
+            return step
+
+        return expiring
+
+
+def set_ttl(step: Node, ttl: Duration) -> None:
+    """Let the state of a step expire. Raises ConfigError if it has none, or the `ttl` is 0."""
+    if not isinstance(step, StatefulNode):
+        raise ConfigError(
+            f"{step.name} has no state, so it has no ttl=",
+            hint="add a parameter such as state: fl.State[int]",
+        )
+    if (ttl_ms := to_ms(ttl)) == 0:
+        raise ConfigError(
+            f"{step.name}: with ttl=0 all state would expire at once", hint='as in ttl="7d"'
+        )
+    for node in step, *step.maps.values():
+        node.ttl_ms = ttl_ms
 
 
 def _bind_with_maps(context: Ctx, maps: Mapping[str, StateMaps]) -> Bind:
