@@ -37,6 +37,7 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
+from .cron import CronDecorator
 from .decorators import (
     StreamDecorator,
     TableDecorator,
@@ -361,6 +362,31 @@ class App:
         for one in sources:
             self._check_source(one, "@app.stream(topic)")
         return StreamDecorator(self, sources, to, name, on_error, concurrency, ordered, ttl=ttl)
+
+    def cron(
+        self,
+        expression: str,
+        *,
+        tz: str = "UTC",
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> CronDecorator:
+        """Decorate a function that is called on a schedule, by one of the app's workers.
+
+        It takes no value, and may be a generator or an `async def`. Its results are a stream; each
+        has the cron's name as its key and the tick as its time, which is also `ctx.timestamp`. Of
+        several ticks that were missed, only the latest runs.
+
+        Args:
+            expression: minute, hour, day, month and weekday; a sixth field in front is the second.
+            tz: the time zone of the expression, such as "Europe/Berlin".
+            to, name, on_error: as in `stream`.
+
+        Raises:
+            ConfigError: an invalid expression or time zone.
+        """
+        return CronDecorator(self, expression, tz=tz, to=to, name=name, on_error=on_error)
 
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...

@@ -26,6 +26,7 @@ from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
+from flowlog.streams.topology.nodes.cron import clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topics import Topic
 
@@ -221,9 +222,16 @@ class TopologyTestDriver:
         return self._worker.now_ms()
 
     def advance(self, duration: Duration) -> None:
-        """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due."""
+        """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due.
+
+        A cron runs for each of its ticks on the way.
+        """
+        nodes = (node for _, node in self._worker.topology.stores())
+        for at_ms in clock_stops(nodes, start_ms=self.now_ms, end_ms=self.now_ms + to_ms(duration)):
+            self._advance_to(at_ms)
+
+    def _advance_to(self, end_ms: int) -> None:
         worker = self._worker
-        end_ms = worker.now_ms() + to_ms(duration)
         for _ in worker.topology.sub_topologies:  # Closed windows start the next task's wait.
             if (due_ms := worker.next_idle_close_ms()) < end_ms:
                 worker.advance(int(due_ms) - worker.now_ms())

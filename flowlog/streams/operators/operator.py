@@ -32,6 +32,8 @@ class Operator:
         """Like `late`, for rows that missed only some of their windows."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
+        self.fired_ms = -1
+        """The time of its last wall-clock timer, if that moves stream time."""
         self.before_process: Callable[[Sequence[Row]], Iterable[Row]] | None = None
         """Passes the rows on, for another step that must see each before this one does."""
         self.after_flush: Callable[[Flushed, int], None] | None = None

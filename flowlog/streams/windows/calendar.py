@@ -34,16 +34,20 @@ def calendar(
     """
     if unit not in _LONGEST:
         raise ConfigError(f"fl.calendar({unit!r})", hint='"day", "week", "month" or "year"')
+    bounds = _CalendarBounds(unit, time_zone(tz))
+    window = custom_windows(bounds, longest=_LONGEST[unit], grace=grace, retention=retention)
+    return replace(window, text=f"calendar({unit},{tz})")
+
+
+def time_zone(tz: str) -> ZoneInfo:
+    """Raises ConfigError if no time zone has this name."""
     try:
-        zone = ZoneInfo(tz)
+        return ZoneInfo(tz)
     except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
         raise ConfigError(
             f"time zone {tz!r} is not known",
             hint='a name such as "Europe/Berlin"; if the system has none, pip install tzdata',
         ) from None
-    bounds = _CalendarBounds(unit, zone)
-    window = custom_windows(bounds, longest=_LONGEST[unit], grace=grace, retention=retention)
-    return replace(window, text=f"calendar({unit},{tz})")
 
 
 class _CalendarBounds:

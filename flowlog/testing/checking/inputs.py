@@ -14,6 +14,7 @@ from flowlog.streams.runtime.memory.cluster import START_MS
 from flowlog.streams.runtime.tasks.outputs import OutRow
 from flowlog.streams.table import GlobalTable, Table
 from flowlog.streams.testing import _topic_of
+from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Topology
@@ -83,8 +84,10 @@ class Inputs:
 
     def advance(self, duration: Duration) -> None:
         """Advance the wall clock, which otherwise stands still."""
-        self._steps.append(step := Advance(to_ms(duration)))
-        self._now_ms += step.duration_ms
+        nodes, now_ms = (node for _, node in self._topology.stores()), self._now_ms
+        for at_ms in clock_stops(nodes, start_ms=now_ms, end_ms=now_ms + to_ms(duration)):
+            self._steps.append(Advance(at_ms - self._now_ms))
+            self._now_ms = at_ms
 
     @property
     def now_ms(self) -> int:
@@ -115,7 +118,8 @@ def steps_of(topology: Topology, given: GivenInputs) -> list[Send | Advance]:
             _send_all(inputs, topic, values)
     elif callable(given):
         given(inputs)
-    if not any(isinstance(step, Send) for step in inputs._steps):
+    has_cron = any(isinstance(node, CronNode) for _, node in topology.stores())
+    if not any(has_cron or isinstance(step, Send) for step in inputs._steps):
         raise ConfigError(
             "check has no records to send",
             hint="give a dict such as {topic: [value, ...]}, or a function that calls t.send(...)",

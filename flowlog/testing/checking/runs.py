@@ -111,6 +111,8 @@ class Runs:
                 self._restart(simulation)
             if isinstance(step, Advance):
                 clock.wall_ms += step.duration_ms
+                if is_disturbed and kind == "faults":
+                    simulation.fail_next_commit()
                 clock.idle_ms += step.duration_ms
                 simulation.settle()
                 continue

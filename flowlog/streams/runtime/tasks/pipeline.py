@@ -164,6 +164,8 @@ class Pipeline:
         """Call one step for at most `limit` timers that are due; return how many."""
         for stage in self._operators:
             if count := stage.fire_wall_timers(until_ms, self.stream_time_ms, limit):
+                if not any(source.is_repartition for source in self.sub_topology.sources):
+                    self.stream_time_ms = max(self.stream_time_ms, stage.operator.fired_ms)
                 self.process_stages()
                 return count
         return 0

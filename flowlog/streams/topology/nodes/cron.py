@@ -1,0 +1,44 @@
+"""The step that emits the ticks of `@app.cron`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from flowlog.streams.cron_schedule import CronSchedule
+from flowlog.streams.operators.cron_clock import CronClock
+from flowlog.streams.operators.operator import Operator
+
+from .base import Node, StoreNode
+from .step_context import StepContext
+
+
+@dataclass(eq=False, kw_only=True)
+class CronNode(StoreNode):
+    """Emits a record for each tick. Its parent is an empty topic, which gives it a task."""
+
+    cron: CronSchedule
+    key: str
+
+    kind = "cron"
+    is_table = False
+    emits_results = True
+    has_wall_timers = True
+    reads_values = False
+    own_delay_ms = None
+
+    def build(self, context: StepContext) -> Operator:
+        # If the topic has been given more partitions, their tasks must not tick too.
+        if context.partition != 0:
+            return Operator()
+        return CronClock(
+            context.stores[self.name], self.cron, self.key.encode(), context.wall_clock
+        )
+
+
+def clock_stops(nodes: Iterable[Node], *, start_ms: int, end_ms: int) -> Iterator[int]:
+    """Where a test's clock stops on its way from start to end: at every tick, and at the end."""
+    crons = [node.cron for node in nodes if isinstance(node, CronNode)]
+    while (start_ms := min((c.next_after(start_ms) for c in crons), default=end_ms)) < end_ms:
+        yield start_ms
+    yield end_ms
