@@ -119,7 +119,9 @@ class Reader(Generic[K, V]):
     def query(self, key: K, since: Time | None = None, until: Time | None = None) -> Query:
         """A query for all rows of one key. Raises `ConfigError` if the key has the wrong type."""
         since_ms, until_ms = time_span(since, until, self.queries.now_ms())
-        return key_query(self.node.name, self._encode(key), since_ms=since_ms, until_ms=until_ms)
+        return key_query(
+            self.node.name, encode_key(self.node, key), since_ms=since_ms, until_ms=until_ms
+        )
 
     def range_query(
         self,
@@ -133,8 +135,8 @@ class Reader(Generic[K, V]):
         query = key_range_query(
             self.node,
             prefix.encode() if isinstance(prefix, str) else prefix,
-            None if from_key is None else self._encode(from_key),
-            None if to_key is None else self._encode(to_key),
+            None if from_key is None else encode_key(self.node, from_key),
+            None if to_key is None else encode_key(self.node, to_key),
         )
         since_ms, until_ms = time_span(since, until, self.queries.now_ms())
         return replace(query, since_ms=since_ms, until_ms=until_ms)
@@ -204,20 +206,21 @@ class Reader(Generic[K, V]):
         """Key and window. Raises as `value`."""
         return self._key_of(row.key), self.window(row)
 
-    def _encode(self, key: K) -> bytes:
-        """Encode the key. Reject one of the wrong type, which would silently not be found."""
-        serde = self.node.state_key_serde
-        try:
-            encoded = serde.encode(key)
-            back = serde.decode(encoded)
-            is_key = back == key or type(back) is type(key)
-        except Exception:  # a serde may raise anything on invalid input
-            is_key = False
-        if not is_key:
-            raise ConfigError(
-                f"{key!r} is not a key of table {self.node.name}", hint=f"its keys are {serde.name}"
-            )
-        return encoded
+
+def encode_key(node: StoreNode, key: Any) -> bytes:
+    """Encode the key. Reject one of the wrong type, which would silently not be found."""
+    serde = node.state_key_serde
+    try:
+        encoded = serde.encode(key)
+        back = serde.decode(encoded)
+        is_key = back == key or type(back) is type(key)
+    except Exception:  # a serde may raise anything on invalid input
+        is_key = False
+    if not is_key:
+        raise ConfigError(
+            f"{key!r} is not a key of table {node.name}", hint=f"its keys are {serde.name}"
+        )
+    return encoded
 
 
 @cache

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import closing
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
@@ -45,6 +45,8 @@ class Connection(ABC):
         """Done once it closes; the result is the error that calls raise from then on."""
         self._process_id = os.getpid()
         self._lock = threading.RLock()
+        self.aggregates: dict[object, Any] = {}
+        """See `commands_of`."""
         self._followers: set[Follower] = set()
         self._starting: set[Future[None]] = set()
 

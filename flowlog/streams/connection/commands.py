@@ -1,0 +1,305 @@
+"""The calls on an aggregate from the user's own code. The blocking ones come first; async ones wrap them."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Any, Final, Generic, TypeVar
+from uuid import uuid4
+
+import anyio
+
+from flowlog.client.offsets import Partition
+from flowlog.client.records import OutgoingRecord, ReceivedRecord
+from flowlog.errors import ConfigError
+from flowlog.streams.errors import (
+    CommandError,
+    OutcomeUnknown,
+    Reject,
+    StateError,
+    VersionConflict,
+)
+from flowlog.streams.operators import command_records as records
+from flowlog.streams.reading import WAIT, Reader, encode_key, read_options
+from flowlog.streams.runtime.kafka.partitioner import partition_of
+from flowlog.streams.runtime.queries.local import QueryService
+from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
+from flowlog.streams.topology.nodes import DeciderNode
+
+from .connection import Connection
+from .following import Batch
+from .records import Sent
+from .waiting import in_background, new_future, result_of
+
+S = TypeVar("S")
+
+KNOWN_KEYS: Final = 10_000
+"""A connection remembers the latest version of so many keys, to read its own writes."""
+STORE_WAIT_S: Final = 5.0
+"""A worker writes its stores just after the commit that has the outcome."""
+STORE_CHECK_S: Final = 0.002
+
+
+@dataclass(frozen=True)
+class Outcome(Generic[S]):
+    """What a command that was accepted has done.
+
+    Attributes:
+        events: its events; there may be none.
+        version: how many events the key has had, with these.
+        state: the state after them.
+        is_repeated: whether its id was known, so that this is the outcome of an earlier command.
+    """
+
+    events: list[Any]
+    version: int
+    state: S
+    is_repeated: bool = False
+
+
+@dataclass(frozen=True)
+class HistoryEntry:
+    """An event in a key's history.
+
+    Attributes:
+        version: 1 for the first.
+        timestamp: when its command reached the broker, in ms since 1970.
+        id: the id of that command, if it had one.
+    """
+
+    version: int
+    timestamp: int
+    event: Any
+    id: str | None
+
+
+class Commands:
+    """One aggregate on one connection. Any thread may use it."""
+
+    def __init__(self, connection: Connection, node: DeciderNode) -> None:
+        self._connection = connection
+        self._node = node
+        self._model = node.model
+        self._state_serde = node.user_serde(connection.topology.app)
+        self._lock = threading.Lock()
+        self._following: Future[object] | None = None
+        self._token, self._numbers = uuid4().hex.encode(), count()
+        self._waiting: dict[bytes, Future[ReceivedRecord]] = {}
+        self._versions: dict[bytes, int] = {}
+
+    # Commands
+
+    def request(
+        self, key: Any, command: object, id: str | None, expected_version: int | None
+    ) -> OutgoingRecord:
+        """The record of a command. Raises CommandError or ConfigError for one that cannot be sent."""
+        reply = b"%s-%d" % (self._token, next(self._numbers))
+        try:
+            headers = records.command_headers(id=id, expected_version=expected_version, reply=reply)
+            value = self._model.commands.encode(command)
+        except (*ENCODING_ERRORS, StateError) as error:
+            raise CommandError(str(error)) from None
+        return OutgoingRecord(self._key_bytes(key), value, headers)
+
+    def execute(self, request: OutgoingRecord, timeout_s: float) -> Outcome[Any]:
+        """See `Aggregate.execute`."""
+        end_s = time.monotonic() + timeout_s
+        try:
+            self._follow().result(timeout_s)
+            answer = self._send(request).result(end_s - time.monotonic())
+        except TimeoutError:
+            raise self._unknown(request, timeout_s) from None
+        finally:
+            self._forget(request)
+        return self._outcome(answer) or self._outcome_from_events(answer)
+
+    async def execute_async(self, request: OutgoingRecord, timeout_s: float) -> Outcome[Any]:
+        """See `Aggregate.execute`."""
+        try:
+            with anyio.fail_after(timeout_s):
+                await result_of(self._follow())
+                answer = await result_of(self._send(request))
+        except TimeoutError:
+            raise self._unknown(request, timeout_s) from None
+        finally:
+            self._forget(request)
+        if (outcome := self._outcome(answer)) is not None:
+            return outcome
+        return await result_of(
+            in_background(partial(self._outcome_from_events, answer), "flowlog-history")
+        )
+
+    def _follow(self) -> Future[object]:
+        """Done when the outcomes are being read. After a failure the next call starts again."""
+        with self._lock:
+            known = self._following
+            if known is None or (known.done() and known.exception() is not None):
+                topics, follow = [self._model.topics.outcomes], self._connection.follow
+                known = self._following = in_background(
+                    lambda: follow(topics, self._on_outcomes, self._on_error), "flowlog-outcomes"
+                )
+            return known
+
+    def _send(self, request: OutgoingRecord) -> Future[ReceivedRecord]:
+        reply = _reply_of(request)
+        answer: Future[ReceivedRecord] = new_future()
+        self._waiting[reply] = answer
+        if self._following is None:  # `_on_error` has just run.
+            self._connection.check_open()
+            raise OutcomeUnknown(f"the outcomes of {self._model.name} cannot be read")
+
+        def on_sent(sent: Future[Sent]) -> None:
+            error = sent.exception()
+            if error is not None and self._waiting.pop(reply, None) is not None:
+                answer.set_exception(error)
+
+        self._connection.send(self._model.topics.commands, request).add_done_callback(on_sent)
+        return answer
+
+    def _forget(self, request: OutgoingRecord) -> None:
+        self._waiting.pop(_reply_of(request), None)
+
+    def _on_outcomes(self, batch: Batch) -> None:
+        for record in batch.records:
+            for name, value in record.headers:
+                if name == records.REPLY and (answer := self._waiting.pop(value or b"", None)):
+                    answer.set_result(record)
+
+    def _on_error(self, error: Exception) -> None:
+        with self._lock:
+            self._following = None
+        with suppress(KeyError):
+            while True:
+                _, answer = self._waiting.popitem()
+                answer.set_exception(OutcomeUnknown(f"no outcome has come, and {error}"))
+
+    def _unknown(self, request: OutgoingRecord, timeout_s: float) -> OutcomeUnknown:
+        key = self._node.state_key_serde.decode(request.key or b"")
+        return OutcomeUnknown(f"{self._model.name} gave no outcome for {key!r} in {timeout_s:g} s")
+
+    def _outcome(self, answer: ReceivedRecord) -> Outcome[Any] | None:
+        """None if the state has to be made from the events: it is large, or of an earlier type."""
+        verdict = records.decode_verdict(answer.value or b"")
+        self._note_version(answer.key or b"", verdict.version)
+        if verdict.status == "rejected":
+            raise Reject(verdict.reason)
+        if verdict.status == "conflict":
+            raise VersionConflict(verdict.reason, verdict.version)
+        if verdict.status != "accepted":
+            raise CommandError(verdict.reason)
+        for name, value in answer.headers:
+            if name == records.STATE and value is not None:
+                with suppress(StateError):
+                    return self._accepted(answer, verdict, self._state_serde.decode(value))
+        return None
+
+    def _outcome_from_events(self, answer: ReceivedRecord) -> Outcome[Any]:
+        verdict = records.decode_verdict(answer.value or b"")
+        key = self._node.state_key_serde.decode(answer.key or b"")
+        return self._accepted(answer, verdict, self.state_at(key, version=verdict.version))
+
+    def _accepted(self, answer: ReceivedRecord, verdict: records.Verdict, state: S) -> Outcome[S]:
+        decode = self._model.events.decode
+        events = [decode(value or b"") for name, value in answer.headers if name == records.EVENT]
+        return Outcome(events, verdict.version, state, verdict.repeated)
+
+    def _note_version(self, key: bytes, version: int) -> None:
+        with self._lock:
+            self._versions[key] = max(version, self._versions.pop(key, 0))
+            if len(self._versions) > KNOWN_KEYS:
+                del self._versions[next(iter(self._versions))]
+
+    # Reading
+
+    def state(self, key: Any, queries: QueryService) -> Any:
+        """The state in the key's worker, and at least that of the outcomes so far."""
+        wanted, end_s = self._versions.get(self._key_bytes(key), 0), time.monotonic() + STORE_WAIT_S
+        while True:
+            version, state = stored_state(self._node, key, queries)
+            if version >= wanted:
+                return state
+            if time.monotonic() > end_s:
+                return self.state_at(key)
+            time.sleep(STORE_CHECK_S)
+
+    def state_at(self, key: Any, *, at_ms: int | None = None, version: int | None = None) -> Any:
+        """The state after the key's events up to a time or a version.
+
+        Raises:
+            ConfigError: the key has not reached that version.
+        """
+        if version is not None and (type(version) is not int or version < 0):
+            raise ConfigError(f"version={version!r}", hint="0 for the first state, or more")
+        state, reached = self._model.init(), 0
+        for entry in self.history(key) if version != 0 else ():
+            if at_ms is not None and entry.timestamp > at_ms:
+                return state
+            state, reached = self._model.apply(state, entry.event), entry.version
+            if reached == version:
+                break
+        if version is not None and reached < version:
+            raise ConfigError(f"{self._model.name} has version {reached} of {key!r}, not {version}")
+        return state
+
+    def history(self, key: Any) -> Iterator[HistoryEntry]:
+        """The key's events, and at least those of the outcomes so far.
+
+        Raises:
+            StateError: EVENTS_BROKEN.
+        """
+        wanted, topic = self._key_bytes(key), self._model.topics.events
+        part = Partition(topic, partition_of(wanted, len(self._connection.partitions([topic]))))
+        known, end_s = self._versions.get(wanted, 0), time.monotonic() + STORE_WAIT_S
+        version, start = 0, None
+        while True:
+            end = self._connection.offsets([part], "now")[part]
+            for record in self._connection.read(part, start, end):
+                if record.key == wanted:
+                    version += 1
+                    yield self._entry(record, version)
+            if version >= known:
+                return
+            if time.monotonic() > end_s:  # Each partition learns of a commit on its own.
+                raise OutcomeUnknown(f"{part} does not show version {known} of {key!r} yet")
+            start = end
+            time.sleep(STORE_CHECK_S)
+
+    def _entry(self, record: ReceivedRecord, version: int) -> HistoryEntry:
+        headers = dict(record.headers)
+        if headers.get(records.VERSION) != b"%d" % version:
+            raise records.broken_events(
+                record.topic, record.partition, record.offset, record.key, version
+            )
+        command_id = headers.get(records.ID)
+        event = self._model.events.decode(record.value or b"")
+        return HistoryEntry(
+            version, record.timestamp_ms, event, command_id.decode() if command_id else None
+        )
+
+    def _key_bytes(self, key: Any) -> bytes:
+        return encode_key(self._node, key)
+
+
+def stored_state(node: DeciderNode, key: Any, queries: QueryService) -> tuple[int, Any]:
+    """A key's version and state, from the worker that has it."""
+    reader: Reader[Any, tuple[int, Any]] = Reader(node, queries)
+    rows = list(queries.find(reader.query(key), read_options(WAIT, False)))
+    return reader.value(rows[0]) if rows else (0, node.model.init())
+
+
+def _reply_of(request: OutgoingRecord) -> bytes:
+    return request.headers[0][1] or b""
+
+
+def commands_of(connection: Connection, node: DeciderNode) -> Commands:
+    """The one for this connection."""
+    found: Commands | None = connection.aggregates.get(node)
+    if found is None:
+        found = connection.aggregates.setdefault(node, Commands(connection, node))
+    return found
