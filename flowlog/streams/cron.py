@@ -55,8 +55,9 @@ class CronDecorator:
         self._name = name
         self._on_error = None if on_error is None else policies.checked(on_error)
 
+    # An `fl.Rec` is also a value, so order matters: the first matching overload wins.
     @overload
-    def __call__(
+    def __call__(  # type: ignore[overload-overlap]
         self, function: Callable[P, Iterator[Rec[K, R]]]
     ) -> StreamFunction[P, Iterator[Rec[K, R]], K, R]: ...
     @overload
@@ -64,7 +65,7 @@ class CronDecorator:
         self, function: Callable[P, Iterator[R]]
     ) -> StreamFunction[P, Iterator[R], str, R]: ...
     @overload
-    def __call__(
+    def __call__(  # type: ignore[overload-overlap]
         self, function: Callable[P, Awaitable[Rec[K, R] | None]]
     ) -> StreamFunction[P, Awaitable[Rec[K, R] | None], K, R]: ...
     @overload
@@ -72,7 +73,7 @@ class CronDecorator:
         self, function: Callable[P, Awaitable[R | None]]
     ) -> StreamFunction[P, Awaitable[R | None], str, R]: ...
     @overload
-    def __call__(
+    def __call__(  # type: ignore[overload-overlap]
         self, function: Callable[P, Rec[K, R] | None]
     ) -> StreamFunction[P, Rec[K, R] | None, K, R]: ...
     @overload
@@ -98,7 +99,8 @@ class CronDecorator:
             key=name,
         )
         app = self._app
-        add_step = app.stream(Stream(app, clock), to=self._to, name=name, on_error=self._on_error)
+        ticks = Stream[str, int](app, clock)
+        add_step = app.stream(ticks, to=self._to, name=name, on_error=self._on_error)
         step = add_step(_taking_tick(read, annotations_of(function, caller_locals(1))))
         step.__wrapped__ = function
         topic = f"{application_id(app.name, app.version)}-{clock.name}"

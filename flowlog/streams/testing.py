@@ -29,7 +29,7 @@ from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
-from flowlog.streams.topology.nodes.cron import clock_stops
+from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.topics import Topic
 
@@ -61,6 +61,8 @@ class TopologyTestDriver:
     def __enter__(self) -> Self:
         self._app.set_query_service(self._worker.tables)
         self._worker.start()
+        if any(isinstance(node, CronNode) for _, node in self._worker.topology.stores()):
+            self._worker.run()  # A cron stores the time of its first start.
         self._connection = MemoryConnection(self._app.topology(), self._worker.tables, self)
         attach(self._app, self._connection)
         return self

@@ -204,7 +204,7 @@ def test_a_cron_may_have_state_or_no_result():
 
 
 def test_a_rebuild_is_refused():
-    with pytest.raises(StateError, match="cron"):
+    with pytest.raises(StateError, match=r"hourly-cron .* is a cron"):
         refuse(hourly_app(version=2)[0].topology())
 
 

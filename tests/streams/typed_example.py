@@ -249,3 +249,17 @@ def test() -> None:
         assert_type(record.value, Click)
         assert_type(t.table(counts)["x"], int)
         assert_type(t.windows(page_stats, "/")[0].value, Stats)
+
+
+@app.cron("0 * * * *", tz="Europe/Berlin")
+async def hourly_report() -> int | None:
+    return 1
+
+
+@app.cron("0 0 * * *")
+def daily_report(ctx: fl.Ctx) -> fl.Rec[int, str]:
+    return fl.rec("report", key=ctx.timestamp)
+
+
+assert_type(hourly_report.filter(bool), fl.Stream[str, int])
+assert_type(daily_report.filter(bool), fl.Stream[int, str])

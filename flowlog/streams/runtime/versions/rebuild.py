@@ -540,8 +540,8 @@ def refuse(topology: Topology) -> None:
     """Raises StateError, CANNOT_REBUILD, for apps whose results cannot be handed over exactly."""
     if steps := wall_clock_steps(topology):
         raise StateError(
-            f"{steps[0]} has idle_close or wall-clock timers: it is unknown which of their results"
-            " the old version has written",
+            f"{steps[0]} has idle_close or wall-clock timers, or is a cron: it is unknown which of"
+            " their results the old version has written",
             code="CANNOT_REBUILD",
             hint="to recompute all tables and write all results again, keep the version and reset"
             " the app",
