@@ -40,6 +40,7 @@ from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
+from .cron import CronDecorator
 from .decorators import (
     BatchDecorator,
     StreamDecorator,
@@ -314,6 +315,7 @@ class App:
         *more: StreamLike[K, V],
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
+        ttl: Duration | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
@@ -328,6 +330,7 @@ class App:
         *more: str,
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
+        ttl: Duration | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
@@ -373,6 +376,7 @@ class App:
         *more: str | StreamLike[Any, Any],
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
+        ttl: Duration | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
@@ -392,6 +396,8 @@ class App:
                 of the type that the function takes.
             to: a topic for the results, or its name.
             name: the step's name; defaults to the function's.
+            ttl: forget a key's `fl.State` after this long in stream time without a record, e.g.
+                "7d", and each entry of an `fl.StateMap` that has not been set or changed for so long.
             on_error: this step's error policy; defaults to the app's.
             concurrency: how many calls run at a time in one worker: for an `async def` 16 unless
                 given, for a plain function 1. A plain function runs in threads if it has this
@@ -419,7 +425,7 @@ class App:
         sources = (source, *more)
         for one in sources:
             self._check_source(one, "@app.stream(topic)")
-        return StreamDecorator(self, sources, to, name, on_error, options)
+        return StreamDecorator(self, sources, to, name, on_error, options, ttl=ttl)
 
     def resource(self, function: F) -> F:
         """Decorate a function that opens something for steps to share, such as an HTTP client.
@@ -435,6 +441,31 @@ class App:
         self._resources.append(read_resource(function, caller_locals(1), self._resources))
         self._changed()
         return function
+
+    def cron(
+        self,
+        expression: str,
+        *,
+        tz: str = "UTC",
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> CronDecorator:
+        """Decorate a function that is called on a schedule, by one of the app's workers.
+
+        It takes no value, and may be a generator or an `async def`. Its results are a stream; each
+        has the cron's name as its key and the tick as its time, which is also `ctx.timestamp`. Of
+        several ticks that were missed, only the latest runs.
+
+        Args:
+            expression: minute, hour, day, month and weekday; a sixth field in front is the second.
+            tz: the time zone of the expression, such as "Europe/Berlin".
+            to, name, on_error: as in `stream`.
+
+        Raises:
+            ConfigError: an invalid expression or time zone.
+        """
+        return CronDecorator(self, expression, tz=tz, to=to, name=name, on_error=on_error)
 
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...
