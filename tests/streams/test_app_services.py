@@ -410,6 +410,25 @@ def test_the_type_and_then_the_name_choose_a_resource(app, numbers):
         app.resource(lambda: 1)
 
 
+def test_a_cron_gets_resources_and_a_stable_id_for_each_tick(app):
+    ids = []
+
+    @app.resource
+    def client() -> Client:
+        return Client(7)
+
+    @app.cron("0 * * * *", to="out")
+    async def hourly(client: fl.Resource[Client], ctx: fl.Ctx) -> int:
+        ids.append(ctx.id)
+        return client.factor
+
+    for _ in range(2):
+        with app.test() as t:
+            t.advance("2h")
+            assert values(t) == [7, 7]
+    assert ids[0] == ids[2] != ids[1] == ids[3]
+
+
 # Threads and batches
 
 

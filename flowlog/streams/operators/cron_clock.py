@@ -14,6 +14,7 @@ from flowlog.streams.state.store import Store
 
 from .operator import Operator
 from .rows import Record
+from .timers import TimerCause
 
 _LAST: Final = b"last"
 
@@ -45,7 +46,8 @@ class CronClock(Operator):
             tick_ms = self.fired_ms = self._schedule.latest(self._next_ms, until_ms=until_ms)
             self._next_ms = self._schedule.next_after(tick_ms)
             self._writes.put(_LAST, self._text, tick_ms, is_new=False)
-            yield [(self._key, tick_ms, tick_ms, None, stream_time_ms, None)]
+            cause = TimerCause("", "cron", self._key, tick_ms)
+            yield [(self._key, tick_ms, tick_ms, cause, stream_time_ms, None)]
 
     def dirty_count(self) -> int:
         return len(self._writes)
