@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
     from flowlog.streams.aggregates import count as count
+    from flowlog.streams.aggregates import count_distinct as count_distinct
     from flowlog.streams.aggregates import distinct as distinct
     from flowlog.streams.aggregates import first as first
     from flowlog.streams.aggregates import last as last
@@ -21,13 +22,17 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import min as min
     from flowlog.streams.aggregates import quantile as quantile
     from flowlog.streams.aggregates import sum as sum
+    from flowlog.streams.aggregates import top as top
     from flowlog.streams.app import App as App
+    from flowlog.streams.call_options import retry as retry
     from flowlog.streams.connection.client import Client as Client
     from flowlog.streams.connection.commands import HistoryEntry as HistoryEntry
     from flowlog.streams.connection.commands import Outcome as Outcome
     from flowlog.streams.connection.feeds import Feed as Feed
     from flowlog.streams.connection.records import Record as Record
+    from flowlog.streams.context import Batch as Batch
     from flowlog.streams.context import Ctx as Ctx
+    from flowlog.streams.context import Resource as Resource
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
     from flowlog.streams.errors import CommandError as CommandError
@@ -63,6 +68,7 @@ _HOMES = {
     "Aggregate": "streams.event_sourcing",
     "Answer": "streams.reading",
     "App": "streams.app",
+    "Batch": "streams.context",
     "Broker": "broker.embedded",
     "Client": "streams.connection.client",
     "CommandError": "streams.errors",
@@ -75,6 +81,7 @@ _HOMES = {
     "Rec": "streams.records",
     "Record": "streams.connection.records",
     "Reject": "streams.errors",
+    "Resource": "streams.context",
     "State": "streams.context",
     "StateMap": "streams.context",
     "Stream": "streams.stream",
@@ -90,6 +97,7 @@ _HOMES = {
     "changes": "streams.windows.emit",
     "collect": "streams.aggregates",
     "count": "streams.aggregates",
+    "count_distinct": "streams.aggregates",
     "custom_windows": "streams.windows.kinds",
     "distinct": "streams.aggregates",
     "dlq": "streams.on_error",
@@ -105,9 +113,11 @@ _HOMES = {
     "min": "streams.aggregates",
     "quantile": "streams.aggregates",
     "rec": "streams.records",
+    "retry": "streams.call_options",
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
     "sum": "streams.aggregates",
+    "top": "streams.aggregates",
     "tumbling": "streams.windows.kinds",
 }
 

@@ -31,7 +31,9 @@ from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
+from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topics import Topic
 
 K = TypeVar("K")
@@ -50,9 +52,16 @@ class _KeyedTable(Protocol[K, V]):
 class TopologyTestDriver:
     """Runs an app without a broker. Use it as a context manager; see the module docstring."""
 
-    def __init__(self, app: RunnableApp, *, partitions: int = 1, now_ms: int = START_MS) -> None:
+    def __init__(
+        self,
+        app: RunnableApp,
+        *,
+        partitions: int = 1,
+        now_ms: int = START_MS,
+        resources: Fakes | None = None,
+    ) -> None:
         self._app = app
-        topology = app.topology().for_tests()
+        topology = app.topology().for_tests(resources)
         self._worker = LockstepWorker(topology, partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
         self._last: tuple[str, OutRow, int] | None = None
@@ -60,8 +69,10 @@ class TopologyTestDriver:
         self._waits = False
 
     def __enter__(self) -> Self:
-        self._app.set_query_service(self._worker.tables)
         self._worker.start()
+        self._app.set_query_service(self._worker.tables)
+        if any(isinstance(node, CronNode) for _, node in self._worker.topology.stores()):
+            self._worker.run()  # A cron stores the time of its first start.
         self._connection = MemoryConnection(self._app.topology(), self._worker.tables, self)
         attach(self._app, self._connection)
         return self
@@ -286,9 +297,16 @@ class TopologyTestDriver:
         return self._worker.now_ms()
 
     def advance(self, duration: Duration) -> None:
-        """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due."""
+        """Advance the wall clock, firing the idle timeouts and wall-clock timers that are due.
+
+        A cron runs for each of its ticks on the way.
+        """
+        nodes = (node for _, node in self._worker.topology.stores())
+        for at_ms in clock_stops(nodes, start_ms=self.now_ms, end_ms=self.now_ms + to_ms(duration)):
+            self._advance_to(at_ms)
+
+    def _advance_to(self, end_ms: int) -> None:
         worker = self._worker
-        end_ms = worker.now_ms() + to_ms(duration)
         for _ in worker.topology.sub_topologies:  # Closed windows start the next task's wait.
             if (due_ms := worker.next_idle_close_ms()) < end_ms:
                 worker.advance(int(due_ms) - worker.now_ms())

@@ -23,6 +23,7 @@ import msgspec
 from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
+from flowlog.streams.operators.timers import source_message
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
@@ -78,6 +79,7 @@ class Failures:
             ProcessingError: the step's policy is to stop.
             StateError: no record is to blame: the state cannot be read.
         """
+        message = source_message(message)
         policy = self.policy_of(step)
         if (replay := self._replay) and replay[0] is step and replay[1] is message:
             policy = policy if isinstance(policy, Dlq) else replay[2]

@@ -7,9 +7,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx, State, StateMap
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.operators.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.fold import Bind
-from flowlog.streams.operators.late_warning import AFTER_TIMER, LateWarning
+from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
 from flowlog.streams.operators.schedule import Schedule
 from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.operators.stateful_step import StatefulStep
@@ -17,9 +20,9 @@ from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTime
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.functions import Form, Function
+from flowlog.streams.topology.functions import Form, Function, Parameter
 
-from .base import FunctionNode, ScheduleNode, SideStoreNode, UserStateNode
+from .base import FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
 from .step_context import Pulse, StepContext
 
@@ -34,7 +37,10 @@ class StateMapNode(SideStoreNode, UserStateNode):
         yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
 
     def build(self, context: StepContext) -> StateMaps:
-        return StateMaps(context.stores[self.name], self.running_serde(context))
+        store, serde = context.stores[self.name], self.running_serde(context)
+        if self.ttl_ms is None:
+            return StateMaps(store, serde)
+        return ExpiringMaps(store, serde, ttl_ms=self.ttl_ms)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -68,7 +74,7 @@ class StatefulNode(FunctionNode, UserStateNode):
 
     @property
     def measures_gaps(self) -> bool:
-        return self.schedule is not None
+        return self.schedule is not None or self.ttl_ms is not None
 
     @property
     def own_delay_ms(self) -> int | None:
@@ -79,15 +85,14 @@ class StatefulNode(FunctionNode, UserStateNode):
         return self.wall_schedule is not None
 
     @property
-    def senders(self) -> list[Callable[..., Any]]:
-        functions = self.function, *self.timers.values(), *self.wall_timers.values()
-        return [function.call for function in functions if function.takes_context]
+    def functions(self) -> list[Function]:
+        return [self.function, *self.timers.values(), *self.wall_timers.values()]
 
     def wiring(self, delay_ms: int) -> Iterator[str]:
         return key_origins(self)
 
     def build(self, context: StepContext) -> StatefulStep:
-        ctx, state = Ctx(self.state_key_serde, context.send), State[Any]()
+        ctx, state = context.new_ctx(self.state_key_serde), State[Any]()
         maps = {name: context.operator_of(one, StateMaps) for name, one in self.maps.items()}
         check = self.running_serde(context).encode if context.goes_on else None
         inject = partial(
@@ -98,10 +103,12 @@ class StatefulNode(FunctionNode, UserStateNode):
             state=state,
             maps=maps,
             check=check,
+            resource=context.resource,
         )
         call, timers, wall_timers = inject(self.function), None, None
         if self.schedule is not None:
             timers = StreamTimers(
+                self.name,
                 context.operator_of(self.schedule, Schedule),
                 self.timers,
                 stream_time_ms=context.now_ms,
@@ -109,14 +116,14 @@ class StatefulNode(FunctionNode, UserStateNode):
             timers.on_late = LateWarning(self.name, context.partition, AFTER_TIMER)
         if self.wall_schedule is not None:
             schedule = context.operator_of(self.wall_schedule, Schedule)
-            wall_timers = WallClockTimers(schedule, self.wall_timers, context.wall_clock)
+            wall_timers = WallClockTimers(self.name, schedule, self.wall_timers, context.wall_clock)
         if handlers := self.timers | self.wall_timers:
             ctx.timers = all_timers = Timers(filter(None, (timers, wall_timers)))
             call = all_timers.dispatcher(
                 call, {name: inject(one) for name, one in handlers.items()}
             )
         bind = ctx.bind if self.function.takes_context or handlers else None
-        return StatefulStep(
+        return self._step_class(context)(
             self.name,
             context.stores[self.name],
             self.running_serde(context),
@@ -129,6 +136,36 @@ class StatefulNode(FunctionNode, UserStateNode):
             wall_timers=wall_timers,
             cache_entries=context.cache_entries,
         )
+
+    def _step_class(self, context: StepContext) -> Callable[..., StatefulStep]:
+        if self.ttl_ms is None:
+            return StatefulStep
+        maps = [context.operator_of(one, ExpiringMaps) for one in self.maps.values()]
+
+        def expiring(*arguments: Any, **options: Any) -> StatefulStep:
+            step = ExpiringStep(
+                *arguments, maps=maps, ttl_ms=self.ttl_ms, stream_time_ms=context.now_ms, **options
+            )
+            if self.is_table:
+                step.on_late = LateWarning(self.name, context.partition, AFTER_EXPIRY)
+            return step
+
+        return expiring
+
+
+def set_ttl(step: Node, ttl: Duration) -> None:
+    """Let the state of a step expire. Raises ConfigError if it has none, or the `ttl` is 0."""
+    if not isinstance(step, StatefulNode):
+        raise ConfigError(
+            f"{step.name} has no state, so it has no ttl=",
+            hint="add a parameter such as state: fl.State[int]",
+        )
+    if (ttl_ms := to_ms(ttl)) == 0:
+        raise ConfigError(
+            f"{step.name}: with ttl=0 all state would expire at once", hint='as in ttl="7d"'
+        )
+    for node in step, *step.maps.values():
+        node.ttl_ms = ttl_ms
 
 
 def _bind_with_maps(context: Ctx, maps: Mapping[str, StateMaps]) -> Bind:
@@ -149,6 +186,7 @@ def _with_injected(
     state: State[Any],
     maps: Mapping[str, StateMaps],
     check: Callable[[Any], object] | None,
+    resource: Callable[[Parameter], Any],
 ) -> Callable[..., Sequence[Any]]:
     """Wrap a function to inject its context and state, and to return a list of results.
 
@@ -157,6 +195,8 @@ def _with_injected(
     injected = [
         StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
         if p.origin is StateMap
+        else resource(p)
+        if p.is_resource
         else {Ctx: context, State: state}[p.origin]
         for p in function.parameters or ()
         if p.is_injected
