@@ -172,7 +172,7 @@ def run_with_kills(broker, folder, *, commands, worker_kills, broker_kills):
         run.check(version=2)
 
         second.stop()
-        run.flowlog("app", "reset", "bank-v2", "--yes", "--state-dir", "rebuilt")
+        run.flowlog("app", "reset", "bank.v2", "--yes", "--state-dir", "rebuilt")
         run.worker("reset", version=2)
         run.send(range(1, commands, 50))
         run.check(version=2)

@@ -348,3 +348,18 @@ def test_a_byte_order_mark_before_a_record_is_skipped(box, value):
 )
 def test_a_query_shows_the_value_that_is_stored(kind, stored, shown):
     assert msgspec.json.encode(value_field("v", serde_for(kind), stored)) == b'{"v":%b}' % shown
+
+
+class Priced(msgspec.Struct):
+    note: str
+    level: float
+    costs: list[Decimal]
+
+
+def test_a_nan_in_one_field_does_not_round_a_decimal_in_another():
+    app = fl.App("app")
+    topic = app.topic("in", value=Priced)
+    text = b'{"note":"a \\" NaN","level":-Infinity,"costs":[12345678901234567.890123,1.10]}'
+    value = topic.value_serde.decode(text)
+    assert (value.note, value.level) == ('a " NaN', float("-inf"))
+    assert list(map(str, value.costs)) == ["12345678901234567.890123", "1.10"]

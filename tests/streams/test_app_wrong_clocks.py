@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from dataclasses import dataclass
 from typing import Any
@@ -368,3 +369,26 @@ def test_time_is_the_latest_of_the_right_clocks(records: list[tuple[bool, int]])
         assert (moved is None) == is_wrong
         stream_ms = max(stream_ms, moved or 0)
     assert stream_ms == max((at for is_wrong, at in records if not is_wrong), default=0)
+
+
+@pytest.mark.parametrize("kind", ["plain", "async", "state"])
+def test_a_step_before_a_window_passes_a_wrong_time_on_to_its_other_readers(kind):
+    def plain(n: int) -> int:
+        return n
+
+    async def waits(n: int) -> int:
+        return await asyncio.sleep(0, n)
+
+    def with_state(n: int, state: fl.State[int]) -> int:
+        return n
+
+    app = fl.App("app")
+    step = app.stream(app.topic("in", value=int), to="out")(
+        {"plain": plain, "async": waits, "state": with_state}[kind]
+    )
+    hourly = step.count(name="hourly", window=fl.tumbling("1h"), late="late")
+    with app.test() as t:
+        for n, ahead_ms in enumerate([0, 5 * 365 * 86_400_000, 1]):
+            t.send("in", n, key="k", timestamp=t.now_ms + ahead_ms)
+        assert [[r.value for r in t.read(topic)] for topic in ("out", "late")] == [[0, 1, 2], [1]]
+        assert [window.value for window in t.windows(hourly, "k")] == [2]

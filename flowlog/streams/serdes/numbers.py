@@ -11,12 +11,15 @@ import json
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
 _NOT_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 """How such a float begins in MessagePack."""
+_NOT_FINITE_TEXT: Final = re.compile(rb'("(?:[^"\\]|\\.)*")|NaN|-?Infinity')
+"""Such a float in JSON; or a string, as the first group."""
 
 
 def plain_number(value: Any) -> Any:
@@ -52,7 +55,7 @@ def keep_not_finite(plain: Any, encoded: bytes) -> bytes:
     return encoded
 
 
-def json_decoder(value_type: Any) -> Callable[[bytes], Any]:
+def json_decoder(value_type: Any, *, has_decimals: bool = False) -> Callable[[bytes], Any]:
     """Like `msgspec.json.Decoder(value_type).decode`; it also skips a byte order mark."""
     strict = msgspec.json.Decoder(value_type).decode
 
@@ -64,7 +67,20 @@ def json_decoder(value_type: Any) -> Callable[[bytes], Any]:
                 return decode(data.removeprefix(codecs.BOM_UTF8))
             if b"NaN" not in data and b"Infinity" not in data:
                 raise
-        return msgspec.convert(json.loads(data), value_type, str_keys=True)
+        plain = json.loads(data)
+        if has_decimals:
+            finite = _NOT_FINITE_TEXT.sub(lambda found: found[1] or b"1", data)
+            plain = _with_decimals(plain, msgspec.to_builtins(strict(finite), str_keys=True))
+        return msgspec.convert(plain, value_type, str_keys=True)
 
     vars(decode)["strict"] = strict  # See `typed_json.strict_form`.
     return decode
+
+
+def _with_decimals(plain: Any, exact: Any) -> Any:
+    """`json` has read each number as a float. `exact` has the text of those that are decimals."""
+    if isinstance(plain, dict) and isinstance(exact, dict):
+        return {name: _with_decimals(one, exact.get(name)) for name, one in plain.items()}
+    if isinstance(plain, list) and isinstance(exact, list | tuple) and len(plain) == len(exact):
+        return list(map(_with_decimals, plain, exact))
+    return exact if isinstance(plain, float) and isfinite(plain) and type(exact) is str else plain

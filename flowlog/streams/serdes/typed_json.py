@@ -13,6 +13,7 @@ import types
 import typing
 import uuid
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
@@ -42,7 +43,7 @@ def json_serde(value_type: Any) -> Serde[Any]:
     try:
         if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
             raise TypeError("it has no known fields")
-        decode = json_decoder(value_type)
+        decode = json_decoder(value_type, has_decimals=Decimal in types_in(value_type))
     except (TypeError, NameError) as error:
         hint = "use a dataclass, a msgspec.Struct, a TypedDict, or bytes"
         if typing.get_origin(value_type) in (typing.Union, types.UnionType):

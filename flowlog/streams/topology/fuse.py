@@ -221,6 +221,10 @@ class Fuser(CodeWriter):
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
         if node.replays:
             self._line("late_at = stream_time = max(stream_time, time)")
+        elif _passes_ahead_on(node):
+            cursor = replace(cursor, is_ahead=self._name_for("is_ahead"))
+            mark = self._constant("ahead_mark", _AheadMark)
+            self._line(f"{cursor.is_ahead} = type(late_at) is {mark}")
         self._after_function(node, cursor)
         self._end_of_record(self._fail)
         self._end_of_run()
@@ -376,11 +380,16 @@ class Fuser(CodeWriter):
 
     def _gather_for_results(self, node: Node, value: str, cursor: Cursor) -> None:
         """A row for a step whose results keep the record's time and headers."""
-        self._unless_ahead(cursor, [node])
+        late_at = self._late_at
+        if not _passes_ahead_on(node):
+            self._unless_ahead(cursor, [node])
+        elif cursor.is_ahead is not None:
+            mark = self._constant("ahead_mark", _AheadMark)
+            late_at = f"{mark}({late_at}) if {cursor.is_ahead} else {late_at}"
         append = self._stage(node)
         self._line(
             f"{append}(({cursor.key}, {value}, {cursor.time}, {cursor.message},"
-            f" {self._late_at}, {cursor.headers}))"
+            f" {late_at}, {cursor.headers}))"
         )
 
     def _after_function(self, node: Node, cursor: Cursor) -> None:
@@ -736,6 +745,15 @@ class Fuser(CodeWriter):
         row = f"{cursor.key}, {cursor.value}, {cursor.time}, {cursor.message}"
         self._line(f"if {cursor.is_ahead}: set_aside({gate}, {row})")
         self._open("else:")
+
+
+class _AheadMark(int):
+    """The stream time in the row of a record that is too far ahead: its results are so too."""
+
+
+def _passes_ahead_on(node: Node) -> bool:
+    """Whether a step that gathers takes records that are too far ahead, and a later one does not."""
+    return not node.depends_on_time and is_awaited(node)
 
 
 def _has_state(node: Node) -> bool:
