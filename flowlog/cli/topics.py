@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
 import click
 
-from flowlog.errors import FlowlogError
+from flowlog.errors import ConfigError, FlowlogError
 
 from . import options
 from .commands import Group, confirm
@@ -14,6 +15,8 @@ from .deleting import position_in_words, records_in
 from .options import Options
 from .output import Column, Row, emit, emit_document, table_section
 from .text import plural
+
+_LIKE_A_DATE: Final = re.compile(r"(19|20)\d\d(0[1-9]|1[0-2])[0-3]\d(\d\d){0,3}")
 
 # librdkafka's limits
 _PARTITION_COUNT = click.IntRange(1, 100_000)
@@ -308,7 +311,8 @@ def delete_command(topics: tuple[str, ...], yes: bool) -> None:
     "position",
     required=True,
     metavar="POSITION",
-    help="end, @TIME, an offset, or -N to keep N offsets. Transaction markers have offsets too.",
+    help="end, @TIME by the records' timestamps (not a ts= field), an offset, or -N to keep N"
+    " offsets. Transaction markers have offsets too.",
 )
 @click.option(
     "-p", "--partition", "numbers", type=int, multiple=True, help="Only these partitions."
@@ -330,6 +334,11 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
     target = parse_position(position, now_ms=now_ms)
     before = resolve(cluster, target, wanted)
     ranges = offset_ranges(cluster, wanted)
+    if _LIKE_A_DATE.fullmatch(position) and all(int(position) > r.end for r in ranges.values()):
+        raise ConfigError(
+            f"{position} is past the last offset of {topic}, and may be a date",
+            hint="a time is written as @2026-12-27; --before end drops all records",
+        )
     after = {p: max(before[p], ranges[p].start) for p in wanted}
     count = sum(after[p] - ranges[p].start for p in wanted)
     total = sum(one.record_count for one in ranges.values())

@@ -178,6 +178,7 @@ def test_deleting_commands_say_what_they_understood_and_how_much_goes(ask, error
     ask("produce", topic, stdin="a\nb\nc\n")
     trim = ("topics", "trim", topic, "--before")
     assert "may be a date" in errors(2, *trim, "@20261201000000", "--execute")
+    assert "may be a date" in errors(2, *trim, "20261227", "--execute")
     assert "may be a time zone" in errors(2, *trim, "@2026-12-27+01:00", "--execute")
     assert "2199-12-31T23:00:00.000Z (in the future) deletes up to 3 of 3 records: all" in errors(
         0, *trim, "@2200-01-01T00:00+01:00"
