@@ -259,6 +259,10 @@ class TaskProgress:
             self._next_settle_s = now_s + TIMING.settle_s
             self.settle()
 
+    def note_alive(self) -> None:
+        """The task cannot take its input yet. Its readers must not give it up as silent."""
+        self.needs_commit |= self.marks.heartbeat()
+
     def settle(self) -> None:
         """See `StreamTime.settle`."""
         if (time := self.upstream.time) is not None:

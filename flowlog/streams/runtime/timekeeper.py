@@ -83,6 +83,8 @@ class Timekeeper:
                 may_idle=guard.may_idle(task),
                 drain_request=guard.drain_request,
             )
+            if task.calls.is_ahead:
+                task.progress.note_alive()
             self._check(task, now_s, conditions)
             if guard.drain_request and not task.calls.is_waiting:
                 task.progress.finish(guard.drain_request, now_s)

@@ -328,3 +328,19 @@ def test_a_worker_has_the_share_of_the_rate_that_it_has_of_the_partitions(monkey
     assert [one for one in pauses if one] == pytest.approx(
         [partition_count / 4, partition_count / 2]
     )
+
+
+def test_readers_keep_waiting_for_a_writer_whose_call_takes_long(monkeypatch):
+    def build(bench, app, source):
+        moved = app.stream(source)(bench.call).by(lambda n: "all", name="moved", key=str)
+
+        @app.stream(moved, to=bench.out)
+        def in_order(seconds: int, state: fl.State[int]) -> int:
+            return seconds
+
+    moved = [("app-moved-repartition", partition) for partition in (0, 1)]
+    bench = Bench(monkeypatch, build, parts=(IN, OTHER, *moved))
+    bench.write(IN, row=(b"a", b"45", 5, None, None))
+    bench.write(OTHER, row=(b"b", b"0", 6, None, None))
+    bench.run(50)
+    assert [value for topic, value in bench.sent if topic == "out"] == [b"45", b"0"]
