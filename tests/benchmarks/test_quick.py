@@ -52,6 +52,12 @@ def test_the_benchmark_of_async_steps_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_benchmark_of_commands_prints_its_table() -> None:
+    assert "| execute |" in _run("benchmarks.commands")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_group_commit_benchmark_prints_its_ratio() -> None:
     table = _run("benchmarks.group_commit")
 
