@@ -120,7 +120,7 @@ class Site:
         member.commit(self._plain)
 
     def reader(self, offsets):
-        reader = self._closing(self.view.open_reader(self.name + "-reader", is_strict=True))
+        reader = self._closing(self.view.open_reader(is_strict=True))
         reader.assign(offsets)
         return Received(reader)
 
