@@ -62,6 +62,7 @@ def _entry_points(imports):
     plugin = import_module("flowlog.testing.pytest_plugin")
     yield from ((plugin.__name__, name) for name in vars(plugin) if name.startswith("flowlog_"))
     yield "flowlog.testing.broker_process", "BrokerProcess"  # what a fixture gives
+    yield "flowlog.streams.testing", "Record"  # defined elsewhere, and still imported from there
     yield from (text.split(":") for text in imports)
 
 
