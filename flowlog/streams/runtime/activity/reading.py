@@ -1,0 +1,106 @@
+"""Finds the apps of a cluster and their workers, and reads their reports. All of it blocks.
+
+A worker's address is in the metadata of its commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.client import HTTPConnection, HTTPException
+from typing import Final
+
+import msgspec
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.committed import committed_entries
+from flowlog.client.groups import GroupMember, list_groups
+from flowlog.streams.runtime.admin.inventory import members_of
+from flowlog.streams.runtime.kafka.positions import TaskPosition, committed_positions
+
+from .report import PATH, WorkerReport
+from .summary import AppActivity, WorkerActivity, summarize
+
+TIMEOUT_S: Final = 2.0
+THREADS: Final = 16
+REPORT_BYTES_MAX: Final = 16 << 20
+_OWN_COMMIT: Final = '{"flowlog":'
+
+
+def read_apps(cluster: Cluster, before: Iterable[AppActivity] = ()) -> list[AppActivity]:
+    """All apps that have run on the cluster, by name. Pass an earlier result to get rates.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    earlier = {one.app: one for one in before}
+    return [read_app(cluster, app, earlier.get(app)) for app in find_apps(cluster)]
+
+
+def find_apps(cluster: Cluster) -> list[str]:
+    """The groups in which a worker has committed. It takes one request for each group."""
+
+    def is_app(group: str) -> bool:
+        entries = committed_entries(cluster, group)
+        return any((entry.metadata or "").startswith(_OWN_COMMIT) for entry in entries)
+
+    return [one.group_id for one in list_groups(cluster) if is_app(one.group_id)]
+
+
+def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> AppActivity:
+    """One app, by its application id. Rates cover the time since `before`; a few seconds are best.
+
+    Raises:
+        ClientError: the cluster does not respond.
+    """
+    members = members_of(cluster, app)
+    positions = committed_positions(cluster, app).values() if members else ()
+    addresses = sorted({one.owner for one in positions} - {""})
+    with ThreadPoolExecutor(THREADS, "flowlog-activity") as pool:
+        answers = dict(zip(addresses, pool.map(partial(read_worker, app), addresses), strict=True))
+    return summarize(app, [_worker(member, positions, answers) for member in members], before)
+
+
+def read_worker(app: str, address: str) -> WorkerReport | str:
+    """The report of the worker at HOST:PORT, or why there is none."""
+    host, _, port = address.rpartition(":")
+    try:
+        connection = HTTPConnection(host.strip("[]"), int(port), timeout=TIMEOUT_S)
+        try:
+            connection.request("GET", PATH)
+            response = connection.getresponse()
+            status, body = response.status, response.read(REPORT_BYTES_MAX)
+        finally:
+            connection.close()
+    except (OSError, HTTPException, ValueError, OverflowError) as error:
+        return f"{address} does not respond: {error}"
+    if status != 200:
+        older = "; does it run an earlier release?" if status == 404 else ""
+        return f"{address} answers with status {status}{older}"
+    try:
+        report = msgspec.json.decode(body, type=WorkerReport)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return f"{address} is not a flowlog worker"
+    return report if report.app == app else f"{address} is a worker of another app"
+
+
+def _worker(
+    member: GroupMember,
+    positions: Collection[TaskPosition],
+    answers: Mapping[str, WorkerReport | str],
+) -> WorkerActivity:
+    """A worker that has not committed yet is found if it has the address of an earlier one."""
+    found = partial(WorkerActivity, member.member_id, member.host)
+    for address, answer in answers.items():
+        if isinstance(answer, WorkerReport) and answer.member_id == member.member_id:
+            return found(address, "ok", report=answer)
+    address_of_commits = next((p.owner for p in positions if p.member == member.member_id), None)
+    if address_of_commits is None:
+        why = "has committed nothing yet" if member.partitions else "has no tasks"
+        return found("", "unknown", f"it {why}, so its address is not known")
+    if not address_of_commits:
+        return found("", "no_http", "it runs without an HTTP port")
+    answer = answers[address_of_commits]
+    problem = answer if isinstance(answer, str) else f"another worker has {address_of_commits}"
+    return found(address_of_commits, "unreachable", problem)
