@@ -45,6 +45,7 @@ READ_BYTES: Final = 1024 * 1024
 READ_BYTES_SHORT: Final = 64 * 1024
 SLOW_READERS_MAX: Final = 16
 RECEIVE_BYTES: Final = 64 * 1024
+ANONYMOUS: Final = "User:ANONYMOUS"
 
 
 Body = Sequence[Buffer | StoredRecords] | None
@@ -129,14 +130,29 @@ class Services:
         return READ_BYTES if self.slow_readers < SLOW_READERS_MAX else READ_BYTES_SHORT
 
 
+@dataclass(frozen=True, slots=True)
+class ClientListener:
+    """The listener that a client connected to."""
+
+    name: str = "PLAINTEXT"
+    security_protocol: str = "PLAINTEXT"
+    is_for_brokers: bool = True
+    """It is the inter-broker listener."""
+    is_for_controllers: bool = True
+    """It is a controller listener."""
+
+
 @dataclass(slots=True)
 class Client:
-    """A connection's peer, and the local address it connected to."""
+    """A connection's peer, who it has logged in as, and the local address it connected to."""
 
     host: str
     port: int
     local_host: str
     local_port: int
+    listener: ClientListener = field(default_factory=ClientListener)
+    principal: str = ANONYMOUS
+    """In Kafka's form, `User:alice`. It must not change once a request was authorized."""
     software: str = "unknown"
     fetched: dict[Partition, int] = field(default_factory=dict)
     """The last fetch offset in each partition; its complement once that batch was checked."""
