@@ -18,7 +18,7 @@ from hashlib import blake2b
 from typing import Any, Final
 from uuid import UUID
 
-from flowlog.errors import ConfigError
+from flowlog.extras import require
 from flowlog.streams.serdes.serde import Serde
 
 _PRECISION: Final = 12
@@ -99,18 +99,17 @@ def _dense(registers: Registers) -> bytearray:
 
 def count_estimator() -> Callable[[Registers], int]:
     """The function that estimates a count. Raises ConfigError if the extra is not installed."""
-    try:
-        import numpy
-        from datasketch import HyperLogLogPlusPlus
-    except ImportError as error:
-        raise ConfigError(
-            f"fl.count_distinct needs the package datasketch: {error}",
-            hint="pip install 'flowlog[sketches]', or count exactly with fl.distinct",
-        ) from None
+    sketch = require(
+        "datasketch",
+        extra="sketches",
+        needed_by="fl.count_distinct",
+        alternative="count exactly with fl.distinct",
+    ).HyperLogLogPlusPlus
+    import numpy  # datasketch depends on it.
 
     def estimate(registers: Registers) -> int:
         ranks = numpy.frombuffer(_dense(registers), dtype=numpy.int8)
-        return round(float(HyperLogLogPlusPlus(reg=ranks).count()))
+        return round(float(sketch(reg=ranks).count()))
 
     return estimate
 
