@@ -124,6 +124,7 @@ class Committer:
             if task.id not in released:
                 task.progress.start_marks()
         self.last_commit_s = links.clock.monotonic_s()
+        self._tasks.counters.note_commit(self.last_commit_s - started_s)
         if offsets:
             self.on_commit(started_s)
         links.topics.maybe_trim(tasks)
@@ -136,6 +137,7 @@ class Committer:
     def roll_back(self) -> None:
         """Start again from the last commit, with the tasks that are still this worker's."""
         links = self._links
+        self._tasks.counters.rollbacks += 1
         links.topics.check()  # else the next commit may fail for the same reason
         if links.matches.refresh():
             self.drop_work()

@@ -103,6 +103,7 @@ class Membership:
 
     def on_lost(self) -> None:
         log.warning("%s: lost its partitions", self._links.app)
+        self._tasks.counters.rebalances += 1
         self._committer.drop_work()
 
     def _task_ids(self, parts: Collection[TopicPart]) -> set[TaskId]:
@@ -135,6 +136,7 @@ class Membership:
             task.progress.note_start(self._links.clock.monotonic_s())
 
     def _note_rebalance(self) -> None:
+        self._tasks.counters.rebalances += 1
         self._polls.note_rebalance(self._tasks.running, self._links.clock.monotonic_s())
 
     def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:

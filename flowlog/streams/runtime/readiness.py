@@ -40,7 +40,7 @@ def _is_spare(session: Session) -> bool:
     if not links.input.is_incremental:
         return False  # the classic protocol delivers empty assignments
     try:
-        positions = links.view.positions(links.app)
+        positions = links.quick_view.positions(links.app)
     except ClientError:
         return False
     topics = topology.source_topics()  # An earlier version may have read others.

@@ -102,7 +102,7 @@ class Session:
         global_reader = GlobalReader(transport, links.view, self.global_rows)
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
-        runner = stack.enter_context(closing(transport.open_calls()))
+        runner = self.pool = stack.enter_context(closing(transport.open_calls()))
         runner.open(topology, links.stop)
         restorer = stack.enter_context(closing(Restorer(transport, links.view)))
         tasks = self.tasks = TaskSet(

@@ -1,7 +1,7 @@
 """A worker: runs an app against a cluster, starts again after errors that pass, and serves queries.
 
 The thread that calls `run` does the work; see `TaskLoop`. Other threads include librdkafka's, the
-restorer, an event loop for async steps, the HTTP server and the watchdog.
+restorer, an event loop for async steps, the HTTP server, the sampler and the watchdog.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.logs import configure_logging
+from flowlog.streams.runtime.activity.report import WorkerReport
+from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.queries.http_server import HttpServer
@@ -106,6 +108,7 @@ class Worker:
         self._http_address = http
         self._server: HttpServer | None = None
         self._tables: RoutedTables | None = None
+        self._reporter = Reporter()
         self._has_started = False
         self._session: Session
         """The current one, or between two the last."""
@@ -130,6 +133,7 @@ class Worker:
                 self._keep_running(stop)
             finally:
                 self._stop_queries()
+                self._reporter.close()
 
     def _keep_running(self, stop: threading.Event) -> None:
         """Run sessions until `stop` is set. Only the first start gives up on transient errors."""
@@ -179,6 +183,8 @@ class Worker:
         self.owners = Owners(self._transport.cluster.quick(), self._name, session.topology)
         session.committer.on_commit = self.owners.renew_lease
         self._session = session
+        if self._http_address is not None:
+            self._reporter.watch(session)
         tables = self._tables = RoutedTables(self)
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
@@ -222,6 +228,10 @@ class Worker:
     def counts(self) -> Mapping[TaskId, TaskCounts]:
         """What its tasks have committed since it started; a snapshot that never changes."""
         return self._options.counters.snapshot()
+
+    def report(self) -> WorkerReport:
+        """What it is doing. Time is sampled only in a worker with an HTTP port."""
+        return self._reporter.report(self._session)
 
     def member_id(self) -> str:
         """This worker's id in the app's group."""

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
 from flowlog.streams.serdes.serde import Serde
 
-from .nodes import GlobalTableNode, Node, StoreNode
-from .segment import InputNames, Run, Segment, filename_of
+from .nodes import GlobalTableNode, JoinInputNode, Node, SinkNode, StoreNode
+from .segment import STEP_NAMES, InputNames, Run, Segment, filename_of
 from .topics import Topic
 
 _ALWAYS: Final = (
@@ -72,6 +72,7 @@ class CodeWriter:
         self._contexts: dict[str, tuple[Node, Serde[Any]]] = {}
         self._aheads: dict[str, str | None] = {}
         self._units: dict[str, Node] = {}
+        self._counts: dict[str, Node] = {}
 
     def _loop(self, line: str) -> None:
         """Open a loop that may run for long; see `Pulse`."""
@@ -156,14 +157,27 @@ class CodeWriter:
         self._clocks[clock] = topic
         return f"sent_{clock}"
 
+    def _count(self, node: Node) -> None:
+        """Count a record in a local variable, which costs far less than a call."""
+        counts = next((name for name, known in self._counts.items() if known is node), None)
+        counts = counts or self._name_for("counts")
+        self._counts[counts] = node
+        self._line(f"in_{counts} += 1")
+
     def _end_of_run(self) -> None:
-        """Write the `return`, and the lines that load clocks into locals and store them back."""
+        """Write the `return`, and the lines that set up clocks and counts and store them back."""
         for clock in self._clocks:
-            self._lines.insert(1, f"        sent_{clock} = {clock}.time_ms")
-            self._steps.insert(1, None)
-            self._inputs.insert(1, None)
+            self._first_line(f"sent_{clock} = {clock}.time_ms")
             self._line(f"{clock}.time_ms = sent_{clock}")
+        for counts in self._counts:
+            self._first_line(f"in_{counts} = 0")
+            self._line(f"if in_{counts}: {counts}['records'] += in_{counts}")
         self._line("return stream_time")
+
+    def _first_line(self, line: str) -> None:
+        self._lines.insert(1, f"        {line}")
+        self._steps.insert(1, None)
+        self._inputs.insert(1, None)
 
     def _drop_unused(self, *names: str) -> None:
         """Take out the assignments of variables that no other line reads."""
@@ -186,14 +200,16 @@ class CodeWriter:
             *self._contexts,
             *self._aheads,
             *self._units,
+            *self._counts,
         )
         head = f"def make({', '.join(parameters)}):"
         lines = [head, *self._lines, "    return run"]
         source = "\n".join(lines) + "\n"
+        step_lines = (None, *self._steps, None)
         return Segment(
             name=self._name,
             source=source,
-            make=_compile(source, self._name),
+            make=_compile(source, self._name, step_lines),
             parameters=parameters,
             constants=self._constants,
             functions=self._functions,
@@ -204,13 +220,23 @@ class CodeWriter:
             contexts=self._contexts,
             aheads=self._aheads,
             units=self._units,
-            step_lines=(None, *self._steps, None),
+            counts=self._counts,
+            step_lines=step_lines,
             input_lines=(None, *self._inputs, None),
         )
 
 
-def _compile(source: str, name: str) -> Any:
-    namespace: dict[str, Any] = {}
+def _shown_name(step: Node | None) -> str | None:
+    """Users know neither sinks nor the sides of a join as steps."""
+    if isinstance(step, SinkNode):
+        return step.parents[0].name
+    if isinstance(step, JoinInputNode):
+        return step.children[0].name
+    return None if step is None else step.name
+
+
+def _compile(source: str, name: str, step_lines: Sequence[Node | None]) -> Any:
+    namespace: dict[str, Any] = {STEP_NAMES: tuple(map(_shown_name, step_lines))}
     exec(compile(source, filename_of(name), "exec"), namespace)
     make: Run = namespace["make"]
     return make

@@ -256,6 +256,8 @@ class Fuser(CodeWriter):
         if cursor.may_delete and cursor.value and (taker := cut_off_from_deletes(child)):
             warn = partial(log.warning, _SKIPS_DELETES, child.name, taker.name, extra=RARELY)
             self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
+        if not (child.buffers or isinstance(child, SinkNode | JoinInputNode)):
+            self._count(child)
         match child:
             case SinkNode():
                 self._step = _answers_for(child)

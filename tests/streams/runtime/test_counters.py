@@ -46,7 +46,7 @@ def expected(times):
     return {
         "in": StepCounts(dropped=times, dead_letters=times),
         "counts": StepCounts(records=5 * times, late=times, dropped=times),
-        "invert": StepCounts(skipped=times),
+        "invert": StepCounts(records=5 * times, skipped=times),
         "fetch": StepCounts(records=5 * times, dead_letters=times),
     }
 

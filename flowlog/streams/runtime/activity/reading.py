@@ -56,7 +56,18 @@ def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> A
     """
     members = members_of(cluster, app)
     positions = committed_positions(cluster, app).values() if members else ()
-    addresses = sorted({one.owner for one in positions} - {""})
+    return activity_of(app, members, positions, before)
+
+
+def activity_of(
+    app: str,
+    members: Iterable[GroupMember],
+    positions: Collection[TaskPosition],
+    before: AppActivity | None = None,
+    addresses: Iterable[str] = (),
+) -> AppActivity:
+    """Like `read_app`, given the group's members and commits. `addresses`: more workers to ask."""
+    addresses = sorted({*addresses, *(one.owner for one in positions)} - {""})
     with ThreadPoolExecutor(THREADS, "flowlog-activity") as pool:
         answers = dict(zip(addresses, pool.map(partial(read_worker, app), addresses), strict=True))
     return summarize(app, [_worker(member, positions, answers) for member in members], before)

@@ -105,7 +105,7 @@ class TaskReport(Struct, frozen=True):
 class ErrorReport(Struct, frozen=True):
     """A record whose step raised. All texts are shortened, and come from outside: escape them.
 
-    outcome: "skipped", "dead_letters" or "stopped".
+    outcome: "skipped" or "dead_letters".
     place: the line of the app that raised, as in "shop.py:12"; "" if there is none.
     topic, partition, offset: None for a table's update, a closed window or a timer.
     """
@@ -134,7 +134,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     commit_s: the time of all commits, added up.
     rollbacks: how often the work since the last commit had to be done again.
     rebalances: how often the group gave or took partitions.
-    restored: changelog records.
+    restored: the changelog records of finished restores.
     standby_lag: in changelog records; None if it is unknown.
     errors: the last ones, newest first.
     """

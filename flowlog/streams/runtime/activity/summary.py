@@ -13,6 +13,7 @@ from .report import ErrorReport, Graph, StepReport, WorkerReport
 ERRORS_SHOWN: Final = 50
 NOTABLE_SHARE: Final = 0.02
 """A step with less of the time is never called the busiest."""
+ALWAYS_BUSY: Final = 0.9
 
 WorkerStatus = Literal["ok", "no_http", "unreachable", "unknown"]
 
@@ -90,7 +91,7 @@ def summarize(
     topic_rates: dict[str, float] = {}
     for span in spans.values():
         _add_rates(topic_rates, span[0].topics, span[1].topics, _length_s(span))
-    busiest = max(steps, key=lambda step: step.busy_share or 0.0, default=None)
+    busiest = max(steps, key=_load, default=None)
     errors = sorted((e for one in reports for e in one.errors), key=lambda e: -e.at_ms)
     return AppActivity(
         app,
@@ -101,6 +102,12 @@ def summarize(
         busiest.name if busiest and (busiest.busy_share or 0.0) >= NOTABLE_SHARE else None,
         tuple(errors[:ERRORS_SHOWN]),
     )
+
+
+def _load(step: StepActivity) -> tuple[float, float, float]:
+    """Several async steps may be busy nearly all the time. Then the most calls decide."""
+    share = step.busy_share or 0.0
+    return min(share, ALWAYS_BUSY), step.running_calls, share
 
 
 def _reports(workers: Iterable[WorkerActivity]) -> list[WorkerReport]:

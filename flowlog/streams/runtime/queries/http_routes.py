@@ -1,4 +1,4 @@
-"""A worker's HTTP API: tables, topology, tasks and health.
+"""A worker's HTTP API: tables, topology, tasks, metrics and health.
 
     GET /v1/tables                  the tables, and which partitions are here
     GET /v1/tables/{table}          the rows of a table, from all workers
@@ -6,6 +6,8 @@
     GET /v1/tables/{table}/changes  server-sent events, given `snapshot=` or `Accept: text/event-stream`
     GET /v1/topology                the app's steps, topics and stores
     GET /v1/tasks                   running and restoring tasks, with what each step has counted
+    GET /v1/activity                records and time by step, tasks, commits and the last errors
+    GET /metrics                    the same for Prometheus, and the app's own metrics
     GET /healthz, /readyz           200, or 503 with the reason
     POST /v1/partitions             queries between workers, in msgpack; not for other clients
 
@@ -38,7 +40,7 @@ past the retention, `complete_since` is the time from which none is.
 
 A running task has counts of what it has committed in this worker, in all and for each of its `steps`:
 `records`, `late`, `set_aside`, `dropped` (no key or no value), `skipped` and `dead_letters`. A step's
-`records` is null unless it is a table, has state or windows, or is async.
+`records` is null before its first.
 
 400: invalid query. 403: the request's host name is not allowed; see `--http-allow-host`.
 404: no such table or key. 410: the whole time range is past the retention.
@@ -66,6 +68,7 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.durations import to_ms
 from flowlog.streams.errors import NotHereError
+from flowlog.streams.runtime.activity import report
 from flowlog.streams.runtime.tasks.counters import Outcome, TaskCounts
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import describe_job
@@ -117,6 +120,7 @@ def build_asgi(
             Route("/v1/tables/{table}/{key:flowlog_key}", routes.get),
             Route("/v1/topology", routes.topology),
             Route("/v1/tasks", routes.tasks),
+            Route(report.PATH, routes.activity),
             Route("/healthz", routes.health),
             Route("/readyz", routes.ready),
             Route(PATH, routes.serve_forwarded, methods=["POST"]),
@@ -292,6 +296,9 @@ class _Routes:
         }
         restored = self._worker.state.restored_count
         return _json({"tasks": rows, "restored": restored, "standbys": standbys})
+
+    def activity(self, _request: Request) -> Response:
+        return _json(self._worker.report())
 
     def health(self, _request: Request) -> Response:
         if self._worker.is_stuck():

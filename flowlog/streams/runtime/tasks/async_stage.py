@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from inspect import CO_COROUTINE
 from typing import Any, Final
@@ -16,6 +17,7 @@ from flowlog.streams.topology.topology import TaskId
 from .attempts import Attempts, Item, PrepareSend
 from .batching import Batcher
 from .call_pool import AsyncFunction, Call, Caller, CallPool, as_result
+from .counters import Outcome
 from .pulse import Pulse
 from .record_ids import RecordIds
 
@@ -52,6 +54,7 @@ class AsyncStage:
         prepare_send: PrepareSend,
         fail: OnFailure,
         then: Callable[[Sequence[Any]], None],
+        counts: Counter[Outcome],
     ) -> None:
         self.inputs: Sequence[list[Any]] = ([],)
         self.node = node
@@ -78,6 +81,7 @@ class AsyncStage:
         self._ids = ids
         self._fail = fail
         self._then = then
+        self._counts = counts
 
     def process(self, stream_time_ms: int) -> None:
         """If `is_waiting` afterwards, call it again before any later stage gets its turn."""
@@ -150,6 +154,7 @@ class AsyncStage:
     def _emit(self, rows: list[Any]) -> None:
         ended, done = list(zip(rows, self.calls, strict=True)), []
         self.longest_s = max(call.duration_s for call in self.calls)
+        self._counts["records"] += len(rows)
         rows.clear()
         self.calls, self._done_count = [], 0
         for (key, values, timestamp_ms, message, row_time_ms, headers), call in ended:

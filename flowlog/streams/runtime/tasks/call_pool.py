@@ -203,6 +203,12 @@ class CallPool:
         """The call that has been running longest. Any thread may ask."""
         return next((call for call in list(self._running) if call.started_s is not None), None)
 
+    def places_in_use(self) -> list[tuple[MapNode, int]]:
+        """How many calls of each step run, or wait for its `rate=`. Any thread may ask."""
+        return [
+            (step, step.concurrency - one.free_count) for step, one in self._places.copy().items()
+        ]
+
     def close(self) -> None:
         """Cancel all calls, give them `STOP_WAIT_S` to end, close the resources, and stop the thread."""
         if self._loop is None or self._thread is None:

@@ -6,23 +6,26 @@ the counters never go back, and work that is done again after a rollback counts 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Literal
+from typing import Final, Literal
 
+from flowlog.streams.runtime.activity.report import ErrorReport
 from flowlog.streams.topology.topology import TaskId
 
 Outcome = Literal["records", "late", "set_aside", "dropped", "skipped", "dead_letters"]
+
+ERRORS_KEPT: Final = 10
+"""For each step, so that one that always fails does not hide the errors of the others."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepCounts:
     """One step in one task.
 
-    records: that it got. None before the first, and for a step that does not buffer, such as a map
-        or a filter: to count them there would cost time for each record.
+    records: that it got. None before the first.
     late: too late for its windows, whether they went to a `late=` topic or not.
     set_aside: with a time that is too far ahead.
     dropped: without a key, or without a value.
@@ -62,6 +65,9 @@ class Tally:
     def __init__(self) -> None:
         self.topics: Counter[str] = Counter()
         self.steps: defaultdict[str, Counter[Outcome]] = defaultdict(Counter)
+        self.errors: defaultdict[str, deque[ErrorReport]] = defaultdict(
+            lambda: deque(maxlen=ERRORS_KEPT)
+        )
 
     def move_to(self, total: Tally) -> None:
         """Add the counts to another tally, and start from zero."""
@@ -85,6 +91,9 @@ class Counters:
     """The counts of one worker since its start, also of the tasks that have moved away."""
 
     def __init__(self) -> None:
+        self.commits = self.rollbacks = self.rebalances = self.restored = 0
+        self.commit_s = 0.0
+        self._errors: dict[str, tuple[ErrorReport, ...]] = {}
         self._totals: defaultdict[TaskId, Tally] = defaultdict(Tally)
         self._frozen: dict[TaskId, TaskCounts] = {}
 
@@ -92,6 +101,19 @@ class Counters:
         """Take over what a task has counted. Called by the task thread."""
         tally.move_to(self._totals[task])
         self._frozen[task] = self._totals[task].frozen()
+        while tally.errors:
+            step, errors = tally.errors.popitem()
+            self._errors[step] = (*self._errors.get(step, ()), *errors)[-ERRORS_KEPT:]
+
+    def note_commit(self, duration_s: float) -> None:
+        """The worker has committed."""
+        self.commits += 1
+        self.commit_s += duration_s
+
+    def last_errors(self) -> list[ErrorReport]:
+        """The last committed errors of each step, newest first. Any thread may call it."""
+        errors = (one for kept in self._errors.copy().values() for one in reversed(kept))
+        return sorted(errors, key=lambda one: -one.at_ms)
 
     def snapshot(self) -> Mapping[TaskId, TaskCounts]:
         """The counts as of the last commit. Any thread may call it; the result never changes."""

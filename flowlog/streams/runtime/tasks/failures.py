@@ -20,23 +20,26 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.logs import shortened
 from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
 from flowlog.streams.operators.timers import source_message
 from flowlog.streams.records import Tombstone, Windowed
+from flowlog.streams.runtime.activity.report import ErrorReport
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import Node, SourceNode
 from flowlog.streams.topology.segment import Given
 
-from .counters import Tally
+from .counters import Outcome, Tally
 from .outputs import Outputs, OutRow
 from .step_inputs import HAS_EFFECTS, StepInputs
 
 log: Final = logging.getLogger(__name__)
 EXCERPT_CHARACTERS: Final = 4_000
+REPORTED_CHARACTERS: Final = 500
 OWN_CODE: Final = str(Path(__file__).parents[2])
 
 
@@ -88,18 +91,21 @@ class Failures:
             raise error
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
-        counts = self._tally.steps["?" if step is None else step.name]
+        outcome: Outcome
         if policy == SKIP or (message is None and row is None and isinstance(policy, Dlq)):
-            counts["skipped"] += 1
+            outcome = "skipped"
             log.warning("skipped: %s", text)
         elif isinstance(policy, Dlq):
-            counts["dead_letters"] += 1
+            outcome = "dead_letters"
             log.warning("dead letter: %s", text)
             kept = self._inputs.describe(step, message, given)
             letter = _dead_letter(error, step, message, row or (), serde, kept)
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=_line_of_user(error)) from error
+        name = "?" if step is None else step.name
+        self._tally.steps[name][outcome] += 1
+        self._tally.errors[name].append(_report(error, name, outcome, message, row, serde))
 
     def strictest(self, steps: Iterable[Node]) -> Node | None:
         """The step whose policy is least willing to lose a record."""
@@ -168,6 +174,42 @@ def _dead_letter(
     return key, value, time.time_ns() // 1_000_000, headers, None
 
 
+def _report(
+    error: Exception,
+    step: str,
+    outcome: Outcome,
+    message: Any,
+    row: Sequence[Any] | None,
+    serde: Serde[Any] | None,
+) -> ErrorReport:
+    topic = partition = offset = key = value = None
+    if message is not None:
+        topic, partition, offset = message.topic(), message.partition(), message.offset()
+        key, value = message.key(), message.value()
+    elif row:
+        key, value = row[0], _encoded(row[1], serde)
+    return ErrorReport(
+        at_ms=time.time_ns() // 1_000_000,
+        step=step,
+        outcome=outcome,
+        error=shortened(_excerpt(f"{type(error).__name__}: {error}"), REPORTED_CHARACTERS),
+        place=_excerpt(_line_of_user(error)),
+        topic=topic,
+        partition=partition,
+        offset=offset,
+        key=_beginning(key),
+        value=_beginning(value),
+    )
+
+
+def _beginning(data: bytes | None) -> str | None:
+    if data is None:
+        return None
+    text = data[:REPORTED_CHARACTERS].decode(errors="backslashreplace")
+    more = len(data) - REPORTED_CHARACTERS
+    return f"{text}...({more:,} more)" if more > 0 else text
+
+
 def _excerpt(text: str) -> str:
     """An error may quote a huge value, or half a character."""
     if len(text) > 2 * EXCERPT_CHARACTERS:
@@ -194,9 +236,9 @@ def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
 
 def _line_of_user(error: Exception) -> str:
     """The innermost line in the traceback that is not flowlog's; "" if there is none."""
-    frames = traceback.extract_tb(error.__traceback__)
-    own = [f for f in frames if not f.filename.startswith(("<flowlog", OWN_CODE))]
-    return f"{Path(own[-1].filename).name}:{own[-1].lineno}" if own else ""
+    lines = [(f.f_code.co_filename, line) for f, line in traceback.walk_tb(error.__traceback__)]
+    own = [(file, line) for file, line in lines if not file.startswith(("<flowlog", OWN_CODE))]
+    return f"{Path(own[-1][0]).name}:{own[-1][1]}" if own else ""
 
 
 def _place_of(message: Any) -> str:

@@ -10,7 +10,6 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.context import Ctx
-from flowlog.streams.operators.rows import Record, Row
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.serdes.serde import Serde
@@ -290,16 +289,6 @@ class Pipeline:
         return self._ids[step]
 
     def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
-        counts, on_failure = self.tally.steps[node.name], self.writer.on_failure(node)
-
-        def fail(error: Exception, row: Row | Record) -> None:
-            counts["records"] += 1
-            on_failure(error, row)
-
-        def then(results: Sequence[Any]) -> None:
-            counts["records"] += len(results)
-            self._follow(node, results)
-
         send = partial(self.writer.prepare_send, node)
         return AsyncStage(
             node,
@@ -308,8 +297,9 @@ class Pipeline:
             self._pulse,
             ids=self._ids_of(node),
             prepare_send=send,
-            fail=fail,
-            then=then,
+            fail=self.writer.on_failure(node),
+            then=partial(self._follow, node),
+            counts=self.tally.steps[node.name],
         )
 
     def _bind(
@@ -340,6 +330,8 @@ class Pipeline:
                 arguments[parameter] = self._global_rows.reader_of(table)
             else:
                 arguments[parameter] = table.lookup(self._operators.context_of(table))
+        for parameter, step in bound.counts.items():
+            arguments[parameter] = self.tally.steps[step.name]
         for parameter, (step, serde) in bound.contexts.items():
             arguments[parameter] = self.new_ctx(step, serde)
         for parameter, step in bound.functions.items():

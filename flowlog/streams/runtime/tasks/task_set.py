@@ -121,7 +121,7 @@ class TaskSet:
 
     def restoring_jobs(self) -> list[RestoreJob]:
         """The restores in progress."""
-        return [restoring.job for restoring in self._restoring.values()]
+        return [restoring.job for restoring in list(self._restoring.values())]
 
     def has(self, task_id: TaskId) -> bool:
         """Whether a task is on this worker: running, restoring or suspended."""
@@ -266,6 +266,7 @@ class TaskSet:
             if job.error is not None:
                 raise job.error
             self.restored_count += job.restored_count
+            self.counters.restored += job.restored_count
             try:
                 ready.append(self._run(job.task_id, restoring.start))
             except StateError:
