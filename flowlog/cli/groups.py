@@ -11,10 +11,9 @@ from . import options
 from .commands import Group, confirm
 from .deleting import offsets_of, position_in_words
 from .output import Column, emit, emit_document, table_section
-from .text import plural
 
 if TYPE_CHECKING:
-    from flowlog.client.group_offsets import OffsetMove, PartitionLag
+    from flowlog.client.group_offsets import PartitionLag
 
 LIST_COLUMNS = (Column("group"), Column("state"), Column("type"))
 MEMBER_COLUMNS = (
@@ -154,25 +153,21 @@ def reset_command(
 
     The group of a stream app is refused without --force: see `flowlog app reset`.
     """
-    from flowlog.client.group_offsets import execute_reset, plan_reset
     from flowlog.client.positions import parse_position
     from flowlog.clock import SystemClock
-    from flowlog.streams.runtime.kafka.positions import NOTHING_READ, unread_partitions
+    from flowlog.streams.runtime.admin import group_reset
 
     chosen = options.current()
     cluster = chosen.cluster()
     now_ms = SystemClock().now_ms()
     target = parse_position(position, now_ms=now_ms)
-    plan = plan_reset(cluster, group, target, topics=topics)
-    if not plan:
-        _refuse_empty_plan(cluster, group)
+    plan = group_reset.plan_group_reset(cluster, group, target, topics)
     place = position_in_words(target, now_ms=now_ms, shift_from="its committed offsets")
-    summary = f"moving {group} to {place} {_effect(cluster, plan)}"
+    summary = f"moving {group} to {place} {group_reset.effect_of(cluster, plan)}"
     if execute:
         if not force:
-            _refuse_app(cluster, group)
-        unread = unread_partitions(cluster, group, [move.partition for move in plan])
-        execute_reset(cluster, group, plan, dict.fromkeys(unread, NOTHING_READ))
+            group_reset.refuse_app(cluster, group)
+        group_reset.reset_group(cluster, group, plan)
     rows = [
         {
             "topic": move.partition.topic,
@@ -204,43 +199,6 @@ def delete_command(groups: tuple[str, ...], yes: bool) -> None:
             confirm(group, f"deleting group {group} deletes {offsets}")
         delete_group(cluster, group)
         chosen.note(f"deleted group {group} and {offsets}")
-
-
-def _effect(cluster: Any, plan: tuple[OffsetMove, ...]) -> str:
-    """How many records are skipped and repeated. Without a commit, a group has read nothing."""
-    from flowlog.client.offsets import start_offsets
-
-    starts = start_offsets(cluster, [move.partition for move in plan])
-    changes = [move.new - max(move.current or 0, starts[move.partition]) for move in plan]
-    skipped = sum(change for change in changes if change > 0)
-    repeated = -sum(change for change in changes if change < 0)
-    return f"skips up to {plural(skipped, 'record')} and repeats up to {repeated:,}"
-
-
-def _refuse_app(cluster: Any, group: str) -> None:
-    """Refuse an app's group: its tables would no longer match its offsets."""
-    from flowlog.errors import FlowlogError
-    from flowlog.streams.runtime.kafka.positions import committed_positions
-
-    if any(position.commit_number for position in committed_positions(cluster, group).values()):
-        raise FlowlogError(
-            f"{group} is an app: its tables hold what it has read so far",
-            code="GROUP_OF_APP",
-            hint="reset the app, which deletes them too; --force moves only the offsets",
-            try_command=f"flowlog app reset {group}",
-        )
-
-
-def _refuse_empty_plan(cluster: Any, group: str) -> None:
-    from flowlog.client.errors import ClientError
-    from flowlog.client.groups import describe_group
-
-    describe_group(cluster, group)
-    raise ClientError(
-        f"group {group!r} has no committed offsets",
-        code="NOTHING_TO_RESET",
-        hint="name the topics with --topic",
-    )
 
 
 def _member_row(member: Any) -> dict[str, Any]:

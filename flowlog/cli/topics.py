@@ -286,17 +286,12 @@ def partitions_command(topic: str, total: int, dry_run: bool) -> None:
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
 def delete_command(topics: tuple[str, ...], yes: bool) -> None:
     """Delete topics and all their records; asks you to confirm each name."""
-    from flowlog.client.topics import delete_topic, describe_topic
+    from flowlog.client.topics import delete_topic, describe_deletable
 
     chosen = options.current()
     cluster = chosen.cluster()
     for topic in topics:
-        if describe_topic(cluster, topic).is_internal:
-            raise FlowlogError(
-                f"{topic} has the offsets, transactions or progress of every client",
-                code="INTERNAL_TOPIC",
-                hint="delete a group instead: flowlog groups delete GROUP",
-            )
+        describe_deletable(cluster, topic)
         records = records_in(cluster, [topic])
         if not yes:
             confirm(topic, f"deleting topic {topic} with {records} cannot be undone")

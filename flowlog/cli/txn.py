@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flowlog.clock import SystemClock
-from flowlog.errors import FlowlogError
 
 from . import options
 from .commands import Group, confirm
 from .output import Column, emit, emit_document, table_section
 
 if TYPE_CHECKING:
-    from flowlog.client.transactions import Description, Hanging, ProducerState, TransactionAdmin
+    from flowlog.client.transactions import Hanging, ProducerState, TransactionAdmin
 
 LIST_COLUMNS = (
     Column("transactional_id"),
@@ -130,19 +129,10 @@ def describe_producers_command(topic: str, partition: int | None) -> None:
 )
 def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
     """Find transactions that no coordinator will end: they block read_committed consumers."""
-    from flowlog.client.transactions import hanging, old_enough, still_open
-
     chosen = options.current()
     now_ms = SystemClock().now_ms()
     with _admin(chosen) as admin:
-        partitions = [
-            key for topic in topics or admin.topics() for key in admin.partitions_of(topic)
-        ]
-        producers = admin.producers_of(partitions)
-        candidates = old_enough(producers, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
-        found = list(hanging(candidates, lambda producer_id: _of_producer(admin, producer_id)))
-        again = {one.state.partition for one in found}
-        found = still_open(found, admin.producers_of(again))
+        found = admin.find_hanging(topics, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
     emit(chosen, HANGING_COLUMNS, [_hanging_row(one, now_ms) for one in found])
     if found:
         chosen.note("abort one with: flowlog txn abort TOPIC PARTITION START_OFFSET")
@@ -162,16 +152,7 @@ def abort_command(topic: str, partition: int, start_offset: int, yes: bool, forc
     """
     chosen = options.current()
     with _admin(chosen) as admin:
-        state = _open_at(admin, topic, partition, start_offset)
-        owner = _of_producer(admin, state.producer_id)
-        if owner is not None and state.partition in owner.partitions and not force:
-            raise FlowlogError(
-                f"the transaction does not hang: {owner.transactional_id!r} is {owner.state}",
-                code="TRANSACTION_NOT_HANGING",
-                hint="wait for its timeout, or add --force",
-                try_command=f"flowlog txn describe {owner.transactional_id}",
-            )
-        _open_at(admin, topic, partition, start_offset)  # It may have ended meanwhile.
+        state = admin.abortable((topic, partition), start_offset, force=force)
         if not yes:
             confirm(topic, f"aborting it hides its records in {topic}-{partition} permanently")
         admin.abort(state)
@@ -191,33 +172,6 @@ def _producers(
 ) -> Iterator[ProducerState]:
     partitions = admin.partitions_of(topic)
     return admin.producers_of(partitions if partition is None else [(topic, partition)])
-
-
-def _of_producer(admin: TransactionAdmin, producer_id: int) -> Description | None:
-    """The transactional id that has the producer id now."""
-    from flowlog.client.transactions import Filters
-
-    listed = admin.list_transactions(Filters(producer_ids=(producer_id,)))
-    for listing in listed:
-        return admin.describe(listing.transactional_id)
-    return None
-
-
-def _open_at(
-    admin: TransactionAdmin, topic: str, partition: int, start_offset: int
-) -> ProducerState:
-    for state in _producers(admin, topic, partition):
-        if state.start_offset == start_offset:
-            return state
-    raise _not_open(topic, partition, start_offset)
-
-
-def _not_open(topic: str, partition: int, start_offset: int) -> FlowlogError:
-    return FlowlogError(
-        f"no transaction is open in {topic}-{partition} from offset {start_offset} on",
-        code="TRANSACTION_NOT_FOUND",
-        try_command=f"flowlog txn describe-producers {topic} -p {partition}",
-    )
 
 
 def _producer_row(state: ProducerState) -> dict[str, Any]:

@@ -237,8 +237,11 @@ class ClusterAdmin:
                     found.append(Problem("unreachable", f"broker {broker.node_id}", detail))
         return found
 
-    def describe(self) -> ClusterState:
-        """Brokers, partitions, reassignments and the quorum; works without a controller too."""
+    def describe(self, partitions: Sequence[PartitionState] | None = None) -> ClusterState:
+        """Brokers, partitions, reassignments and the quorum; works without a controller too.
+
+        A caller that has the `partitions` saves the request for them, which is the largest.
+        """
         try:
             quorum, moves = self.quorum(), tuple(self.moves())
         except ClientError as error:
@@ -248,12 +251,23 @@ class ClusterAdmin:
         request = messages.describe_cluster.DescribeClusterRequest(include_fenced_brokers=True)
         cluster = self._call(DESCRIBE_CLUSTER, (0, 2), request)
         check(cluster.error_code, "describe the cluster", cluster.error_message)
-        metadata = self._call(METADATA, (1, 12), messages.metadata.MetadataRequest(topics=None))
         brokers = sorted(
             Broker(row.broker_id, Address(row.host, row.port), row.rack, row.is_fenced)
             for row in cluster.brokers
         )
-        partitions = sorted(
+        partitions = self._partitions() if partitions is None else partitions
+        return ClusterState(
+            cluster_id=cluster.cluster_id,
+            quorum=quorum,
+            brokers=tuple(brokers),
+            partitions=tuple(partitions),
+            moves=moves,
+            awaited=self._awaited(brokers, partitions),
+        )
+
+    def _partitions(self) -> list[PartitionState]:
+        metadata = self._call(METADATA, (1, 12), messages.metadata.MetadataRequest(topics=None))
+        return sorted(
             PartitionState(
                 topic.name,
                 row.partition_index,
@@ -263,14 +277,6 @@ class ClusterAdmin:
             )
             for topic in metadata.topics
             for row in topic.partitions
-        )
-        return ClusterState(
-            cluster_id=cluster.cluster_id,
-            quorum=quorum,
-            brokers=tuple(brokers),
-            partitions=tuple(partitions),
-            moves=moves,
-            awaited=self._awaited(brokers, partitions),
         )
 
     def _awaited(

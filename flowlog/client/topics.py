@@ -201,6 +201,18 @@ def add_partitions(
     cluster.wait(futures[name], f"add partitions to topic {name!r}")
 
 
+def describe_deletable(cluster: Cluster, name: str) -> TopicDetail:
+    """Like `describe_topic`; raises INTERNAL_TOPIC for a topic that the brokers need."""
+    detail = describe_topic(cluster, name)
+    if detail.is_internal:
+        raise ClientError(
+            f"{name} has the offsets, transactions or progress of every client",
+            code="INTERNAL_TOPIC",
+            hint="delete a group instead: flowlog groups delete GROUP",
+        )
+    return detail
+
+
 def delete_topic(cluster: Cluster, name: str) -> None:
     """Delete the topic and its records; raises TOPIC_NOT_FOUND."""
     cluster.partitions_of(name)

@@ -179,6 +179,50 @@ class TransactionAdmin:
                     for row in partition.active_producers:
                         yield _producer_state(key, row)
 
+    def find_hanging(
+        self, topics: Iterable[str] = (), *, now_ms: int, max_timeout_ms: int
+    ) -> list[Hanging]:
+        """The transactions that no coordinator will end, in these topics or else in all."""
+        partitions = [key for topic in topics or self.topics() for key in self.partitions_of(topic)]
+        producers = self.producers_of(partitions)
+        candidates = old_enough(producers, now_ms=now_ms, max_timeout_ms=max_timeout_ms)
+        found = list(hanging(candidates, self._of_producer))
+        return still_open(found, self.producers_of({one.state.partition for one in found}))
+
+    def abortable(
+        self, partition: TopicPartition, start_offset: int, *, force: bool = False
+    ) -> ProducerState:
+        """The transaction that is open from this offset on. Without `force`, it must hang."""
+        state = self._open_at(partition, start_offset)
+        owner = self._of_producer(state.producer_id)
+        if owner is not None and state.partition in owner.partitions and not force:
+            raise ClientError(
+                f"the transaction does not hang: {owner.transactional_id!r} is {owner.state}",
+                code="TRANSACTION_NOT_HANGING",
+                hint="wait for its timeout, or add --force",
+                try_command=f"flowlog txn describe {owner.transactional_id}",
+            )
+        self._open_at(partition, start_offset)  # It may have ended meanwhile.
+        return state
+
+    def _of_producer(self, producer_id: int) -> Description | None:
+        """The transactional id that has the producer id now."""
+        for listing in self.list_transactions(Filters(producer_ids=(producer_id,))):
+            return self.describe(listing.transactional_id)
+        return None
+
+    def _open_at(self, partition: TopicPartition, start_offset: int) -> ProducerState:
+        topic, index = partition
+        self.partitions_of(topic)
+        for state in self.producers_of([partition]):
+            if state.start_offset == start_offset:
+                return state
+        raise ClientError(
+            f"no transaction is open in {_name(partition)} from offset {start_offset} on",
+            code="TRANSACTION_NOT_FOUND",
+            try_command=f"flowlog txn describe-producers {topic} -p {index}",
+        )
+
     def abort(self, open_transaction: ProducerState) -> None:
         """Have the partition's leader write an abort marker, bypassing the coordinator."""
         m = messages.write_txn_markers
