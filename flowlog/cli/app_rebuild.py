@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.runtime.queries.http_server import parse_http
 from flowlog.text_files import data_path
+from flowlog.web.server import parse_http
 
 from . import options
 from .apps import load_app

@@ -26,7 +26,7 @@ from flowlog.cli.processes.children import (
 from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.client.settings import Address, parse_property
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.queries.http_server import listen, parse_http
+from flowlog.web.server import listen, parse_http
 
 from . import options
 from .apps import AppTarget, parse_target

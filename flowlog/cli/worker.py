@@ -15,7 +15,7 @@ from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.queries.http_server import ALLOW_HOSTS, parse_http
+from flowlog.web.server import ALLOW_HOSTS, parse_http
 
 from . import options
 from .apps import load_app, parse_target

@@ -15,7 +15,7 @@ from flowlog.cli.dev import Watcher, start_box, watch_folders
 from flowlog.cli.processes.children import Events, FilesChanged
 from flowlog.cli.processes.session import DevSession, address_in, broker_failed
 from flowlog.ports import free_port
-from flowlog.streams.runtime.queries.http_server import ALLOW_HOSTS
+from flowlog.web.server import ALLOW_HOSTS
 from tests.e2e.waiting import wait_until
 
 Run = Callable[..., tuple[int, str, str]]

@@ -6,12 +6,11 @@ import re
 import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
-from typing import Any, Final
+from typing import Final
 from weakref import WeakSet
 from zlib import crc32
 
 import anyio
-import msgspec
 
 from flowlog.client.records import ReceivedRecord
 from flowlog.errors import ConfigError, FlowlogError
@@ -19,6 +18,7 @@ from flowlog.streams.errors import NotHereError
 from flowlog.streams.runtime.queries.texts import key_field, value_field
 from flowlog.streams.runtime.restoring.changelog import STALE_AFTER_MS
 from flowlog.streams.topology.nodes import StoreNode
+from flowlog.web.events import KEEP_ALIVE, KEEP_ALIVE_S, data_line, event
 
 from .connection import Connection
 from .feeds import Pipe
@@ -28,7 +28,6 @@ from .waiting import result_of
 
 FEEDS_MAX: Final = 100
 """Each has a consumer, with its threads and connections."""
-KEEP_ALIVE_S: Final = 15.0
 _ID: Final = re.compile(r"([0-9a-f]{8})\.([0-9]{1,15})\.([0-9]{1,18}(?:-[0-9]{1,18})*)")
 """A checksum of the changelog's name and id, the time, and the next offset of each partition."""
 
@@ -106,7 +105,7 @@ class _Events:
 
     async def stream(self, *, has_snapshot: bool) -> AsyncIterator[bytes]:
         try:
-            yield b"event: reset\ndata: {}\n\n" if has_snapshot else b":\n\n"
+            yield event("reset", {}) if has_snapshot else KEEP_ALIVE
             is_ready = False
             while not self._pipe.is_closed:
                 found = self._pipe.take()
@@ -114,7 +113,7 @@ class _Events:
                     with anyio.move_on_after(KEEP_ALIVE_S) as waiting:
                         await result_of(found)
                     if waiting.cancelled_caught:
-                        yield b":\n\n"
+                        yield KEEP_ALIVE
                     continue
                 self._offsets |= found.offsets
                 events = [self._row(record) for record in found.items]
@@ -124,7 +123,7 @@ class _Events:
                 if events:
                     yield b"\n".join(events) + self._id() + b"\n"
         except FlowlogError as error:
-            yield b"event: failed\n" + _data({"error": str(error), "code": error.code}) + b"\n"
+            yield event("failed", {"error": str(error), "code": error.code})
         finally:
             self._pipe.close()
 
@@ -137,14 +136,8 @@ class _Events:
             row["value"] = None
         else:
             row |= value_field("value", self._node.result_serde, change.value)
-        return _data({**row, "timestamp": change.timestamp_ms})
+        return data_line({**row, "timestamp": change.timestamp_ms})
 
     def _id(self) -> bytes:
         offsets = "-".join(str(offset) for _, offset in sorted(self._offsets.items()))
         return f"id: {self._name}.{self._connection.now_ms()}.{offsets}\n".encode()
-
-
-def _data(content: Any) -> bytes:
-    """A producer's JSON may have line breaks, but only as white space."""
-    encoded = msgspec.json.encode(content, enc_hook=str)
-    return b"data: " + encoded.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n"

@@ -59,7 +59,7 @@ import msgspec
 from starlette.applications import Starlette
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import Response
 from starlette.routing import Route
 
 from flowlog.client.errors import ClientError
@@ -72,6 +72,7 @@ from flowlog.streams.runtime.tasks.task_set import describe_job
 from flowlog.streams.topology.describe import describe
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology
+from flowlog.web.events import event_response
 
 from .local import ReadOptions, position_of
 from .paging import Cursor, Rows
@@ -177,8 +178,7 @@ class _Routes:
             events = self._events.open(node, snapshot=snapshot, last_id=last_id)
         except ClientError as error:
             raise NotHereError(str(error)) from error
-        headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
-        return StreamingResponse(events, headers=headers, media_type="text/event-stream")
+        return event_response(events)
 
     def _scan(self, request: Request) -> Response:
         node = self._table(request)

@@ -12,8 +12,9 @@ import pytest
 import flowlog as fl
 from flowlog.cli.main import main
 from flowlog.streams.runtime.queries import http_routes
-from flowlog.streams.runtime.queries.http_guard import URL_BYTES_MAX
-from flowlog.streams.runtime.queries.http_server import ALLOW_HOSTS, HttpServer
+from flowlog.streams.runtime.queries.http_server import HttpServer
+from flowlog.web.guard import URL_BYTES_MAX
+from flowlog.web.server import ALLOW_HOSTS
 
 
 @contextmanager

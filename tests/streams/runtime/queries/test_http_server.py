@@ -10,7 +10,8 @@ import pytest
 
 from flowlog.client.settings import Address
 from flowlog.errors import ConfigError
-from flowlog.streams.runtime.queries.http_server import HttpServer, listen
+from flowlog.streams.runtime.queries.http_server import HttpServer
+from flowlog.web.server import listen
 
 
 def test_the_next_free_port_is_taken_only_where_that_was_asked_for() -> None:

@@ -1,0 +1,149 @@
+"""An HTTP server in a thread of its own. uvicorn is imported only when it starts."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import socket
+import threading
+from typing import TYPE_CHECKING, Any, Final
+
+from flowlog.errors import ConfigError
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+log: Final = logging.getLogger("flowlog.web")
+
+STOP_WAIT_S: Final = 5.0
+_THREAD: Final = "flowlog-http"
+PORTS_TRIED: Final = 100
+ANY_ADDRESS: Final = ("0.0.0.0", "::")
+ALLOW_HOSTS: Final = "FLOWLOG_HTTP_ALLOW_HOSTS"
+"""The environment variable with more names to answer to, separated by commas; see `guard`."""
+HEAD_BYTES_MAX: Final = 1 << 20
+"""Request line and headers. Above the limit for URLs, so that a long one gets the clearer error."""
+
+
+class WebServer:
+    """Listens at once, and serves an ASGI app behind the guard between `start` and `stop`."""
+
+    def __init__(self, address: str, *, listener: socket.socket | None = None) -> None:
+        """Listen.
+
+        Args:
+            address: HOST:PORT; PORT+ for that port or the next free one.
+            listener: a socket that already listens at that address.
+
+        Raises:
+            ConfigError: the address cannot be read or is taken.
+        """
+        self._own_name = parse_http(address)[0]
+        self._socket = listener or listen(address)
+        self.host: str = self._socket.getsockname()[0]
+        self.port: int = self._socket.getsockname()[1]
+        self._server: Any = None
+        self._thread: threading.Thread | None = None
+
+    @property
+    def url(self) -> str:
+        """Where a browser on this machine finds the server."""
+        host = "localhost" if self.host in ANY_ADDRESS else self.host
+        return f"http://{join_address(host, self.port)}"
+
+    def start(self, app: ASGIApp) -> None:
+        """Serve. The app gets no lifespan events."""
+        import uvicorn
+
+        from .guard import Guard
+
+        for name in ("uvicorn.error", "uvicorn.access"):
+            logging.getLogger(name).addFilter(_is_worth_logging)
+        allowed = os.environ.get(ALLOW_HOSTS, "").replace(",", " ").split()
+        config = uvicorn.Config(
+            Guard(app, own_name=self._own_name, allowed=allowed),
+            h11_max_incomplete_event_size=HEAD_BYTES_MAX,
+            log_config=None,  # Nor a level: the host program may run a uvicorn of its own.
+            lifespan="off",
+            loop="asyncio",
+        )
+        self._server = uvicorn.Server(config)
+        self._thread = threading.Thread(
+            target=self._server.run, args=([self._socket],), name=_THREAD, daemon=True
+        )
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Finish in-flight requests, then close. End endless responses first."""
+        if self._thread is not None:
+            self._server.should_exit = True
+            self._thread.join(STOP_WAIT_S)
+            if self._thread.is_alive():
+                self._server.force_exit = True
+                self._thread.join(STOP_WAIT_S)
+        self.close_socket()
+
+    def close_socket(self) -> None:
+        """Close this process's listening socket."""
+        self._socket.close()
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """This server logs only its warnings. The lines of other servers all pass."""
+    return record.levelno >= logging.WARNING or record.threadName != _THREAD
+
+
+def parse_http(text: str) -> tuple[str, int, bool]:
+    """Host, port (0: any), and whether the next free port will do, which is written PORT+.
+
+    Raises:
+        ConfigError: the text is not HOST:PORT.
+    """
+    host, separator, port = text.rpartition(":")
+    number = port.removesuffix("+")
+    if not separator or not number.isdecimal() or int(number) > 65535:
+        raise ConfigError(f"--http {text!r} is not HOST:PORT", hint="as in 127.0.0.1:6066")
+    return host.strip("[]") or "127.0.0.1", int(number), port != number
+
+
+def join_address(host: str, port: int) -> str:
+    """HOST:PORT, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def listen(address: str) -> socket.socket:
+    """Open a listening socket at the address.
+
+    Raises:
+        ConfigError: the address cannot be read, or is taken.
+    """
+    host, first, takes_next = parse_http(address)
+    last = min(first + PORTS_TRIED, 65535) if takes_next else first
+    for port in range(first, last + 1):
+        try:
+            return _listen(host, port)
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE and port < last:
+                log.info("port %d is taken", port)
+                continue
+            raise ConfigError(
+                f"cannot serve HTTP at {join_address(host, port)}:"
+                f" {(error.strerror or str(error)).lower()}",
+                hint=f"--http {join_address(host, port)}+ takes the next free port",
+            ) from None
+    raise AssertionError("there is a port to try")
+
+
+def _listen(host: str, port: int) -> socket.socket:
+    """Two sockets can be bound to one port, but only one can listen."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    listener = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((host, port))
+        listener.listen(socket.SOMAXCONN)
+    except BaseException:
+        listener.close()
+        raise
+    return listener
