@@ -1,0 +1,126 @@
+"""`PostgresServer`: a real PostgreSQL on loopback, for tests and benchmarks."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, Literal, Self
+
+from flowlog.ports import free_ports
+from tests.e2e.clients.cache import UnavailableError
+from tests.e2e.waiting import wait_until
+
+WAIT_S: Final = 120.0
+
+
+def programs_folder() -> Path:
+    """Where `initdb` and its siblings are. Debian keeps them off the PATH.
+
+    Raises:
+        UnavailableError: PostgreSQL is not installed.
+    """
+    found = shutil.which("initdb") or max(
+        Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None
+    )
+    if found is None:
+        raise UnavailableError("there is no initdb on the PATH: install PostgreSQL")
+    return Path(found).resolve().parent
+
+
+class PostgresServer:
+    """A context manager. The user and the database are `postgres`, without a password.
+
+    PostgreSQL refuses to run as root, so root runs it as `nobody`. That user cannot enter pytest's
+    folders, so the server has a temporary folder of its own.
+    """
+
+    def __init__(
+        self,
+        settings: Mapping[str, str] | None = None,
+        *,
+        wal_level: Literal["replica", "logical"] = "replica",
+    ) -> None:
+        self._programs = programs_folder()
+        [self.port] = free_ports(1)
+        self.url = f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
+        self._settings = {
+            **(settings or {}),
+            "wal_level": wal_level,
+            "listen_addresses": "127.0.0.1",
+            "port": str(self.port),
+            "unix_socket_directories": "",
+        }
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        self._folder = Path(tempfile.mkdtemp(prefix="flowlog-postgres-"))
+        self._as_owner: dict[str, Any] = {"cwd": self._folder}
+        try:
+            if os.geteuid() == 0:
+                user = pwd.getpwnam("nobody")
+                os.chown(self._folder, user.pw_uid, user.pw_gid)
+                self._as_owner |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+            options = "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"
+            self._run("initdb", "--pgdata=data", "--username=postgres", *options)
+            self.start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        shutil.rmtree(self._folder)
+
+    def start(self) -> None:
+        """Start it on its data and port. Returns when it takes connections."""
+        assert self._process is None, "it runs already"
+        command = [str(self._programs / "postgres"), "-D", "data"]
+        command += [f"--{name}={value}" for name, value in self._settings.items()]
+        with (self._folder / "log").open("ab") as log:
+            process = subprocess.Popen(command, stdout=log, stderr=log, **self._as_owner)
+        self._process = process
+        probe = [self._programs / "pg_isready", "--quiet", "--dbname", self.url]
+
+        def is_ready() -> bool:
+            assert process.poll() is None, self.log()
+            return subprocess.run(probe, check=False).returncode == 0
+
+        wait_until(is_ready, what="PostgreSQL's start", deadline_s=WAIT_S)
+
+    def stop(self) -> None:
+        """Shut it down cleanly."""
+        self._end(signal.SIGINT)
+
+    def kill(self) -> None:
+        """End all its processes without a checkpoint. The next start recovers as after a crash."""
+        self._end(signal.SIGQUIT)
+
+    def sql(self, statements: str) -> list[str]:
+        """Run statements. Returns the rows, with `|` between their columns."""
+        options = "--no-psqlrc", "--quiet", "--no-align", "--tuples-only"
+        return self._run("psql", *options, "--command", statements, self.url).splitlines()
+
+    def log(self) -> str:
+        """What the server has logged."""
+        return (self._folder / "log").read_text()
+
+    def _end(self, signal_number: int) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            process.send_signal(signal_number)
+            process.wait(WAIT_S)
+
+    def _run(self, program: str, *arguments: str) -> str:
+        command = [self._programs / program, *arguments]
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=WAIT_S, **self._as_owner
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
