@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final, get_args
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
+from prometheus_client.registry import REGISTRY, Collector, CollectorRegistry
 
 from flowlog.streams.progress.waits import Reason
 
@@ -20,7 +20,15 @@ Values = Mapping[tuple[str, ...], float]
 """By the values of the labels after `app`."""
 
 
-class WorkerCollector(Collector):
+def worker_registry(report: Callable[[], WorkerReport]) -> CollectorRegistry:
+    """The worker's metrics, and those of the default registry, where an app puts its own."""
+    registry = CollectorRegistry()
+    registry.register(_WorkerCollector(report))
+    registry.register(REGISTRY)
+    return registry
+
+
+class _WorkerCollector(Collector):
     """Every series is there from the start, at zero: `increase()` misses a series' first value."""
 
     def __init__(self, report: Callable[[], WorkerReport]) -> None:

@@ -52,6 +52,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from difflib import get_close_matches
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, get_args
 from urllib.parse import parse_qsl, unquote
 
@@ -122,6 +123,7 @@ def build_asgi(
             Route("/v1/topology", routes.topology),
             Route("/v1/tasks", routes.tasks),
             Route(report.PATH, routes.activity),
+            Route("/metrics", routes.metrics),
             Route("/healthz", routes.health),
             Route("/readyz", routes.ready),
             Route(PATH, routes.serve_forwarded, methods=["POST"]),
@@ -299,6 +301,18 @@ class _Routes:
 
     def activity(self, _request: Request) -> Response:
         return _json(self._worker.report())
+
+    def metrics(self, request: Request) -> Response:
+        response: Response = self._metrics.endpoint(request)
+        return response
+
+    @cached_property
+    def _metrics(self) -> Route:
+        """Made at the first scrape: importing prometheus-client would delay the worker's start."""
+        from flowlog.streams.runtime.activity.metrics import worker_registry
+        from flowlog.web.metrics import metrics_route
+
+        return metrics_route(worker_registry(self._worker.report))
 
     def health(self, _request: Request) -> Response:
         if self._worker.is_stuck():

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 
 import msgspec
 import pytest
-from prometheus_client import CollectorRegistry
 
 import flowlog as fl
 from flowlog.streams.runtime.activity.graph import graph_of
-from flowlog.streams.runtime.activity.metrics import WorkerCollector
+from flowlog.streams.runtime.activity.metrics import worker_registry
 from flowlog.streams.runtime.activity.report import Edge, WorkerReport
 from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.activity.sampler import place_of
@@ -58,8 +57,8 @@ def chain(seen):
     def thrice(number: int) -> Iterator[int]:
         yield from (number,) * 3
 
-    @app.table(thrice, initial=0)
-    def total(state: int, number: int) -> int:
+    @app.table(thrice)
+    def total(number: int, state: int = 0) -> int:
         seen("total")
         return state + number
 
@@ -178,8 +177,7 @@ def test_a_restore_shows_as_a_task_and_then_in_the_count(start):
 )
 def test_metrics_are_the_numbers_of_the_report(start, name, labels, value):
     run = start(shop(), FIRST)
-    registry = CollectorRegistry()
-    registry.register(WorkerCollector(lambda: report_of(run)))
+    registry = worker_registry(lambda: report_of(run))
     write(run)
     run.step(after_s=1)
     assert registry.get_sample_value(f"flowlog_stream_{name}", {"app": "app", **labels}) == value
