@@ -51,7 +51,11 @@ PROBLEM_COLUMNS = (Column("code"), Column("message"), Column("hint"), Column("tr
 PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 
 
-@click.group("app", cls=Group)
+@click.group(
+    "app",
+    cls=Group,
+    lazy={"top": ("flowlog.cli.top", "Watch APP's steps, lag, tasks and errors live.")},
+)
 def command() -> None:
     """Inspect, reset or rebuild an app."""
 
@@ -71,7 +75,7 @@ def describe_command(app: str) -> None:
     inventory = take_inventory(cluster, name, topology)
     members = members_of(cluster, name)
     if topology is None:
-        _refuse_unknown(cluster, inventory, has_group=bool(members or inventory.positions))
+        refuse_unknown(cluster, inventory, has_group=bool(members or inventory.positions))
     http = {part: position.owner for part, position in inventory.positions.items()}
     workers = [
         {
@@ -82,7 +86,7 @@ def describe_command(app: str) -> None:
         }
         for member in members
     ]
-    inputs = _input_rows(cluster, name, topology)
+    inputs = input_rows(cluster, name, topology)
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,
@@ -90,7 +94,7 @@ def describe_command(app: str) -> None:
         "inputs": inputs,
         "tables": _table_rows(inventory, topology),
         "topics": _topic_rows(inventory, topology),
-        "problems": _problem_rows(cluster, inventory, topology),
+        "problems": problem_rows(cluster, inventory, topology),
     }
     sections = [
         table_section(chosen, title, columns, document[title])
@@ -176,7 +180,7 @@ def reset_command(
     inventory = take_inventory(cluster, name, topology)
     plan = plan_for(inventory)
     if plan.is_empty:
-        _refuse_unknown(cluster, inventory, has_group=False)
+        refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
     chosen.note(
         f"resetting {name} to {position_in_words(begin, now_ms=now_ms)} deletes "
@@ -267,7 +271,7 @@ def _refuse_other_version(cluster: Any, app: str) -> None:
         )
 
 
-def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:
+def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:
     from flowlog.client.groups import names_for_hints
 
     if has_group or inventory.internal_topics or inventory.is_resetting:
@@ -283,7 +287,7 @@ def _refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> N
     )
 
 
-def _input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[str, Any]]:
+def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[str, Any]]:
     """A row for each topic that the app reads."""
     from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
     from flowlog.client.group_offsets import PartitionLag, group_lag
@@ -354,7 +358,7 @@ def _topic_rows(inventory: Inventory, topology: Topology | None) -> list[dict[st
     ]
 
 
-def _problem_rows(
+def problem_rows(
     cluster: Any, inventory: Inventory, topology: Topology | None
 ) -> list[dict[str, Any]]:
     """The errors that would keep a worker from starting; most need the app's code."""

@@ -1,0 +1,303 @@
+"""`flowlog app top`: where an app's time goes, and what its tasks wait for."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import deque
+from collections.abc import Iterator
+from typing import Any, Final
+
+import click
+import msgspec
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.activity.reading import find_apps, read_app
+from flowlog.streams.runtime.activity.summary import AppActivity, StepActivity, WorkerActivity
+from flowlog.streams.runtime.admin.inventory import take_inventory
+
+from . import options
+from .app import input_rows, refuse_unknown, resolve_app
+from .commands import Command
+from .exits import ExitCode
+from .live import live_screen
+from .output import Column, Row, emit_document, table_section
+from .text import cell, plural, short_count
+
+READINGS_KEPT: Final = 3
+"""Rates cover so many intervals, because records count in bursts, at each commit."""
+ROWS_SHOWN: Final = 6
+BAR_WIDTH: Final = 10
+
+STEP_COLUMNS: Final = (
+    Column("step"),
+    Column("kind"),
+    Column("busy"),
+    Column("per_record"),
+    Column("records_per_s", "count"),
+    Column("records", "count"),
+    Column("failed", "count"),
+    Column("late", "count", wide=True),
+    Column("dropped", "count", wide=True),
+    Column("calls"),
+)
+INPUT_COLUMNS: Final = (
+    Column("topic"),
+    Column("records_per_s", "count"),
+    Column("lag", "count"),
+    Column("lag_seconds", "seconds"),
+)
+WORKER_COLUMNS: Final = (
+    Column("member_id", wide=True),
+    Column("worker"),
+    Column("busy"),
+    Column("tasks", "number"),
+    Column("commits", "count"),
+    Column("rollbacks", "count"),
+    Column("rebalances", "count"),
+    Column("problem"),
+)
+TASK_COLUMNS: Final = (Column("task"), Column("worker"), Column("state"), Column("waits_for"))
+ERROR_COLUMNS: Final = (
+    Column("time"),
+    Column("step"),
+    Column("record"),
+    Column("error"),
+    Column("outcome", wide=True),
+    Column("place", wide=True),
+    Column("key", wide=True),
+    Column("value", wide=True),
+)
+
+
+@click.command("top", cls=Command)
+@click.argument("app", required=False)
+@click.option("--once", is_flag=True, help="Measure for one interval, print, and exit.")
+@click.option(
+    "--interval",
+    "interval_s",
+    type=options.Seconds(min=0.1, max=3600),
+    default=2,
+    show_default=True,
+    metavar="SECONDS",
+    help="Time between two readings.",
+)
+def command(app: str | None, once: bool, interval_s: float) -> int:
+    """Watch APP's steps, lag, tasks and errors live.
+
+    APP may be left out if the cluster has only one. Press q or Ctrl-C to leave. -o jsonl prints
+    a line for each interval; -o json and -o csv imply --once.
+    """
+    chosen = options.current()
+    cluster = chosen.cluster()
+    readings = Readings(cluster, _only_app(cluster) if app is None else app)
+    if once or chosen.output in ("json", "csv"):
+        time.sleep(interval_s)
+        _print(chosen, readings.next())
+    elif chosen.output != "jsonl" and sys.stdout.isatty():
+        _watch(chosen, readings, interval_s)
+    else:
+        _follow(chosen, readings, interval_s)
+    return ExitCode.OK
+
+
+def _only_app(cluster: Cluster) -> str:
+    apps = find_apps(cluster)
+    if len(apps) == 1:
+        return apps[0]
+    if not apps:
+        raise FlowlogError(
+            "no app has run on this cluster", code="APP_NOT_FOUND", try_command="flowlog worker APP"
+        )
+    raise click.UsageError(f"name one of the apps: {', '.join(apps)}")
+
+
+class Readings:
+    """The last few readings of one app. `document` is the latest, as `-o json` prints it."""
+
+    def __init__(self, cluster: Cluster, app: str) -> None:
+        """Take the first. Raises FlowlogError if there is no such app."""
+        self._cluster = cluster
+        self._name, self._topology = resolve_app(cluster, app)
+        self._last: deque[AppActivity] = deque(maxlen=READINGS_KEPT)
+        self.problem = ""
+        self.document = self.next()
+        if self._topology is None and not (self.document["workers"] or self.document["inputs"]):
+            refuse_unknown(cluster, take_inventory(cluster, self._name), has_group=False)
+
+    def next(self) -> dict[str, Any]:
+        """Take another. Raises ClientError if the cluster does not respond."""
+        activity = read_app(self._cluster, self._name, self._last[0] if self._last else None)
+        self._last.append(activity)
+        return _document(activity, input_rows(self._cluster, self._name, self._topology))
+
+    def try_next(self) -> bool:
+        """Update `document`; False, with a `problem`, while the cluster is away."""
+        try:
+            self.document, self.problem = self.next(), ""
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            self.problem = str(error)
+        return not self.problem
+
+
+def _print(chosen: options.Options, document: Row) -> None:
+    emit_document(chosen, document, _sections(chosen, document), summary=_title(document))
+
+
+def _follow(chosen: options.Options, readings: Readings, interval_s: float) -> None:
+    while True:
+        time.sleep(interval_s)
+        if readings.try_next():
+            _print(chosen, readings.document)
+            print(end="" if chosen.output == "jsonl" else "\n", flush=True)
+        else:
+            chosen.note(readings.problem)
+
+
+def _watch(chosen: options.Options, readings: Readings, interval_s: float) -> None:
+    with live_screen() as screen:
+        wait_s = min(interval_s, 1.0)
+        while True:
+            title = "  ".join(map(cell, _title(readings.document)))
+            stale = f"not current: {cell(readings.problem)}\n" if readings.problem else ""
+            screen.show("\n".join([f"{title}\n{stale}", *_sections(chosen, readings.document)]))
+            if not screen.wait(wait_s):
+                return
+            wait_s = interval_s
+            readings.try_next()
+
+
+# The document
+
+
+def _document(activity: AppActivity, inputs: list[dict[str, Any]]) -> dict[str, Any]:
+    return {
+        "app": activity.app,
+        "at_ms": time.time_ns() // 1_000_000,
+        "busiest_step": activity.busiest_step,
+        "steps": [_step(activity, step) for step in activity.steps],
+        "inputs": [
+            {**row, "records_per_s": activity.topic_rates.get(row["topic"])} for row in inputs
+        ],
+        "workers": [_worker(worker) for worker in activity.workers],
+        "tasks": [
+            {**msgspec.to_builtins(task), "worker": worker.address}
+            for worker in activity.workers
+            for task in (worker.report.tasks if worker.report else ())
+        ],
+        "errors": msgspec.to_builtins(list(activity.errors)),
+    }
+
+
+def _step(activity: AppActivity, step: StepActivity) -> dict[str, Any]:
+    node = next((one for one in activity.graph.steps if one.name == step.name), None)
+    return {
+        "step": step.name,
+        "kind": "topic" if node is None else node.kind,
+        "busy_share": step.busy_share,
+        "record_s": step.record_s,
+        "records_per_s": step.rates.get("processed"),
+        "outcomes": step.outcomes,
+        "running_calls": step.running_calls,
+        "concurrency": 0 if node is None else node.concurrency,
+    }
+
+
+def _worker(worker: WorkerActivity) -> dict[str, Any]:
+    report = worker.report
+    counts = "commits", "rollbacks", "rebalances"
+    return {
+        "member_id": worker.member_id,
+        "worker": worker.address or worker.host,
+        "status": worker.status,
+        "problem": report.unready_reason if report else worker.problem,
+        "busy_share": worker.busy_share,
+        "tasks": len(report.tasks) if report else None,
+        **{name: getattr(report, name) if report else None for name in counts},
+    }
+
+
+# The tables
+
+
+def _title(document: Row) -> list[str]:
+    workers, lag = document["workers"], sum(row["lag"] for row in document["inputs"])
+    parts = [f"app {document['app']}", plural(len(workers), "worker"), f"lag {short_count(lag)}"]
+    if unread := sum(worker["status"] != "ok" for worker in workers):
+        parts[1] += f" ({unread} not read)"
+    if busiest := document["busiest_step"]:
+        [share] = (step["busy_share"] for step in document["steps"] if step["step"] == busiest)
+        parts.append(f"busiest step: {busiest} ({share:.0%} of the time)")
+    return parts
+
+
+def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
+    """Only `-o wide` and `-o csv` list every task and error."""
+    is_full = chosen.output in ("wide", "csv")
+    tasks = [one for one in document["tasks"] if is_full or _is_notable(one)]
+    tasks.sort(key=lambda task: not is_full and task["wait_reason"] == "backlog")
+    for title, columns, rows, most in (
+        ("steps", STEP_COLUMNS, map(_step_cells, document["steps"]), None),
+        ("inputs", INPUT_COLUMNS, map(_with_rate, document["inputs"]), None),
+        ("workers", WORKER_COLUMNS, map(_with_bar, document["workers"]), None),
+        ("tasks", TASK_COLUMNS, map(_task_cells, tasks), ROWS_SHOWN),
+        ("errors", ERROR_COLUMNS, map(_error_cells, document["errors"]), ROWS_SHOWN),
+    ):
+        listed = list(rows)
+        if shown := listed[: None if is_full else most]:
+            part = f" ({len(shown)} of {len(listed)})" if len(shown) < len(listed) else ""
+            yield table_section(chosen, title + part, columns, shown)
+
+
+def _is_notable(task: Row) -> bool:
+    return bool(task["waits_for"] or task["state"] != "running")
+
+
+def _with_rate(row: Row) -> Row:
+    rate = row["records_per_s"]
+    return {**row, "records_per_s": None if rate is None else round(rate)}
+
+
+def _with_bar(row: Row) -> Row:
+    if (share := row["busy_share"]) is None:
+        return {**row, "busy": None}
+    return {**row, "busy": f"{share:4.0%} {'#' * round(share * BAR_WIDTH):{BAR_WIDTH}}"}
+
+
+def _step_cells(step: Row) -> Row:
+    count, places = step["outcomes"].get, step["concurrency"]
+    return {
+        **_with_bar(_with_rate(step)),
+        "per_record": short_time(step["record_s"]) if step["record_s"] else None,
+        "records": count("processed", 0),
+        "failed": count("skipped", 0) + count("dead_letters", 0),
+        "late": count("late", 0) + count("set_aside", 0),
+        "dropped": count("dropped", 0),
+        "calls": f"{step['running_calls']:.1f}/{places}" if places else None,
+    }
+
+
+def _task_cells(task: Row) -> Row:
+    state, total = task["state"], task["restored"] + task["remaining"]
+    if state == "restoring" and total:
+        state += f" {task['restored'] * 100 // total}%"
+    return {**task, "task": task["id"], "state": state}
+
+
+def _error_cells(error: Row) -> Row:
+    record = error["topic"] and f"{error['topic']}-{error['partition']}@{error['offset']}"
+    at = time.strftime("%H:%M:%S", time.localtime(error["at_ms"] / 1000))
+    return {**error, "time": at, "record": record}
+
+
+def short_time(seconds: float) -> str:
+    """12us, 1.5ms, 40ms, 2.1s."""
+    value, unit = seconds, "s"
+    for smaller in "ms", "us":
+        if value < 1:
+            value, unit = value * 1000, smaller
+    return f"{value:.1f}{unit}" if value < 10 else f"{value:.0f}{unit}"

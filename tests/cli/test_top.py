@@ -1,0 +1,130 @@
+"""`flowlog app top`, `/v1/activity` and `/metrics` of real workers."""
+
+import json
+import threading
+import time
+from contextlib import contextmanager
+from urllib.request import ProxyHandler, build_opener
+from uuid import uuid4
+
+import pytest
+from prometheus_client import REGISTRY, Counter
+from prometheus_client.parser import text_string_to_metric_families
+
+import flowlog as fl
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.activity.reading import find_apps, read_app, read_worker
+from tests.e2e.running_worker import RunningWorker, producing
+from tests.e2e.waiting import wait_until
+
+pytestmark = pytest.mark.e2e
+
+
+def five_steps(slow, **options):
+    """`slow` is called in the third, whose options these are."""
+    app = fl.App(f"top-{uuid4().hex[:8]}", partitions=1, on_error="skip")
+    stream = app.topic(app.name, value=int)
+
+    def quick(number: int) -> int:
+        return number
+
+    def third(number: int) -> int:
+        slow(number)
+        return number
+
+    for name in "first", "second", "third", "fourth", "fifth":
+        is_slow = name == "third"
+        stream = app.stream(stream, name=name, **(options if is_slow else {}))(
+            third if is_slow else quick
+        )
+    return app
+
+
+@contextmanager
+def running(app, broker, folder, count, **options):
+    with RunningWorker(app, broker.bootstrap, folder, **options) as worker:
+        with producing(broker.bootstrap) as producer:
+            for number in range(count):
+                producer.produce(app.name, b"%d" % number)
+        yield worker
+
+
+def cluster_of(broker):
+    return Cluster(ClientSettings(bootstrap=broker.bootstrap))
+
+
+def top(ask, app, *more):
+    return json.loads(ask("app", "top", app.name, "--interval", "0.5", "-o", "json", *more))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("options", [{}, {"concurrency": 4}], ids=["plain", "in the pool"])
+def test_a_step_of_40_ms_among_five_is_named(ask, flowlog_broker, tmp_path, options):
+    app = five_steps(lambda number: time.sleep(0.04), **options)
+    with running(app, flowlog_broker, tmp_path, 5_000):
+        wait_until(lambda: top(ask, app)["busiest_step"] == "third", what="named")
+        assert "busiest step: third" in ask("app", "top", app.name, "--once", "--interval", "1")
+
+
+def test_the_step_is_named_before_its_batch_ends(ask, flowlog_broker, tmp_path):
+    entered, may_return = threading.Event(), threading.Event()
+    app = five_steps(lambda number: (entered.set(), may_return.wait(60)))
+    with running(app, flowlog_broker, tmp_path, 1):
+        try:
+            assert entered.wait(60)
+            document = top(ask, app)
+        finally:
+            may_return.set()
+    assert document["busiest_step"] == "third"
+    assert [step["outcomes"]["processed"] for step in document["steps"]] == [0] * 6
+
+
+@pytest.mark.thorough
+def test_metrics_and_errors_reach_their_readers(ask, flowlog_broker, tmp_path, request):
+    own = Counter("shop_orders", "Of the app itself.")
+    request.addfinalizer(lambda: REGISTRY.unregister(own))
+
+    def step(number):
+        own.inc()
+        if number == 1:
+            raise ValueError("\x1b[2Jbad")
+
+    app = five_steps(step)
+    with running(app, flowlog_broker, tmp_path, 3) as worker:
+        wait_until(lambda: worker.ask("/v1/activity")["topics"] == {app.name: 3}, what="committed")
+        url = f"http://{worker.worker.own_address}/metrics"
+        with build_opener(ProxyHandler({})).open(url, timeout=20) as answer:
+            families = list(text_string_to_metric_families(answer.read().decode()))
+        table = ask("app", "top", app.name, "--once", "--interval", "0.1")
+        assert "another app" in read_worker("other", worker.worker.own_address)
+    samples = {(s.name, *s.labels.values()): s.value for one in families for s in one.samples}
+    assert samples["shop_orders_total",] == 3
+    assert samples["flowlog_stream_records_total", app.name, "skipped", "third"] == 1
+    assert samples["flowlog_stream_records_total", app.name, "processed", "fifth"] == 2
+    assert rf"{app.name}-0@1  ValueError: \x1b[2Jbad" in table
+    assert app.name in find_apps(cluster_of(flowlog_broker))
+    assert top(ask, app)["workers"] == []
+
+
+@pytest.mark.thorough
+def test_a_worker_that_cannot_be_read_is_named_as_such(flowlog_broker, tmp_path):
+    app, cluster = five_steps(print), cluster_of(flowlog_broker)
+
+    def statuses():
+        return [worker.status for worker in read_app(cluster, app.name).workers]
+
+    with running(app, flowlog_broker, tmp_path, 0) as worker:
+        wait_until(lambda: statuses() == ["ok"], what="found")
+        worker.worker._server.stop()
+        [found] = read_app(cluster, app.name).workers
+        assert (found.status, "does not respond" in found.problem) == ("unreachable", True)
+    worker = RunningWorker(app, flowlog_broker.bootstrap, tmp_path, http=None)
+    worker.is_ready = worker.worker.is_ready
+    with worker:
+        wait_until(lambda: statuses() == ["no_http"], what="named")
+
+
+def test_an_unknown_app_is_an_error(run, flowlog_broker):
+    code, _, err = run("app", "top", "nothing", "--once", "-b", flowlog_broker.bootstrap)
+    assert (code, "no app 'nothing' has run" in err) == (2, True)
