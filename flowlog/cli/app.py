@@ -119,10 +119,8 @@ def describe_command(app: str) -> None:
 )
 @click.option(
     "--state-dir",
-    default="flowlog-state",
-    show_default=True,
     metavar="DIR",
-    help="State directory of the workers on this machine.",
+    help="State directory of the workers on this machine (default flowlog-state).",
 )
 @click.option(
     "--own-topics",
@@ -134,7 +132,7 @@ def describe_command(app: str) -> None:
 def reset_command(
     app: str,
     position: str,
-    state_dir: str,
+    state_dir: str | None,
     own_topics: Literal["skip", "reread"] | None,
     yes: bool,
     dry_run: bool,
@@ -170,7 +168,7 @@ def reset_command(
         cluster,
         begin=begin,
         topology=topology,
-        state_dir=data_path(state_dir),
+        state_dir=data_path(chosen.state_dir(state_dir)),
         own_topics=own_topics,
     )
     inventory = take_inventory(cluster, name, topology)

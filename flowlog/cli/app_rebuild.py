@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.text_files import data_path
 from flowlog.web.server import parse_http
@@ -32,10 +33,8 @@ PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 @click.argument("app")
 @click.option(
     "--state-dir",
-    default="flowlog-state",
-    show_default=True,
     metavar="DIR",
-    help="State directory of the workers on this machine.",
+    help="State directory of the workers on this machine (default flowlog-state).",
 )
 @click.option(
     "--http",
@@ -47,7 +46,7 @@ PLAN_COLUMNS = (Column("action"), Column("kind"), Column("name"))
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 @click.option("--abort", is_flag=True, help="Abort a rebuild in progress and delete its state.")
 def rebuild_command(
-    app: str, state_dir: str, http: str, yes: bool, dry_run: bool, abort: bool
+    app: str, state_dir: str | None, http: str, yes: bool, dry_run: bool, abort: bool
 ) -> None:
     """Compute the tables of APP's new version beside the old one, then switch over.
 
@@ -66,7 +65,7 @@ def rebuild_command(
         )
     loaded = load_app(app)
     chosen = options.current()
-    folder = data_path(state_dir)
+    folder = data_path(chosen.state_dir(state_dir))
     rebuild = Rebuild(chosen.cluster(), loaded.topology(), folder, chosen.note)
     if abort:
         _abort(chosen, rebuild, dry_run=dry_run)
@@ -175,17 +174,11 @@ def _run(
 ) -> None:
     """Build, switch over, delete the old version, and run until another worker starts."""
     from flowlog.streams.runtime.process import stop_event
-    from flowlog.streams.runtime.worker import Worker
+    from flowlog.streams.runtime.worker import new_worker
     from flowlog.streams.state.rocks import delete_stores
 
-    settings = chosen.cluster().settings
-    worker = Worker(
-        loaded,
-        bootstrap=settings.bootstrap,
-        state_dir=state_dir,
-        http=http,
-        client_config=dict(settings.properties),
-    )
+    own = worker_settings(chosen.config(), WorkerSettings(str(state_dir), http))
+    worker = new_worker(loaded, chosen.settings(), own)
     with stop_event() as stop:
         thread, is_live = _WorkerThread(worker, stop), False
         try:

@@ -4,30 +4,37 @@ from __future__ import annotations
 
 import gc
 import ipaddress
+import logging
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from difflib import get_close_matches
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from flowlog.cli.processes import children
+from flowlog.config.file import (
+    FILE_MAX_BYTES,
+    ConfigFile,
+    as_text,
+    find_file,
+    parse_config,
+    prefixed_variables,
+)
 from flowlog.errors import ConfigError
-from flowlog.text_files import EncodingError, read_text, user_path
+from flowlog.text_files import EncodingError, read_text
 
 from . import options
 from .commands import ProcessCommand
 from .java_properties import parse_properties
 
-DEFAULT_FILE: Final = "flowlog.toml"
-FILE_MAX_BYTES: Final = 4 * 2**20
+log: Final = logging.getLogger("flowlog.cli")
+
 _PREFIX: Final = "FLOWLOG_BROKER__"
-_SECTIONS: Final = ("broker",)
 _TABLE: Final = re.compile(r"^[ \t]*\[", re.MULTILINE)
-_VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
+_FOLDERS: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 
 
 def broker_properties(
@@ -35,6 +42,7 @@ def broker_properties(
     *,
     file: Path | None,
     environ: Mapping[str, str],
+    profile: str = "",
 ) -> dict[str, str]:
     """All settings as text by Kafka's name; the command line overrides environment and file.
 
@@ -45,27 +53,12 @@ def broker_properties(
     """
     from flowlog.broker.config.translation import translate
 
-    from_file = {} if file is None else read_file(file, environ)
-    return translate(from_file, {**dict(environment_properties(environ)), **dict(given)}).logged()
+    from_file = {} if file is None else read_file(file, environ, profile)
+    return translate(from_file, prefixed_variables(environ, _PREFIX) | dict(given)).logged()
 
 
-def find_file(chosen: str | None) -> Path | None:
-    """The chosen file, else flowlog.toml in the current folder if it is there.
-
-    Raises:
-        ConfigError: the chosen file is not there.
-    """
-    if chosen is None:
-        default = Path(DEFAULT_FILE)
-        return default if default.is_file() else None
-    path = user_path(chosen)
-    if not path.is_file():
-        raise ConfigError(f"no file {chosen!r}")
-    return path
-
-
-def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
-    """The settings in a TOML file's `[broker]` table or in a properties file, as text.
+def read_file(path: Path, environ: Mapping[str, str], profile: str = "") -> dict[str, str]:
+    """The settings in a TOML file's `[broker]` tables or in a properties file, as text.
 
     Raises:
         ConfigError: bad syntax, an unknown section, an invalid value, an unset variable.
@@ -74,10 +67,12 @@ def read_file(path: Path, environ: Mapping[str, str]) -> dict[str, str]:
     try:
         text = _read_text(path)
         if _is_toml(path, text):
-            values = dict(_toml_values(path, text))
-        else:  # Kafka, too, ignores spaces after a value.
-            values = {name: value.strip() for name, value in parse_properties(text).items()}
-        return {name: _text(path, name, value, environ) for name, value in values.items()}
+            return _toml_settings(parse_config(path, text, profile, environ))
+        if profile:
+            raise ConfigError(f"{path}: no profile {profile!r}: a properties file has none")
+        # Kafka, too, ignores spaces after a value.
+        values = {name: value.strip() for name, value in parse_properties(text).items()}
+        return as_text(path, values, environ)
     except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None
     except RecursionError:
@@ -102,58 +97,35 @@ def _is_toml(path: Path, text: str) -> bool:
     if name.endswith((".toml", ".properties")):
         return name.endswith(".toml")
     with suppress(tomllib.TOMLDecodeError):
-        return tomllib.loads(text).keys() <= set(_SECTIONS) or _TABLE.search(text) is not None
+        return tomllib.loads(text).keys() <= {"broker"} or _TABLE.search(text) is not None
     return _TABLE.search(text) is not None
 
 
-def _toml_values(path: Path, text: str) -> Iterator[tuple[str, Any]]:
-    import tomllib
+def _toml_settings(file: ConfigFile) -> dict[str, str]:
+    """The profile over `[broker]`. Relative paths start at the file's folder."""
+    settings = {name: text for layer in file.layers("broker") for name, text in layer.items()}
+    for name in settings:
+        if name.endswith((".location", ".file")):
+            settings[name] = file.located(settings[name])
+    folders = {name: re.split(r"\s*,\s*", settings[name]) for name in _FOLDERS if name in settings}
+    if not _stays_in_current_folder(file, [one for some in folders.values() for one in some]):
+        settings |= {name: ",".join(map(file.located, some)) for name, some in folders.items()}
+    return settings
 
-    document = tomllib.loads(text)
-    for section in document:
-        if section not in _SECTIONS:
-            close = get_close_matches(section, _SECTIONS, n=1)
-            raise ConfigError(
-                f"{path}: unknown section {section!r}",
-                hint=f"did you mean {close[0]!r}?" if close else "settings go under [broker]",
+
+def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
+    """Data that an earlier release put under the current folder stays in use."""
+    for folder in folders:
+        if Path(folder, "meta.properties").exists():
+            if Path(folder).resolve() == Path(file.located(folder)).resolve():
+                continue
+            log.warning(
+                "%s: using the data in %s, which is not beside the file; write that path there",
+                file.path,
+                Path(folder).absolute(),
             )
-    broker = document.get("broker", {})
-    if not isinstance(broker, dict):
-        raise ConfigError(f"{path}: broker must be a table")
-    return _flat(broker)
-
-
-def environment_properties(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Settings from variables: `FLOWLOG_BROKER__NODE_ID` is `node.id`."""
-    for variable, value in sorted(environ.items()):
-        if variable.startswith(_PREFIX):
-            yield variable.removeprefix(_PREFIX).lower().replace("_", "."), value
-
-
-def _flat(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    for key, value in table.items():
-        if isinstance(value, dict):
-            yield from _flat(value, f"{prefix}{key}.")
-        else:
-            yield f"{prefix}{key}", value
-
-
-def _text(path: Path, name: str, value: Any, environ: Mapping[str, str]) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, str):
-        return _VARIABLE.sub(lambda match: _variable(path, name, match[1], environ), value)
-    if isinstance(value, int | float):
-        return str(value)
-    if isinstance(value, list):
-        return ",".join(_text(path, name, item, environ) for item in value)
-    raise ConfigError(f"{path}: {name}: {value!r} is not a valid value")
-
-
-def _variable(path: Path, name: str, variable: str, environ: Mapping[str, str]) -> str:
-    if variable not in environ:
-        raise ConfigError(f"{path}: {name}: environment variable {variable} is not set")
-    return environ[variable]
+            return True
+    return False
 
 
 _ANY: Final = ("", "0.0.0.0", "::")
@@ -240,27 +212,36 @@ def command(
         join=join,
     )
     gc.set_threshold(100_000)  # Imports make many objects and little garbage.
-    settings = broker_properties(given, file=find_file(file), environ=os.environ)
+    chosen = options.current()
+    chosen.warn_of_secrets(properties)
+    given += chosen.secrets.items()
+    path = find_file(file or chosen.config_file or None, chosen.profile)
+    if path is None:
+        chosen.config()  # It refuses a profile without a file.
+    elif _is_toml(path, _read_text(path)):
+        chosen.config_file = str(path)
+    settings = broker_properties(given, file=path, environ=os.environ, profile=chosen.profile)
     if not insecure:
         refuse_open_listener(settings)
     from .processes.several_brokers import run_several, warn_if_started_alone
 
     if processes > 1:
-        return run_several(processes, settings, _repeated(file, properties, insecure=insecure))
+        shown, secrets = options.split_secrets(properties)
+        return run_several(processes, settings, _repeated(file, shown, insecure=insecure), secrets)
     from flowlog.broker.main import run_broker
 
     warn_if_started_alone(settings)
     return run_broker(settings)
 
 
-def _repeated(file: str | None, properties: Iterable[str], *, insecure: bool) -> list[str]:
+def _repeated(file: str | None, properties: Mapping[str, str], *, insecure: bool) -> list[str]:
     """The arguments to pass to every broker process."""
     arguments = [] if file is None else ["--config", file]
     arguments += ["--insecure"] * insecure
     if (level := options.current().log_level) != "":
         arguments += ["--log-level", level]
-    for text in properties:
-        arguments += ["-X", text]
+    for name, value in properties.items():
+        arguments += ["-X", f"{name}={value}"]
     return arguments
 
 

@@ -31,16 +31,23 @@ class Command(click.Command):
     connects = True
     prints = True
     logs = False
+    reads_config = False
+    """Whether it takes settings from `flowlog.toml` although it does not connect."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         kwargs.setdefault("context_settings", HELP_NAMES)
         super().__init__(*args, **kwargs)
+        if self.connects or self.reads_config:
+            own = {flag for parameter in self.params for flag in parameter.opts}
+            self.params.extend(one for one in options.file_options() if own.isdisjoint(one.opts))
         self.params.extend(_common(connects=self.connects, prints=self.prints))
         if self.logs:
             self.params.append(options.log_option())
 
     def invoke(self, ctx: click.Context) -> Any:
-        options.of(ctx).configure_logging(least=1 if self.logs else 0)
+        chosen = options.of(ctx)
+        chosen.configure_logging(least=1 if self.logs else 0)
+        chosen.warn_of_secrets(chosen.properties)
         try:
             return super().invoke(ctx)
         except BrokenPipeError:  # click itself would end with 1
@@ -63,6 +70,7 @@ class ProcessCommand(Command):
     connects = False
     prints = False
     logs = True
+    reads_config = True
 
 
 class Group(click.Group):
@@ -78,6 +86,7 @@ class Group(click.Group):
         kwargs.setdefault("subcommand_metavar", "COMMAND [ARGS]...")
         super().__init__(*args, **kwargs)
         self._lazy = dict(lazy or {})
+        self.params.extend(options.file_options() if self.connects else ())
         self.params.extend(_common(connects=self.connects, prints=True))
 
     def list_commands(self, ctx: click.Context) -> list[str]:

@@ -25,6 +25,7 @@ from flowlog.cli.processes.children import (
 )
 from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.client.settings import Address, parse_property
+from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError
 from flowlog.web.server import listen, parse_http
 
@@ -32,7 +33,7 @@ from . import options
 from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .worker import DEFAULT_HTTP, allow_host_option
+from .worker import allow_host_option
 
 RESCAN_MS: Final = 1_000
 

@@ -1,27 +1,38 @@
 """Options that every command takes, before or after its name.
 
 `flowlog -b HOST:PORT topics list` and `flowlog topics list -b HOST:PORT` mean the same; the
-innermost wins. Environment: FLOWLOG_BOOTSTRAP, FLOWLOG_TIMEOUT, NO_COLOR.
+innermost wins. What no flag gives comes from the environment, then from `flowlog.toml`.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import os
+import shlex
 import sys
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from click.core import ParameterSource
 
+from flowlog.config.secrets import is_secret
 from flowlog.errors import ConfigError
 from flowlog.logs import configure_logging, escaped
 from flowlog.text_values import parse_duration
 
+if TYPE_CHECKING:
+    from flowlog.config.file import ConfigFile
+
+log: Final = logging.getLogger("flowlog.cli")
+
 OUTPUTS: Final = ("table", "wide", "json", "jsonl", "csv")
-_CONNECTING: Final = {"app", "consume", "dlq", "groups", "produce", "topics", "txn", "worker"}
+_CONNECTING: Final = {
+    *("acl", "app", "cluster", "consume", "dlq", "groups"),
+    *("produce", "topics", "txn", "users", "worker"),
+}
 _LEVELS: Final = (logging.WARNING, logging.INFO, logging.DEBUG)
 
 
@@ -30,7 +41,13 @@ class Options:
     """The common options of one run; one object per process, filled while arguments are read."""
 
     bootstrap: str = ""
-    properties: list[str] = field(default_factory=list)
+    properties: list[str] = field(default_factory=list, repr=False)
+    secrets: dict[str, str] = field(default_factory=dict, repr=False)
+    """Properties from a prompt, or from the parent process."""
+    defaults: list[str] = field(default_factory=list)
+    """The command's own properties, which all of the user's override."""
+    config_file: str = ""
+    profile: str = ""
     timeout_s: float = 0.0
     output: str = ""
     quiet: bool = False
@@ -44,33 +61,65 @@ class Options:
 
         return Cluster(self.settings(), on_wait=self.note, retries_timeouts=True)
 
-    def settings(self) -> Any:
-        """How to reach the cluster that the options name."""
-        from flowlog.client.settings import (
-            DEFAULT_BOOTSTRAP,
-            DEFAULT_TIMEOUT_S,
-            ClientSettings,
-            parse_property,
-        )
+    def config(self) -> ConfigFile:
+        """`flowlog.toml` with the chosen profile."""
+        from flowlog.config.file import load_config
 
-        return ClientSettings(
-            bootstrap=self.bootstrap or DEFAULT_BOOTSTRAP,
-            properties=dict(parse_property(text) for text in self.properties),
-            timeout_s=self.timeout_s or DEFAULT_TIMEOUT_S,
+        return load_config(self.config_file or None, self.profile)
+
+    def settings(self) -> Any:
+        """How to reach the cluster that the options, the environment and the file name."""
+        from flowlog.client.resolving import resolve_settings
+
+        shown, secrets = split_secrets(self.properties)
+        is_inherited = self.bootstrap == os.environ.get("FLOWLOG_BOOTSTRAP")
+        settings = resolve_settings(
+            None if is_inherited else self.bootstrap,
+            shown | secrets | self.secrets,
+            timeout_s=self.timeout_s,
+            file=self.config(),
+            ask_password=self._ask_password if sys.stderr.isatty() else None,
         )
+        defaults, _ = split_secrets(self.defaults)
+        return replace(settings, properties={**defaults, **settings.properties})
+
+    def state_dir(self, given: str | None) -> str:
+        """Where the workers of this machine keep their tables."""
+        from flowlog.config.sections import WorkerSettings, worker_settings
+
+        found = worker_settings(self.config(), WorkerSettings(given)).state_dir
+        return "flowlog-state" if found is None else found
+
+    def _ask_password(self, user: str) -> str:
+        from getpass import getpass
+
+        self.secrets["sasl.password"] = getpass(f"Password for {escaped(user)}: ")
+        return self.secrets["sasl.password"]
+
+    def warn_of_secrets(self, properties: Iterable[str]) -> None:
+        """Warn once of each secret that is given with -X."""
+        for name in dict.fromkeys(text.partition("=")[0].strip() for text in properties):
+            if is_secret(name):
+                log.warning(
+                    "other users can see -X %s in the process list; put it in a file or in the"
+                    " environment (docs/operating/configuration.md)",
+                    name,
+                )
 
     def completed(self, command: str) -> str:
-        """Add this run's bootstrap address to a suggested command that needs it."""
+        """Add this run's cluster, file and profile to a suggested command that needs them."""
         words = command.split()
-        is_complete = not self.bootstrap or {"-b", "--bootstrap", "--help"}.intersection(words)
-        if (
-            is_complete
-            or words[:1] != ["flowlog"]
-            or words[1:2] == []
-            or words[1] not in _CONNECTING
-        ):
+        if words[:1] != ["flowlog"] or not _CONNECTING.intersection(words[1:2]):
             return command
-        return f"{command} -b {self.bootstrap}"
+        flags = {"-b": self.bootstrap, "--config": self.config_file, "--profile": self.profile}
+        if "--bootstrap" in words:
+            del flags["-b"]
+        if words[1:3] == ["topics", "create"]:  # Its own --config is a topic's setting.
+            del flags["--config"]
+        for flag, value in flags.items():
+            if value and not {flag, "--help"}.intersection(words):
+                command += f" {flag} {shlex.quote(value)}"
+        return command
 
     def note(self, text: str) -> None:
         """Print a note on standard error, unless --quiet is given."""
@@ -116,6 +165,23 @@ class Seconds(click.FloatRange):
         return super().convert(seconds, param, ctx)
 
 
+def split_secrets(properties: Iterable[str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Read `KEY=VALUE` texts; return those that may be shown, and the secrets."""
+    from flowlog.client.settings import parse_property
+
+    given = dict(map(parse_property, properties))
+    secrets = {name: given.pop(name) for name in list(given) if is_secret(name)}
+    return given, secrets
+
+
+def child_environment() -> dict[str, str]:
+    """The variables that give a child process the running command's file and profile."""
+    context = click.get_current_context(silent=True)
+    chosen = Options() if context is None else of(context)
+    variables = {"FLOWLOG_CONFIG": chosen.config_file, "FLOWLOG_PROFILE": chosen.profile}
+    return {name: value for name, value in variables.items() if value}
+
+
 def current() -> Options:
     """The running command's common options."""
     return of(click.get_current_context())
@@ -154,6 +220,26 @@ def _option(name: str, *flags: str, **settings: Any) -> click.Option:
     option = click.Option([*flags], expose_value=False, callback=_store(name), **settings)
     option.is_common = True  # type: ignore[attr-defined]  # our mark on click's object
     return option
+
+
+def file_options() -> list[click.Parameter]:
+    """Which settings to take from a file."""
+    return [
+        _option(
+            "profile",
+            "--profile",
+            metavar="NAME",
+            envvar="FLOWLOG_PROFILE",
+            help="Use this profile of the configuration file.",
+        ),
+        _option(
+            "config_file",
+            "--config",
+            metavar="FILE",
+            envvar="FLOWLOG_CONFIG",
+            help="The configuration file (default flowlog.toml, if it exists).",
+        ),
+    ]
 
 
 def connection_options() -> list[click.Parameter]:

@@ -147,7 +147,7 @@ def command(
         blank_lines=blank_lines,
         max_bytes=max_bytes,
     )
-    chosen.properties[:0] = _size_properties(max_bytes)
+    chosen.defaults += _size_properties(max_bytes)
     _save_address_space()
     cluster = chosen.cluster()
     writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))

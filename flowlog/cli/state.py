@@ -49,7 +49,7 @@ class StateGroup(Group):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         """Accept the connection options too, so that scripts can give them to every group."""
         super().__init__(*args, **kwargs)
-        for option in options.connection_options():
+        for option in [*options.file_options(), *options.connection_options()]:
             assert isinstance(option, click.Option), option
             option.hidden = option.name != "timeout"
             self.params.append(option)

@@ -7,13 +7,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
+from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
 from flowlog.errors import FlowlogError
 from flowlog.web.server import ALLOW_HOSTS, parse_http
 
@@ -21,8 +22,6 @@ from . import options
 from .apps import load_app, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-
-DEFAULT_HTTP: Final = "127.0.0.1:6066+"
 
 
 def _allow_hosts(_context: click.Context, _option: click.Parameter, names: Sequence[str]) -> None:
@@ -59,25 +58,26 @@ class WorkerCommand(ProcessCommand):
 @click.option(
     "--state-dir",
     metavar="DIR",
+    envvar=WORKER_VARIABLES["state_dir"],
     help="Where the tables are kept between runs (default flowlog-state).",
 )
 @click.option(
     "--state-memory",
     metavar="SIZE",
-    envvar="FLOWLOG_STATE_MEMORY",
+    envvar=WORKER_VARIABLES["state_memory"],
     help="How much memory the tables of one process may take, as 2GB (default 512MB).",
 )
 @click.option(
     "--http",
     metavar="HOST:PORT",
-    default=DEFAULT_HTTP,
-    show_default=True,
-    help="Where to answer queries; PORT+ is that port or the next free one.",
+    envvar=WORKER_VARIABLES["http"],
+    help=f"Where to answer queries (default {DEFAULT_HTTP}); PORT+ is that port or the next free one.",
 )
 @allow_host_option
 @click.option(
     "--standbys",
     is_flag=True,
+    envvar=WORKER_VARIABLES["standbys"],
     help="Keep standby replicas of the tables that this worker would take over.",
 )
 def command(
@@ -85,43 +85,29 @@ def command(
     processes: int,
     state_dir: str | None,
     state_memory: str | None,
-    http: str,
+    http: str | None,
     standbys: bool,
 ) -> int:
     """Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C."""
     children.end_with_parent()
-    parse_http(http)
-    if processes > 1:
-        more = ["--standbys"] * standbys
-        if state_memory is not None:
-            from flowlog.streams.state.budget import StateMemory
-
-            StateMemory(state_memory)  # report an invalid size once, not in every process
-            more += ["--state-memory", state_memory]
-        return _run_many(app, processes, state_dir, http, more)
-    return _run_one(app, state_dir, http, standbys=standbys, state_memory=state_memory)
+    given = WorkerSettings(
+        state_dir, DEFAULT_HTTP if http is None else http, state_memory, standbys
+    )
+    own = worker_settings(options.current().config(), given)
+    assert own.http is not None
+    parse_http(own.http)
+    return _run_many(app, processes, own) if processes > 1 else _run_one(app, own)
 
 
-def _run_one(
-    app: str, state_dir: str | None, http: str, *, standbys: bool, state_memory: str | None
-) -> int:
-    chosen = options.current()
-    settings = chosen.cluster().settings
+def _run_one(app: str, own: WorkerSettings) -> int:
+    settings = options.current().settings()
     loaded = load_app(app)
     from flowlog.broker.descriptors import raise_limit
     from flowlog.streams.runtime.process import stop_event
-    from flowlog.streams.runtime.worker import Worker
+    from flowlog.streams.runtime.worker import new_worker
 
     raise_limit()  # each table's partition needs some files
-    worker = Worker(
-        loaded,
-        bootstrap=settings.bootstrap,
-        state_dir=None if state_dir is None else Path(state_dir),
-        http=http,
-        client_config=dict(settings.properties),
-        standbys=standbys,
-        state_memory=state_memory,
-    )
+    worker = new_worker(loaded, settings, own)
     try:
         with stop_event() as stop:
             worker.run(stop)
@@ -131,30 +117,37 @@ def _run_one(
     return ExitCode.OK
 
 
-def _run_many(
-    app: str, processes: int, state_dir: str | None, http: str, more: Sequence[str]
-) -> int:
-    parse_target(app)  # a file that is not there should fail once, not in every process
+def _run_many(app: str, processes: int, own: WorkerSettings) -> int:
+    from flowlog.streams.state.budget import StateMemory
+
+    # A mistake is reported once, and a password is asked for once, not in every process.
+    chosen = options.current()
+    parse_target(app)
+    chosen.settings()
+    if own.state_memory is not None:
+        StateMemory(own.state_memory)
+    secrets = options.split_secrets(chosen.properties)[1] | chosen.secrets
     events: Events = SimpleQueue()
 
     def start(number: int) -> Child:
-        arguments = [*child_arguments(app, number, state_dir, http), *more]
-        return Child(f"worker-{number}", arguments, events)
+        arguments = child_arguments(app, number, own)
+        return Child(f"worker-{number}", arguments, events, secrets=secrets)
 
     with stop_signals(events):
         return Supervisor(start, processes, events, say=_say).run()
 
 
-def child_arguments(app: str, number: int, state_dir: str | None, http: str) -> list[str]:
+def child_arguments(app: str, number: int, own: WorkerSettings) -> list[str]:
     """The command line of one of several workers: a state folder and a query port of its own."""
+    http = own.http or DEFAULT_HTTP
     host, port, takes_next = parse_http(http)
-    chosen = options.current()
     if port and not takes_next:
         http = f"{host}:{port + number}"
-    arguments = ["worker", app, "--http", http]
-    arguments += ["--state-dir", str(Path(state_dir or "flowlog-state") / f"worker-{number}")]
-    arguments += _common_arguments(chosen)
-    return arguments
+    arguments = ["worker", app, "--http", http, *["--standbys"] * own.standbys]
+    arguments += ["--state-dir", str(Path(own.state_dir or "flowlog-state") / f"worker-{number}")]
+    if own.state_memory is not None:
+        arguments += ["--state-memory", own.state_memory]
+    return arguments + _common_arguments(options.current())
 
 
 def _common_arguments(chosen: options.Options) -> list[str]:
@@ -167,8 +160,8 @@ def _common_arguments(chosen: options.Options) -> list[str]:
     for flag, value in single.items():
         if value:
             arguments += [flag, str(value)]
-    for text in chosen.properties:
-        arguments += ["-X", text]
+    for name, value in options.split_secrets(chosen.properties)[0].items():
+        arguments += ["-X", f"{name}={value}"]
     return arguments
 
 

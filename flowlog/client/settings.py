@@ -14,7 +14,12 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final
 
+from flowlog.config.file import suggestion
+from flowlog.config.secrets import without_secrets
 from flowlog.errors import ConfigError
+
+from .properties import COMMON, UNKNOWN
+from .tokens import with_first_token
 
 DEFAULT_BOOTSTRAP: Final = "127.0.0.1:9092"
 DEFAULT_TIMEOUT_S: Final = 10.0
@@ -95,6 +100,9 @@ class ClientSettings:
     replication_factor: int | None = None
     """Of the topics that a worker creates; None for the broker's default."""
 
+    def __repr__(self) -> str:
+        return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"
+
     @property
     def option(self) -> str:
         """The command-line option for this cluster, as in " -b kafka:9092"; "" for the default."""
@@ -174,9 +182,13 @@ def new_client(kind: Callable[[dict[str, Any]], Any], config: dict[str, Any]) ->
 
     Raises:
         ConfigError: it refuses the configuration.
+        ClientError: AUTH_FAILED; the token callback fails.
     """
     from confluent_kafka import KafkaException
 
+    if callable(callback := config.get("oauth_cb")):
+        first = with_first_token(callback, config.get("sasl.oauthbearer.config"))
+        config = {**config, "oauth_cb": first}
     try:
         return kind(config)
     except KafkaException as error:
@@ -184,4 +196,5 @@ def new_client(kind: Callable[[dict[str, Any]], Any], config: dict[str, Any]) ->
         text = reason.str() if hasattr(reason, "str") else str(reason)
     except (TypeError, ValueError, AttributeError) as error:  # text in place of a Python object
         text = f"a client property is invalid: {error}"
-    raise ConfigError(text, hint=_PROPERTY_HINT)
+    unknown = text.partition(UNKNOWN)[2].strip('"')
+    raise ConfigError(text, hint=suggestion(unknown, COMMON) or _PROPERTY_HINT)

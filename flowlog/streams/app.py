@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from pathlib import Path
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from flowlog.config.sections import DEFAULT_HTTP, NO_HTTP, WorkerSettings
 from flowlog.errors import ConfigError
 from flowlog.platforms import naming_platform
 from flowlog.streams import on_error as policies
@@ -991,9 +991,12 @@ class App:
         http: str | None = None,
         state_memory: str | None = None,
         settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
         stop: threading.Event | None = None,
     ) -> None:
         """Run a worker in this process until Ctrl-C or SIGTERM. Beside other code, see `running`.
+
+        What is not given comes from the environment, then from `flowlog.toml`.
 
         Args:
             bootstrap: HOST:PORT,...; `FLOWLOG_BOOTSTRAP` or 127.0.0.1:9092 unless given.
@@ -1003,19 +1006,14 @@ class App:
             state_memory: how much memory all tables may take, as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB unless given.
             settings: librdkafka's properties, as for `-X`; also callbacks such as `oauth_cb`.
+            profile: a profile of `flowlog.toml`; `FLOWLOG_PROFILE` unless given.
             stop: run until this is set instead. Logging and signal handlers are then left alone, as
                 they are in any thread but the main one.
         """
         from flowlog.streams.runtime import worker as workers
 
-        worker = workers.Worker(
-            self,
-            bootstrap=bootstrap or workers.default_bootstrap(),
-            state_dir=None if state_dir is None else Path(state_dir),
-            http=http,
-            client_config=workers.client_properties(settings),
-            state_memory=state_memory,
-        )
+        given = WorkerSettings(state_dir, NO_HTTP if http is None else http, state_memory)
+        worker = workers.new_worker(self, *workers.configure(bootstrap, settings, profile, given))
         workers.run_until_stopped(worker, stop)
 
     @naming_platform()
@@ -1025,9 +1023,10 @@ class App:
         *,
         processes: int = 1,
         state_dir: str | None = None,
-        http: str = "127.0.0.1:6066+",
+        http: str = DEFAULT_HTTP,
         state_memory: str | None = None,
         settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
     ) -> Workers:
         """Run workers in background processes, for example from a notebook.
 
@@ -1036,27 +1035,25 @@ class App:
 
         Args:
             processes: how many; they share the partitions.
-            bootstrap, state_dir, http, state_memory, settings: as in `run`.
+            bootstrap, state_dir, http, state_memory, settings, profile: as in `run`.
 
         Raises:
             ConfigError: the app uses something that cannot be sent to another process.
             FlowlogError: a worker could not start; the message says why.
         """
+        from flowlog.streams.runtime.worker import configure
         from flowlog.streams.runtime.worker_processes import Workers
 
-        return Workers(
-            self,
-            bootstrap=bootstrap,
-            processes=processes,
-            state_dir=state_dir,
-            http=http,
-            state_memory=state_memory,
-            settings=settings,
-        )
+        given = WorkerSettings(state_dir, http, state_memory)
+        return Workers(self, *configure(bootstrap, settings, profile, given), processes=processes)
 
     @naming_platform()
     def connect(
-        self, bootstrap: str | None = None, *, settings: Mapping[str, Any] | None = None
+        self,
+        bootstrap: str | None = None,
+        *,
+        settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
     ) -> Connecting:
         """Use the app's topics and tables from a program that runs no worker.
 
@@ -1065,11 +1062,11 @@ class App:
         topics that are missing. Leaving waits for the records that are being sent.
 
         Args:
-            bootstrap, settings: as in `run`.
+            bootstrap, settings, profile: as in `run`.
         """
         from flowlog.streams.connection.opening import Connecting
 
-        return Connecting(self, bootstrap, settings)
+        return Connecting(self, bootstrap, settings, profile)
 
     @naming_platform()
     def running(
@@ -1077,9 +1074,10 @@ class App:
         bootstrap: str | None = None,
         *,
         state_dir: str | None = None,
-        http: str | None = "127.0.0.1:6066+",
+        http: str | None = DEFAULT_HTTP,
         state_memory: str | None = None,
         settings: Mapping[str, Any] | None = None,
+        profile: str | None = None,
     ) -> Connecting:
         """Like `connect`, with a worker in a thread of this process. The block starts when it is ready.
 
@@ -1087,11 +1085,13 @@ class App:
         leaving the block raises the worker's error.
 
         Args:
-            bootstrap, state_dir, http, state_memory, settings: as in `run`.
+            bootstrap, state_dir, http, state_memory, settings, profile: as in `run`.
         """
-        from flowlog.streams.connection.opening import Connecting, WorkerOptions
+        from flowlog.streams.connection.opening import Connecting
 
-        return Connecting(self, bootstrap, settings, WorkerOptions(state_dir, http, state_memory))
+        return Connecting(
+            self, bootstrap, settings, profile, WorkerSettings(state_dir, http, state_memory)
+        )
 
     def lifespan(self, api: object = None) -> Connecting:
         """`running` with its defaults, for a web framework: `FastAPI(lifespan=app.lifespan)`."""

@@ -189,7 +189,7 @@ def test_a_tilde_is_the_home_directory(load, tmp_path: Path, monkeypatch) -> Non
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
     config = load('[broker]\n"log.dirs" = "~/data, ~/more,a~"', name="a.toml")
-    assert config.data_dirs == (tmp_path / "home/data", tmp_path / "home/more", Path("a~"))
+    assert config.data_dirs == (tmp_path / "home/data", tmp_path / "home/more", tmp_path / "a~")
     assert load("log.dir=~/data").data_dirs == (tmp_path / "home/data",)
 
 

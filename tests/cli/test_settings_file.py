@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.cli.broker import broker_properties, find_file, read_file, refuse_open_listener
+from flowlog.cli.broker import broker_properties, read_file, refuse_open_listener
+from flowlog.config.file import find_file
 from flowlog.errors import ConfigError
 
 
@@ -33,7 +34,7 @@ def test_nested_tables_and_quoted_keys_mean_the_same(tmp_path: Path) -> None:
         "log.retention.ms": "60000",
         "node.id": "3",
         "auto.create.topics.enable": "false",
-        "log.dirs": "data",
+        "log.dirs": str(tmp_path / "data"),
         "socket.request.max.bytes": "1000000",
     }
 

@@ -55,7 +55,7 @@ def test_processes_that_listen_on_every_address_need_one_to_advertise() -> None:
 
 def test_processes_are_no_part_of_a_larger_cluster() -> None:
     with pytest.raises(ConfigError, match="its own cluster"):
-        run_several(2, {"controller.quorum.voters": "1@a:1,2@b:1,3@c:1"}, [])
+        run_several(2, {"controller.quorum.voters": "1@a:1,2@b:1,3@c:1"}, [], {})
 
 
 def test_folders_of_other_brokers_are_noticed(

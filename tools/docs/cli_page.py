@@ -41,7 +41,8 @@ def blocks() -> Iterator[str]:
     contexts = list(walk())
     yield "## Common options"
     yield "Every command takes `-h`, `-q`, `-v` and `--no-color`. Each lists the others that it takes."
-    common = [*options.connection_options(), *options.output_options(), options.log_option()]
+    common = [*options.file_options(), *options.connection_options()]
+    common += [*options.output_options(), options.log_option()]
     yield option_table([*common, *options.verbosity_options()])
     yield "## Environment variables"
     yield "An option on the command line overrides its variable."
@@ -152,4 +153,5 @@ def _variables(contexts: Iterable[click.Context]) -> list[tuple[str, str]]:
         if one.envvar
     }
     found["`FLOWLOG_BROKER__…`"] = "a [broker setting](settings.md#broker)"
+    found["`FLOWLOG_CLIENT__…`"] = "a [client property](../operating/configuration.md)"
     return sorted(found.items())

@@ -7,6 +7,7 @@ The main thread reads the queue and makes all decisions.
 from __future__ import annotations
 
 import atexit
+import json
 import os
 import shutil
 import signal
@@ -21,8 +22,12 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import IO, Final
 
+from flowlog.cli import options
+
 HOLD: Final = "FLOWLOG_LIFELINE"
 REMOVE: Final = "FLOWLOG_LIFELINE_REMOVE"
+SECRETS: Final = "FLOWLOG_LIFELINE_SECRETS"
+"""Set if the first line of standard input has secrets, which a process list must not show."""
 GRACE_S: Final = 10.0
 
 _lost = threading.Event()
@@ -39,10 +44,13 @@ def environment(*, remove: Path | None = None) -> dict[str, str]:
 def end_with_parent(environ: Mapping[str, str] = os.environ) -> None:
     """In the child: end by SIGTERM when the parent is gone, and after `GRACE_S` regardless.
 
-    Does nothing in a process that was not started with `environment`.
+    The parent's secrets go to the command's options. Does nothing in a process that was not
+    started with `environment`.
     """
     if environ.get(HOLD) != "1":
         return
+    if os.environ.pop(SECRETS, ""):
+        options.current().secrets |= json.loads(sys.stdin.buffer.readline() or "{}")
     # Until the command installs its own handler, SIGTERM must still cause a clean exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     atexit.register(_remove_if_orphaned, environ)
@@ -132,6 +140,7 @@ class Child:
         remove_when_orphaned: Path | None = None,
         read_errors: bool = False,
         output: IO[bytes] | None = None,
+        secrets: Mapping[str, str] | None = None,
     ) -> None:
         """Start it.
 
@@ -141,17 +150,24 @@ class Child:
             events: receives its exit, and its standard error lines if `read_errors`.
             remove_when_orphaned: a folder that it deletes when the parent was killed.
             output: where its output and errors go; this process's own unless given.
+            secrets: properties that it gets through a pipe, in place of `-X`.
         """
         self.name = name
+        variables = options.child_environment() | environment(remove=remove_when_orphaned)
         self._process = subprocess.Popen(
             # -P: a user's queue.py in the current folder must not shadow Python's own.
             [sys.executable, "-P", "-m", "flowlog", *arguments],
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=subprocess.PIPE if read_errors else output,
-            env={**os.environ, **environment(remove=remove_when_orphaned)},
+            env={**os.environ, **variables, SECRETS: "1" if secrets else ""},
             start_new_session=True,
         )
+        if secrets:
+            assert self._process.stdin is not None
+            with suppress(BrokenPipeError):  # It has ended, which `events` will tell.
+                self._process.stdin.write(json.dumps(secrets).encode() + b"\n")
+                self._process.stdin.flush()
         self._reader: threading.Thread | None = None
         if read_errors:
             self._reader = self._thread(self._read_errors, events)

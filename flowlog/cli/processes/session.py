@@ -88,7 +88,7 @@ class DevSession:
         """Start the app's worker, with its state in the data folder, serving queries on `http`."""
         self.http = self.http or f"127.0.0.1:{free_port(QUERY_PORT)}"
         state_dir = str(self.data_dir / "state")
-        addresses = ["-b", self.bootstrap, "--http", self.http]
+        addresses = ["-b", self.bootstrap, "-X", "security.protocol=plaintext", "--http", self.http]
         self.worker = Child(
             "worker",
             ["worker", app, *addresses, "--state-dir", state_dir],

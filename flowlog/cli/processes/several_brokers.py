@@ -22,10 +22,13 @@ DEFAULT_DIR: Final = "flowlog-data"
 QUORUM: Final = ("controller.quorum.voters", "controller.quorum.bootstrap.servers")
 
 
-def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]) -> int:
+def run_several(
+    count: int, settings: Mapping[str, str], repeated: Sequence[str], secrets: Mapping[str, str]
+) -> int:
     """Run the brokers until SIGTERM or Ctrl-C; return the exit code.
 
     `settings`: as for a single broker. `repeated`: arguments passed to every broker.
+    `secrets`: more settings for each, which no process list shows.
 
     Raises:
         ConfigError: the settings are for a cluster of several machines.
@@ -43,7 +46,7 @@ def run_several(count: int, settings: Mapping[str, str], repeated: Sequence[str]
 
     def start(number: int) -> Child:
         arguments = ["broker", *plans[number]]
-        return Child(f"broker-{number + 1}", arguments, events, read_errors=True)
+        return Child(f"broker-{number + 1}", arguments, events, read_errors=True, secrets=secrets)
 
     def on_line(line: ChildLine) -> None:
         """Print a single `ready` line once all brokers are ready."""

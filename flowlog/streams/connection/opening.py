@@ -8,16 +8,17 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
-from pathlib import Path
+from dataclasses import replace
 from typing import Any, Final
 
 import anyio
 
+from flowlog.client.resolving import client_properties
 from flowlog.client.settings import ClientSettings
+from flowlog.config.sections import WorkerSettings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.runtime.runnable import RunnableApp
-from flowlog.streams.runtime.worker import Worker, client_properties, default_bootstrap
+from flowlog.streams.runtime.worker import configure, new_worker
 
 from .attached import attach, detach, find_connection
 from .client import Client
@@ -28,15 +29,6 @@ from .waiting import in_background, result_of
 log: Final = logging.getLogger("flowlog.streams.connection")
 
 READY_CHECK_S: Final = 0.02
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerOptions:
-    """See `App.running`."""
-
-    state_dir: str | None
-    http: str | None
-    state_memory: str | None
 
 
 class Connecting:
@@ -50,15 +42,11 @@ class Connecting:
         app: RunnableApp,
         bootstrap: str | None,
         settings: Mapping[str, Any] | None,
-        worker: WorkerOptions | None = None,
+        profile: str | None,
+        worker: WorkerSettings | None = None,
     ) -> None:
         self._app = app
-        self._settings = ClientSettings(
-            bootstrap or default_bootstrap(),
-            client_properties(settings),
-            reader_group=app.topology().app,
-            replication_factor=app.replication_factor,
-        )
+        self._given = (bootstrap, client_properties(settings), profile)
         self._worker_options = worker
         self._block: _Block | None = None
 
@@ -77,8 +65,7 @@ class Connecting:
             raise block.failure
 
     async def __aenter__(self) -> None:
-        self._check_same_cluster()
-        block = self._begin()
+        block = self._begin(is_async=True)
         opening = in_background(block.open, "flowlog-connect")
         try:
             await result_of(opening)
@@ -97,24 +84,35 @@ class Connecting:
         if block.failure is not None and (was_cancelled or _may_replace(error)):
             raise block.failure
 
-    def _check_same_cluster(self) -> None:
+    def _check_same_cluster(self, settings: ClientSettings) -> None:
         """The async calls do not name their connection."""
         other = find_connection(self._app)
         if isinstance(other, KafkaConnection):
             bootstrap = other.cluster.settings.bootstrap
-            if bootstrap != self._settings.bootstrap:
+            if bootstrap != settings.bootstrap:
                 raise ConfigError(
                     f"{self._app.name} is already connected to {bootstrap}",
                     hint="for a second cluster, use `with app.connect(...) as client:`",
                 )
 
-    def _begin(self) -> _Block:
+    def _begin(self, *, is_async: bool = False) -> _Block:
         if self._block is not None:
             raise ConfigError(
                 "this block is already open", hint="call app.connect() for each block"
             )
-        self._block = _Block(self._app, self._settings, self._worker_options)
+        settings, worker = self._resolve()
+        if is_async:
+            self._check_same_cluster(settings)
+        self._block = _Block(self._app, settings, worker)
         return self._block
+
+    def _resolve(self) -> tuple[ClientSettings, WorkerSettings | None]:
+        if (tested := find_connection(self._app)) and tested.is_test:
+            return ClientSettings(), None  # A test needs neither the file nor its secrets.
+        settings, worker = configure(*self._given, self._worker_options or WorkerSettings())
+        group, copies = self._app.topology().app, self._app.replication_factor
+        settings = replace(settings, reader_group=group, replication_factor=copies)
+        return settings, None if self._worker_options is None else worker
 
     def _end(self) -> _Block:
         block, self._block = self._block, None
@@ -131,7 +129,7 @@ class _Block:
     """What one `with` block has opened."""
 
     def __init__(
-        self, app: RunnableApp, settings: ClientSettings, worker: WorkerOptions | None
+        self, app: RunnableApp, settings: ClientSettings, worker: WorkerSettings | None
     ) -> None:
         self.stop = threading.Event()
         self.failure: BaseException | None = None
@@ -187,15 +185,8 @@ class _Block:
         if self._task is not None:
             self._has_cancelled = self._task.cancel()
 
-    def _start_worker(self, options: WorkerOptions) -> None:
-        worker = Worker(
-            self._app,
-            bootstrap=self._settings.bootstrap,
-            state_dir=None if options.state_dir is None else Path(options.state_dir),
-            http=options.http,
-            client_config=self._settings.properties,
-            state_memory=options.state_memory,
-        )
+    def _start_worker(self, options: WorkerSettings) -> None:
+        worker = new_worker(self._app, self._settings, options)
         working = in_background(lambda: worker.run(self.stop, owns_process=False), "flowlog-worker")
         self._working = working
         while not worker.is_ready():

@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
-from flowlog.errors import ConfigError
+from flowlog.client.resolving import resolve_settings
+from flowlog.client.settings import ClientSettings
+from flowlog.config.file import load_config
+from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
@@ -278,27 +280,28 @@ class Worker:
         return self._has_started and self.unready_reason() is None
 
 
-def default_bootstrap() -> str:
-    """The bootstrap address to use when none is given."""
-    return os.environ.get("FLOWLOG_BOOTSTRAP") or DEFAULT_BOOTSTRAP
+def configure(
+    bootstrap: str | None,
+    properties: Mapping[str, Any] | None,
+    profile: str | None,
+    given: WorkerSettings,
+) -> tuple[ClientSettings, WorkerSettings]:
+    """The arguments of `App.run`, completed from the environment and from `flowlog.toml`."""
+    file = load_config(profile=profile)
+    return resolve_settings(bootstrap, properties, file=file), worker_settings(file, given)
 
 
-def client_properties(settings: Mapping[str, Any] | None) -> dict[str, Any]:
-    """The user's `settings=` as `-X` would give them; callbacks and other objects stay as they are.
-
-    Raises:
-        ConfigError: it is not a mapping from names.
-    """
-    settings = {} if settings is None else settings
-    if not isinstance(settings, Mapping) or not all(isinstance(name, str) for name in settings):
-        raise ConfigError(
-            "settings= maps the names of librdkafka's properties to their values",
-            hint='as in settings={"security.protocol": "ssl"}',
-        )
-    return {
-        name: str(value).lower() if isinstance(value, int | float) else value
-        for name, value in settings.items()
-    }
+def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) -> Worker:
+    """A worker with resolved settings."""
+    return Worker(
+        app,
+        bootstrap=settings.bootstrap,
+        client_config=settings.properties,
+        state_dir=None if own.state_dir is None else Path(own.state_dir),
+        http=own.http,
+        standbys=own.standbys,
+        state_memory=own.state_memory,
+    )
 
 
 def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:

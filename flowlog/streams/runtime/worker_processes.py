@@ -13,16 +13,16 @@ import subprocess
 import sys
 import threading
 from collections import deque
-from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
+from dataclasses import replace
 from types import TracebackType
-from typing import IO, Any, Final, Self
+from typing import IO, Final, Self
 
 import msgspec
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.queries.client import QueryClient
@@ -31,7 +31,7 @@ from flowlog.text_files import data_path
 
 from .runnable import RunnableApp
 from .shipping import pack_app, unpack_with_properties
-from .worker import DEFAULT_STATE_DIR, Worker, client_properties, default_bootstrap
+from .worker import DEFAULT_STATE_DIR, Worker, new_worker
 
 CHILD: Final = "from flowlog.streams.runtime.worker_processes import work; work()"
 READY: Final = b"ready\n"
@@ -44,24 +44,14 @@ class ChildSettings(msgspec.Struct, frozen=True):
     """A child's settings, sent just before the app."""
 
     bootstrap: str
-    state_dir: str
-    http: str
-    state_memory: str | None
+    own: WorkerSettings
 
 
 class Workers:
     """An app's workers in processes of their own: `with app.start(...) as workers: ...`."""
 
     def __init__(
-        self,
-        app: RunnableApp,
-        *,
-        bootstrap: str | None,
-        processes: int,
-        state_dir: str | None,
-        http: str,
-        state_memory: str | None,
-        settings: Mapping[str, Any] | None = None,
+        self, app: RunnableApp, settings: ClientSettings, own: WorkerSettings, *, processes: int
     ) -> None:
         """Block until all workers are ready; this process can then query the app's tables.
 
@@ -69,24 +59,21 @@ class Workers:
             ConfigError: the app cannot be sent to another process.
             FlowlogError: a worker ended before it was ready.
         """
-        bootstrap = bootstrap or default_bootstrap()
-        properties = client_properties(settings)
-        packed = pack_app(app, properties)
-        folder = data_path(state_dir or DEFAULT_STATE_DIR).absolute()
+        packed = pack_app(app, settings.properties)
+        folder = data_path(own.state_dir or DEFAULT_STATE_DIR).absolute()
         self._app = app
         self._children: list[_Child] = []
         try:
             for number in range(processes):
-                folder_here = str(folder / f"worker-{number}")
-                order = ChildSettings(bootstrap, folder_here, http, state_memory)
+                here = replace(own, state_dir=str(folder / f"worker-{number}"))
+                order = ChildSettings(settings.bootstrap, here)
                 self._children.append(_Child(f"worker-{number}", order, packed))
             for child in self._children:
                 child.wait_until_ready()
         except BaseException:
             self._stop()
             raise
-        cluster = Cluster(ClientSettings(bootstrap=bootstrap, properties=properties))
-        app.set_query_service(RoutedTables(QueryClient(cluster, app.topology())))
+        app.set_query_service(RoutedTables(QueryClient(Cluster(settings), app.topology())))
 
     def close(self) -> None:
         """Have the workers commit and exit. Safe to call twice.
@@ -183,14 +170,7 @@ def work() -> None:
     os.dup2(2, 1)  # Keep the app's output out of the readiness pipe.
     try:
         app, properties = unpack_with_properties(_read_part())
-        worker = Worker(
-            app,
-            client_config=properties,
-            bootstrap=order.bootstrap,
-            state_dir=Path(order.state_dir),
-            http=order.http,
-            state_memory=order.state_memory,
-        )
+        worker = new_worker(app, ClientSettings(order.bootstrap, properties), order.own)
         threading.Thread(target=_stop_at_end, args=(stop,), daemon=True).start()
         threading.Thread(target=_report_ready, args=(worker, stop, ready), daemon=True).start()
         worker.run(stop)

@@ -17,6 +17,7 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import ClientError, client_error, is_transient
+from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.ports import (
     BATCH_RECORDS,
@@ -70,7 +71,7 @@ class GroupReader:
         self, cluster: Cluster, protocol: GroupProtocol, topology: Topology, stop: threading.Event
     ) -> None:
         """`stop`: a broker that is away is waited for until this is set."""
-        from confluent_kafka import Consumer, KafkaException
+        from confluent_kafka import Consumer
 
         settings = cluster.settings
         self._topics = list(topology.source_topics())
@@ -86,10 +87,7 @@ class GroupReader:
         self._group = topology.app
         self._log = ConsumerLog()
         own = {"group.id": self._group, "error_cb": self._note_error, "logger": self._log}
-        try:
-            consumer = Consumer(protocol.librdkafka(settings, {**_SETTINGS, **own}))
-        except KafkaException as error:
-            raise client_error(error.args[0], "start the worker's consumer") from None
+        consumer = new_client(Consumer, protocol.librdkafka(settings, {**_SETTINGS, **own}))
         self.poll_interval_s = settings.number("max.poll.interval.ms", POLL_INTERVAL_MS) / 1000
         self.consumer = WatchedConsumer(consumer, group_wait_s=self.poll_interval_s)
         self._quick_cluster = cluster.quick()

@@ -10,6 +10,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, client_error
 from flowlog.client.offsets import Partition
 from flowlog.client.records import Headers
+from flowlog.client.settings import new_client
 
 INTERRUPTED: Final = "UPGRADE_INTERRUPTED"
 _CALL_S: Final = 30.0
@@ -66,9 +67,11 @@ def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
         "delivery.report.only.error": True,
         "message.max.bytes": _RECORD_BYTES_MAX,  # The topic decides.
     }
-    producer = Producer(cluster.settings.librdkafka(own))
+    producer = new_client(Producer, cluster.settings.librdkafka(own))
     try:
-        with closing(Consumer(cluster.settings.librdkafka({"group.id": app}))) as consumer:
+        with closing(
+            new_client(Consumer, cluster.settings.librdkafka({"group.id": app}))
+        ) as consumer:
             producer.init_transactions(_CALL_S)
             producer.begin_transaction()
             yield Transaction(producer, consumer.consumer_group_metadata())

@@ -1,0 +1,176 @@
+"""Client settings from all their sources: arguments over the environment over `flowlog.toml`."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from flowlog.config.file import ConfigFile, load_config, prefixed_variables
+from flowlog.config.secrets import read_secret
+from flowlog.errors import ConfigError
+from flowlog.text_values import parse_duration
+
+from .properties import COMMON, SECRET_FILES, exists
+from .settings import DEFAULT_BOOTSTRAP, DEFAULT_TIMEOUT_S, ClientSettings
+from .tokens import TOKEN_COMMAND, TOKEN_FILE, TokenCommand, TokenFile
+
+log: Final = logging.getLogger("flowlog.client")
+
+VARIABLE_PREFIX: Final = "FLOWLOG_CLIENT__"
+_VARIABLES: Final = {"bootstrap": "FLOWLOG_BOOTSTRAP", "timeout": "FLOWLOG_TIMEOUT"}
+_ALIASES: Final = {"sasl.mechanisms": "sasl.mechanism"}
+_ALTERNATIVES: Final = (*SECRET_FILES.items(), ("oauth_cb", TOKEN_FILE, TOKEN_COMMAND))
+"""Ways to give one secret. Any of them overrides all of them."""
+
+
+def resolve_settings(
+    bootstrap: str | None = None,
+    properties: Mapping[str, Any] | None = None,
+    *,
+    timeout_s: float | None = None,
+    file: ConfigFile | None = None,
+    ask_password: Callable[[str], str] | None = None,
+) -> ClientSettings:
+    """The arguments over the environment over the profile over `[client]`, with secrets read.
+
+    Args:
+        file: what `load_config()` finds unless given.
+        ask_password: gets the user's name if the login needs a password and has none.
+
+    Raises:
+        ConfigError: an unknown key, an invalid value, or a secret that is missing.
+    """
+    file = file or load_config()
+    configured = _configured(file)
+    if not bootstrap:
+        bootstrap = configured.get("bootstrap") or DEFAULT_BOOTSTRAP
+        _warn_if_redirected(file, bootstrap)
+    timeout_s = timeout_s or _seconds(configured.get("timeout"))
+    shared = {name: value for name, value in configured.items() if name not in _VARIABLES}
+    merged = _with_secrets(_overridden(shared, client_properties(properties)))
+    _complete_login(merged, ask_password)
+    return ClientSettings(bootstrap, merged, timeout_s)
+
+
+def client_properties(settings: Mapping[str, Any] | None) -> dict[str, Any]:
+    """The user's `settings=` as `-X` would give them; callbacks and other objects stay as they are.
+
+    Raises:
+        ConfigError: it is not a mapping from names.
+    """
+    settings = {} if settings is None else settings
+    if not isinstance(settings, Mapping) or not all(isinstance(name, str) for name in settings):
+        raise ConfigError(
+            "settings= maps the names of librdkafka's properties to their values",
+            hint='as in settings={"security.protocol": "ssl"}',
+        )
+    return {
+        name: str(value).lower() if isinstance(value, int | float) else value
+        for name, value in settings.items()
+    }
+
+
+def _configured(file: ConfigFile) -> dict[str, Any]:
+    """The environment over the file. An empty value unsets a key."""
+    values: dict[str, Any] = {}
+    for layer in file.layers("client"):
+        if unknown := [name for name in layer if not exists(name)]:
+            raise file.unknown_key("client", unknown[0], COMMON)
+        values = _overridden(values, _with_bootstrap(_located(file, layer)))
+    variables = _with_bootstrap(prefixed_variables(file.environ, VARIABLE_PREFIX))
+    variables |= file.variables(_VARIABLES)
+    return {name: value for name, value in _overridden(values, variables).items() if value != ""}
+
+
+def _with_bootstrap(layer: Mapping[str, Any]) -> dict[str, Any]:
+    return {"bootstrap" if name == "bootstrap.servers" else name: layer[name] for name in layer}
+
+
+def _located(file: ConfigFile, layer: Mapping[str, str]) -> dict[str, Any]:
+    """Paths and the token command start at the file's folder."""
+    located: dict[str, Any] = dict(layer)
+    for name, text in layer.items():
+        if name.endswith((".location", ".file", ".keytab")) and text != "probe":
+            located[name] = file.located(text)
+        elif name == TOKEN_COMMAND and text:
+            _check_may_run(file)
+            located[name] = TokenCommand(text, file.located("."))
+    return located
+
+
+def _check_may_run(file: ConfigFile) -> None:
+    """A file that someone else left in the current folder must not run a command."""
+    assert file.path is not None
+    status = file.path.stat()
+    if status.st_uid not in (0, os.getuid()) or status.st_mode & 0o002:
+        raise ConfigError(
+            f"{file.path} has a {TOKEN_COMMAND}, and another user can change the file",
+            hint="it must belong to you or to root, and not be writable for all",
+        )
+
+
+def _overridden(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, Any]:
+    upper = {_ALIASES.get(name, name): value for name, value in upper.items()}
+    dropped: set[str] = set()
+    for names in _ALTERNATIVES:
+        given = [name for name in names if upper.get(name)]
+        if len(given) > 1:
+            raise ConfigError(f"{given[0]} and {given[1]} are both set", hint="keep one of them")
+        dropped.update(names if given else ())
+    if protocol := str(upper.get("security.protocol", "")).lower():
+        # A protocol without a login, or without TLS, leaves their inherited settings behind.
+        unused = tuple(part for part in ("sasl", "ssl") if part not in protocol.split("_"))
+        dropped.update(name for name in lower if name.startswith(unused) and "." in name)
+    return {name: value for name, value in lower.items() if name not in dropped} | upper
+
+
+def _with_secrets(properties: dict[str, Any]) -> dict[str, Any]:
+    """Replace flowlog's own properties by librdkafka's."""
+    for name, secret in SECRET_FILES.items():
+        if path := properties.pop(name, None):
+            properties[secret] = read_secret(name, os.fspath(path))
+    if path := properties.pop(TOKEN_FILE, None):
+        properties["oauth_cb"] = TokenFile(os.path.abspath(os.path.expanduser(path)))
+    if command := properties.pop(TOKEN_COMMAND, None):
+        properties["oauth_cb"] = TokenCommand(command) if isinstance(command, str) else command
+    return properties
+
+
+def _complete_login(properties: dict[str, Any], ask_password: Callable[[str], str] | None) -> None:
+    if not str(properties.get("security.protocol")).lower().startswith("sasl"):
+        return
+    if "oauth_cb" in properties:
+        properties.setdefault("sasl.mechanism", "OAUTHBEARER")
+    user = properties.get("sasl.username")
+    takes_password = str(properties.get("sasl.mechanism")).startswith(("PLAIN", "SCRAM"))
+    if takes_password and user and "sasl.password" not in properties:
+        if ask_password is None:
+            raise ConfigError(
+                f"no password for user {user!r}",
+                hint=f"set sasl.password.file or {VARIABLE_PREFIX}SASL_PASSWORD",
+            )
+        properties["sasl.password"] = ask_password(user)
+
+
+def _seconds(text: str | None) -> float:
+    if text is None:
+        return DEFAULT_TIMEOUT_S
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = parse_duration(text) / 1000
+    if not 0 < seconds < math.inf:
+        raise ConfigError(f"timeout {text!r} is not a time above zero", hint='as in "30s"')
+    return seconds
+
+
+def _warn_if_redirected(file: ConfigFile, bootstrap: str) -> None:
+    """A variable that is left over in a shell would send a profile's command to another cluster."""
+    own = _with_bootstrap(file.layers("client")[-1]).get("bootstrap") if file.profile else None
+    if own and own != bootstrap:
+        log.warning(
+            "the environment overrides the brokers of profile %s with %s", file.profile, bootstrap
+        )

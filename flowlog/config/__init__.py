@@ -1,0 +1,1 @@
+"""`flowlog.toml` and the environment, for commands, workers and users' programs."""
