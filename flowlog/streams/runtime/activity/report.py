@@ -73,12 +73,14 @@ class StepReport(Struct, frozen=True):
         and "dead_letters" count those that it left out; they are absent while zero.
     busy_s: how long the task thread was in it, or one of its async calls was running. Sampled.
     call_s: the time of its async calls, added up. Sampled.
+    committed_s: `call_s`, or else `busy_s`, as of the last commit. So it matches the `outcomes`.
     """
 
     name: str
     outcomes: dict[str, int]
     busy_s: float = 0.0
     call_s: float = 0.0
+    committed_s: float = 0.0
 
 
 class TaskReport(Struct, frozen=True):

@@ -35,7 +35,7 @@ class Reporter:
     def watch(self, session: Session) -> None:
         """Sample the calling thread, which runs this session."""
         self.close()
-        self._sampler = Sampler(self._times, session.pool)
+        self._sampler = Sampler(self._times, session)
 
     def close(self) -> None:
         """Stop sampling."""
@@ -93,7 +93,8 @@ def _steps(
     for name in dict.fromkeys([*topics, *steps, *outcomes, *busy_s]):
         got = outcomes[name].pop("records", 0)
         own = {"processed": got if name in steps else topics.get(name, got), **outcomes[name]}
-        reports.append(StepReport(name, own, busy_s.get(name, 0.0), times.call_s.get(name, 0.0)))
+        seconds = (one.get(name, 0.0) for one in (busy_s, times.call_s, times.committed_s))
+        reports.append(StepReport(name, own, *seconds))
     return tuple(reports)
 
 

@@ -17,8 +17,8 @@ from typing import Final
 
 from flowlog.streams.runtime.committer import Committer
 from flowlog.streams.runtime.kafka.group_reader import GroupReader
+from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.async_stage import AsyncStage
-from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.runtime.tasks.look_ahead import LookAhead
 from flowlog.streams.runtime.tasks.stages import OperatorStage
 from flowlog.streams.topology.segment import STEP_NAMES
@@ -72,13 +72,18 @@ class Times:
     thread_s: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ACTIVITIES, 0.0))
     busy_s: dict[str, float] = field(default_factory=dict)
     call_s: dict[str, float] = field(default_factory=dict)
+    committed_s: dict[str, float] = field(default_factory=dict)
+    _commits: int = 0
 
-    def add(self, frame: FrameType | None, pool: CallPool, elapsed_s: float) -> None:
+    def add(self, frame: FrameType | None, session: Session, elapsed_s: float) -> None:
         """One sample stands for all the time since the last."""
+        if (commits := session.tasks.counters.commits) != self._commits:
+            self._commits = commits
+            self.committed_s = {name: self.call_s[name] or s for name, s in self.busy_s.items()}
         activity, step = place_of(frame)
         self.thread_s[activity] += elapsed_s
         calls: Counter[str] = Counter()
-        for node, count in pool.places_in_use():
+        for node, count in session.pool.places_in_use():
             calls[node.name] += count
         for name in {*+calls, *filter(None, [step])}:
             self.busy_s[name] = self.busy_s.get(name, 0.0) + elapsed_s
@@ -88,9 +93,9 @@ class Times:
 class Sampler:
     """Samples the thread that creates it, until it is closed."""
 
-    def __init__(self, times: Times, pool: CallPool) -> None:
+    def __init__(self, times: Times, session: Session) -> None:
         self._times = times
-        self._pool = pool
+        self._session = session
         self._watched = threading.get_ident()
         self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flowlog-sampler", daemon=True)
@@ -106,4 +111,6 @@ class Sampler:
         last_s = time.monotonic()
         while not self._is_closed.wait(jitter.uniform(*INTERVAL_S)):
             before_s, last_s = last_s, time.monotonic()
-            self._times.add(sys._current_frames().get(self._watched), self._pool, last_s - before_s)
+            self._times.add(
+                sys._current_frames().get(self._watched), self._session, last_s - before_s
+            )

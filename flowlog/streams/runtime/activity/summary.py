@@ -120,12 +120,13 @@ def _step(name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]) -> 
     for step in totals:
         outcomes.update(step.outcomes)
     rates: dict[str, float] = {}
-    shares, running_calls = [], 0.0
+    shares, running_calls, committed_share = [], 0.0, 0.0
     for span in spans:
         old, new, length_s = _step_in(span[0], name), _step_in(span[1], name), _length_s(span)
         _add_rates(rates, old.outcomes, new.outcomes, length_s)
         shares.append((new.busy_s - old.busy_s) / length_s)
         running_calls += (new.call_s - old.call_s) / length_s
+        committed_share += (new.committed_s - old.committed_s) / length_s
     rate = rates.get("processed")
     return StepActivity(
         name,
@@ -134,7 +135,7 @@ def _step(name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]) -> 
         rates,
         min(1.0, max(shares)) if shares else None,
         running_calls,
-        (running_calls or sum(shares)) / rate if rate else None,
+        committed_share / rate if rate else None,
     )
 
 

@@ -5,13 +5,14 @@ from flowlog.streams.runtime.activity.summary import WorkerActivity, summarize
 
 
 def worker(run_id, uptime_s, **steps):
-    """Each step: records, busy seconds, and seconds of calls."""
+    """Each step: records, busy seconds, and seconds of calls. All of it is committed."""
     report = WorkerReport(
         app="app",
         run_id=run_id,
         uptime_s=uptime_s,
         steps=tuple(
-            StepReport(name, {"processed": n}, *times) for name, (n, *times) in steps.items()
+            StepReport(name, {"processed": n}, *times, committed_s=times[-1])
+            for name, (n, *times) in steps.items()
         ),
         topics={"in": max(n for n, *_ in steps.values())},
         thread_s={"steps": uptime_s / 4, "polling": uptime_s * 3 / 4},
