@@ -3,14 +3,22 @@
 Clients choose the names of topics, groups, transactions and clients. Such a name must not forge a
 log line, control a terminal, or fill the disk. `LogHandler` ensures this for every log line, so
 callers need not. The command line uses `escaped` and `shortened` for tables.
+
+With `FLOWLOG_LOG_FORMAT=json` each line is a JSON object. Child processes inherit the variable.
 """
 
 from __future__ import annotations
 
+import json
 import logging
+import os
+import sys
+import threading
+import time
+from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 ARGUMENT_MAX: Final = 500  # characters of one value in a log line
@@ -18,6 +26,8 @@ ALIKE_MAX: Final = 30  # lines of one kind in a period
 PERIOD_S: Final = 60.0
 RARELY: Final = {"alike_max": 1}
 """`extra=RARELY` limits a kind of line to one per period."""
+FORMAT_VARIABLE: Final = "FLOWLOG_LOG_FORMAT"
+_OWN_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime", *RARELY}
 _CONTINUED: Final = "\n    "
 
 
@@ -44,8 +54,60 @@ def shortened(text: str, most: int) -> str:
 def configure_logging(level: int, *, form: str = FORMAT) -> None:
     """Log to standard error, replacing any existing handlers."""
     handler = LogHandler()
-    handler.setFormatter(LineFormatter(form))
+    handler.setFormatter(JsonFormatter() if is_json() else LineFormatter(form))
     logging.basicConfig(level=level, handlers=[handler], force=True)
+    if is_json():  # Python itself would write these as text.
+        logging.captureWarnings(True)
+        sys.excepthook = lambda kind, error, trace: _log_uncaught(error)
+        threading.excepthook = lambda raised: _log_uncaught(raised.exc_value)
+
+
+def _log_uncaught(error: BaseException | None) -> None:
+    if not isinstance(error, SystemExit):
+        logging.getLogger("flowlog").critical("uncaught exception", exc_info=error)
+
+
+def is_json() -> bool:
+    """Whether this process writes its log as JSON."""
+    return os.environ.get(FORMAT_VARIABLE) == "json"
+
+
+def say(text: str, *, level: int = logging.INFO, to: TextIO | None = None, **fields: str) -> None:
+    """Write a line that no log level hides, to standard error unless given. `fields` are for JSON."""
+    if is_json():
+        text = _json_line(logging.LogRecord("flowlog", level, "", 0, "", (), None), text, fields)
+    _write(text, to or sys.stderr)
+
+
+def relay(process: str, line: str) -> None:
+    """Pass on a line that a child process wrote, with that process's name."""
+    if not is_json():
+        say(f"{process}: {line}")
+    elif (entry := _entry_in(line)) is None:
+        say(line, process=process)
+    else:
+        _write(json.dumps({**entry, "process": process}), sys.stderr)
+
+
+def text_lines(line: str) -> list[str]:
+    """A child's line in either format, as text. An error may have two more: `hint` and `try`."""
+    if (entry := _entry_in(line)) is None:
+        return [line]
+    return [entry["message"], *(f"{key}: {entry[key]}" for key in ("hint", "try") if key in entry)]
+
+
+def _write(line: str, stream: TextIO) -> None:
+    """In a single write: a process that waits for this line may close the pipe right after it."""
+    stream.write(f"{line}\n")
+    stream.flush()
+
+
+def _entry_in(line: str) -> dict[str, Any] | None:
+    with suppress(ValueError, RecursionError):
+        entry = json.loads(line)
+        if isinstance(entry, dict) and isinstance(entry.get("message"), str):
+            return entry
+    return None
 
 
 def _is_ours(record: logging.LogRecord) -> bool:
@@ -71,6 +133,49 @@ class LineFormatter(logging.Formatter):
 
     def formatStack(self, stack_info: str) -> str:
         return "    " + _indented(stack_info)
+
+
+class JsonFormatter(logging.Formatter):
+    """One object a line, in ASCII. What a caller passes as `extra=` becomes fields."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        fields = {
+            name: value for name, value in vars(record).items() if name not in _OWN_ATTRIBUTES
+        }
+        if record.exc_info:
+            fields["exception"] = self.formatException(record.exc_info)
+        if record.stack_info:
+            fields["stack"] = record.stack_info
+        if trace := sys.modules.get("opentelemetry.trace"):
+            with suppress(AttributeError):  # The module is still being imported.
+                if (span := trace.get_current_span().get_span_context()).is_valid:
+                    fields |= {
+                        "trace_id": f"{span.trace_id:032x}",
+                        "span_id": f"{span.span_id:016x}",
+                    }
+        message = _message(record) if _is_ours(record) else record.getMessage()
+        return _json_line(record, message, fields)
+
+
+def _json_line(record: logging.LogRecord, message: str, fields: dict[str, Any]) -> str:
+    second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
+    entry = {
+        "time": f"{second}.{int(record.msecs):03}Z",
+        "level": record.levelname.lower(),
+        "logger": record.name,
+        "message": message,
+        "pid": record.process,
+    }
+    entry |= {str(name): _as_json(value) for name, value in fields.items() if name not in entry}
+    return json.dumps(entry)
+
+
+def _as_json(value: object) -> Any:
+    """What JSON cannot hold, such as NaN or a cycle, becomes its `repr`."""
+    try:
+        return json.loads(json.dumps(value, default=str, allow_nan=False))
+    except (TypeError, ValueError, RecursionError):
+        return shortened(repr(value), ARGUMENT_MAX)
 
 
 def _indented(text: str) -> str:

@@ -22,6 +22,7 @@ from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause
+from flowlog.logs import say
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
@@ -136,12 +137,10 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
         )
     address = describe_address(config, host, port, here=server.bootstrap)
     folders = ", ".join(str(folder.absolute()) for folder in config.data_dirs)
-    # A single write: a process waiting for this line may close the pipe right after it.
-    sys.stderr.write(
+    say(
         f"ready: broker {config.integer('node.id')} on {address}, data in {folders}; "
-        f"{_describe_replication(config)}\n"
+        f"{_describe_replication(config)}"
     )
-    sys.stderr.flush()
 
 
 def describe_address(config: BrokerConfig, host: str, port: int, *, here: str) -> str:

@@ -42,7 +42,7 @@ class Command(click.Command):
             self.params.extend(one for one in options.file_options() if own.isdisjoint(one.opts))
         self.params.extend(_common(connects=self.connects, prints=self.prints))
         if self.logs:
-            self.params.append(options.log_option())
+            self.params.extend(options.log_options())
 
     def invoke(self, ctx: click.Context) -> Any:
         chosen = options.of(ctx)

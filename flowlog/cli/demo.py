@@ -13,6 +13,7 @@ import click
 from flowlog.cli.processes.children import ChildExited
 from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.errors import FlowlogError
+from flowlog.logs import text_lines
 
 from . import options
 from .commands import ProcessCommand
@@ -96,7 +97,8 @@ class _Guard:
 def _child_failed(event: ChildExited, log: IO[bytes]) -> FlowlogError:
     """The error to raise, with the child's error line or last line as the hint."""
     log.seek(0)
-    lines = log.read().decode("utf-8", "replace").strip().splitlines()
+    written = log.read().decode("utf-8", "replace").strip().splitlines()
+    lines = [line for one in written for line in text_lines(one)]
     error_line = next(
         (line for line in lines if line.startswith("error[")), lines[-1] if lines else ""
     )

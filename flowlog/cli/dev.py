@@ -27,6 +27,7 @@ from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError
+from flowlog.logs import relay, say
 from flowlog.web.server import listen, parse_http
 
 from . import options
@@ -207,7 +208,7 @@ class DevLoop:
             case StopRequested():
                 return ExitCode.OK
             case ChildLine(name=name, text=text):
-                print(f"{name}: {text}", file=sys.stderr, flush=True)
+                relay(name, text)
             case FilesChanged(paths=paths):
                 self._reload(paths)
             case ChildExited(name="broker", exit_code=code):
@@ -277,4 +278,4 @@ def _second_stop_kills(session: DevSession) -> None:
 
 def _say(text: str) -> None:
     if not options.current().quiet:
-        print(text, flush=True)
+        say(text, to=sys.stdout)

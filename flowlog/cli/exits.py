@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import traceback
@@ -9,7 +10,7 @@ from enum import IntEnum
 from typing import Final, TextIO
 
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.logs import escaped, shortened
+from flowlog.logs import escaped, is_json, say, shortened
 
 MESSAGE_MAX: Final = 2_000  # characters
 _SELF_EXPLAINING: Final = ("USAGE", "CONFIG", "CONFIRMATION_NEEDED", "ERROR")
@@ -81,6 +82,14 @@ def report(
 ) -> None:
     """Write the error to standard error."""
     stream = stream or sys.stderr
+    if is_json():
+        first, *more = error_lines(error)
+        fields = dict(line.split(": ", 1) for line in more)
+        fields["code"] = first.removeprefix("error[").partition("]")[0]
+        if with_traceback:
+            fields["exception"] = "".join(traceback.format_exception(error))
+        say(first, level=logging.ERROR, to=stream, **fields)
+        return
     if with_traceback:
         stream.write(escaped("".join(traceback.format_exception(error)), keep="\t\n"))
     for line in error_lines(error):

@@ -20,7 +20,7 @@ from click.core import ParameterSource
 
 from flowlog.config.secrets import is_secret
 from flowlog.errors import ConfigError
-from flowlog.logs import configure_logging, escaped
+from flowlog.logs import FORMAT_VARIABLE, configure_logging, escaped, say
 from flowlog.text_values import parse_duration
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ class Options:
     def note(self, text: str) -> None:
         """Print a note on standard error, unless --quiet is given."""
         if not self.quiet:
-            print(escaped(text), file=sys.stderr)
+            say(escaped(text))
 
     def configure_logging(self, *, least: int = 0) -> None:
         """Log to standard error. Level: warning; info with -v, debug with -vv, error with -q.
@@ -200,6 +200,9 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
         options = of(context)
         if name == "properties":
             options.properties.extend(value)
+        elif name == "log_format":
+            if value:  # Through the environment, it also reaches child processes.
+                os.environ[FORMAT_VARIABLE] = value
         elif name == "no_color":
             options.color = False if value else options.color
         elif name == "verbosity":
@@ -294,11 +297,21 @@ def verbosity_options() -> list[click.Parameter]:
     ]
 
 
-def log_option() -> click.Parameter:
-    """The log level of a long-running process."""
-    return _option(
-        "log_level",
-        "--log-level",
-        type=click.Choice(["debug", "info", "warning", "error"]),
-        help="Instead of -q and -v (default info).",
-    )
+def log_options() -> list[click.Parameter]:
+    """The log of a long-running process."""
+    return [
+        _option(
+            "log_level",
+            "--log-level",
+            type=click.Choice(["debug", "info", "warning", "error"]),
+            help="Instead of -q and -v (default info).",
+        ),
+        _option(
+            "log_format",
+            "--log-format",
+            type=click.Choice(["text", "json"]),
+            envvar=FORMAT_VARIABLE,
+            is_eager=True,
+            help="json writes one object a line (default text).",
+        ),
+    ]

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import os
-import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -16,6 +17,7 @@ from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
 from flowlog.errors import FlowlogError
+from flowlog.logs import say
 from flowlog.web.server import ALLOW_HOSTS, parse_http
 
 from . import options
@@ -134,7 +136,7 @@ def _run_many(app: str, processes: int, own: WorkerSettings) -> int:
         return Child(f"worker-{number}", arguments, events, secrets=secrets)
 
     with stop_signals(events):
-        return Supervisor(start, processes, events, say=_say).run()
+        return Supervisor(start, processes, events, say=partial(say, level=logging.WARNING)).run()
 
 
 def child_arguments(app: str, number: int, own: WorkerSettings) -> list[str]:
@@ -163,7 +165,3 @@ def _common_arguments(chosen: options.Options) -> list[str]:
     for name, value in options.split_secrets(chosen.properties)[0].items():
         arguments += ["-X", f"{name}={value}"]
     return arguments
-
-
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)

@@ -42,7 +42,7 @@ def blocks() -> Iterator[str]:
     yield "## Common options"
     yield "Every command takes `-h`, `-q`, `-v` and `--no-color`. Each lists the others that it takes."
     common = [*options.file_options(), *options.connection_options()]
-    common += [*options.output_options(), options.log_option()]
+    common += [*options.output_options(), *options.log_options()]
     yield option_table([*common, *options.verbosity_options()])
     yield "## Environment variables"
     yield "An option on the command line overrides its variable."

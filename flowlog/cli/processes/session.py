@@ -13,6 +13,7 @@ from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
 
 from flowlog.errors import FlowlogError
+from flowlog.logs import text_lines
 from flowlog.ports import free_port, free_ports
 from flowlog.text_files import data_path
 
@@ -184,9 +185,9 @@ class DevSession:
             if isinstance(event, ChildExited):
                 raise broker_failed(lines, self._port)
             if isinstance(event, ChildLine):
-                lines.append(event.text)
-                if event.text.startswith("ready"):
-                    return address_in(event.text) or f"127.0.0.1:{self._port}"
+                lines += text_lines(event.text)
+                if lines[-1].startswith("ready"):
+                    return address_in(lines[-1]) or f"127.0.0.1:{self._port}"
         raise FlowlogError(
             "the broker is not ready", code="TIMED_OUT", hint=lines[-1] if lines else ""
         )

@@ -6,13 +6,13 @@ it. Clients discover all brokers from its address.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.logs import relay, say, text_lines
 from flowlog.ports import free_range
 
 from .children import Child, ChildLine, Events, stop_signals
@@ -50,11 +50,12 @@ def run_several(
 
     def on_line(line: ChildLine) -> None:
         """Print a single `ready` line once all brokers are ready."""
-        if not line.text.startswith("ready"):
-            say(f"{line.name}: {line.text}")
+        text = text_lines(line.text)[0]
+        if not text.startswith("ready"):
+            relay(line.name, line.text)
             return
         ready.add(line.name)
-        say(line.text.replace("ready", f"{line.name} serves", 1))
+        say(text.replace("ready", f"{line.name} serves", 1))
         if len(ready) == count:
             ready.clear()
             say(f"ready: {count} brokers as one cluster on {plans[0][-1].partition('@')[2]}")
@@ -63,10 +64,6 @@ def run_several(
         return Supervisor(
             start, count, events, say=say, on_line=on_line, stops_first_last=True
         ).run()
-
-
-def say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
 
 
 def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:

@@ -24,7 +24,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
-from flowlog.logs import configure_logging
+from flowlog.logs import configure_logging, relay, say, text_lines
 from flowlog.streams.runtime.queries.client import QueryClient
 from flowlog.streams.runtime.queries.remote import RoutedTables
 from flowlog.text_files import data_path
@@ -158,8 +158,8 @@ class _Child:
         with errors:
             for line in errors:
                 text = line.decode(errors="replace").rstrip()
-                self._last_lines.append(text)
-                print(f"{self.name}: {text}", file=sys.stderr, flush=True)
+                self._last_lines.append(text_lines(text)[0])
+                relay(self.name, text)
 
 
 def work() -> None:
@@ -176,7 +176,7 @@ def work() -> None:
         worker.run(stop)
     except FlowlogError as error:
         hint = f" ({error.hint})" if error.hint else ""
-        print(f"error[{error.code}]: {error}{hint}", file=sys.stderr)
+        say(f"error[{error.code}]: {error}{hint}", level=logging.ERROR, code=error.code)
         sys.exit(1)
 
 
