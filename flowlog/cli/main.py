@@ -30,6 +30,10 @@ COMMANDS: Final = {
     ),
     "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
     "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
+    "doctor": (
+        "flowlog.cli.doctor.command",
+        "Check the installation, the connection, the cluster and APP, and say what to do.",
+    ),
     "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),
     "cluster": (
         "flowlog.cli.cluster",

@@ -38,6 +38,15 @@ def short_duration(seconds: float) -> str:
     return f"{whole}s"
 
 
+def short_time(seconds: float) -> str:
+    """12us, 1.5ms, 40ms, 2.1s."""
+    value, unit = seconds, "s"
+    for smaller in "ms", "us":
+        if value < 1:
+            value, unit = value * 1000, smaller
+    return f"{value:.1f}{unit}" if value < 10 else f"{value:.0f}{unit}"
+
+
 def printable(text: str) -> str:
     """Escape control characters for a terminal, keeping tabs and newlines."""
     return escaped(text, keep="\t\n")

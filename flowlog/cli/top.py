@@ -24,7 +24,7 @@ from .commands import Command
 from .exits import ExitCode
 from .live import live_screen
 from .output import Column, Row, emit_document, table_section
-from .text import cell, plural, short_count
+from .text import cell, plural, short_count, short_time
 
 READINGS_KEPT: Final = 3
 """Rates cover so many intervals, because records count in bursts, at each commit."""
@@ -292,12 +292,3 @@ def _error_cells(error: Row) -> Row:
     record = error["topic"] and f"{error['topic']}-{error['partition']}@{error['offset']}"
     at = time.strftime("%H:%M:%S", time.localtime(error["at_ms"] / 1000))
     return {**error, "time": at, "record": record}
-
-
-def short_time(seconds: float) -> str:
-    """12us, 1.5ms, 40ms, 2.1s."""
-    value, unit = seconds, "s"
-    for smaller in "ms", "us":
-        if value < 1:
-            value, unit = value * 1000, smaller
-    return f"{value:.1f}{unit}" if value < 10 else f"{value:.0f}{unit}"

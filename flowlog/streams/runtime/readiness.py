@@ -9,6 +9,7 @@ from flowlog.client.errors import ClientError
 from .session import Session
 
 STALLED_AFTER_S: Final = 60.0
+STUCK: Final = "the task thread is stuck"
 
 
 def is_stuck(session: Session) -> bool:
@@ -20,7 +21,7 @@ def unready_reason(session: Session) -> str | None:
     """Why the worker is not ready; None if it is."""
     tasks = session.tasks
     if is_stuck(session):
-        return "the task thread is stuck"
+        return STUCK
     if reason := session.links.guard.query_refusal_reason():
         return reason
     if not session.links.input.is_assigned and not _is_spare(session):

@@ -1,0 +1,193 @@
+"""Checks an app: its code against its stored state, its topics, workers, lag, errors and steps."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from typing import Final
+
+from flowlog.cli.app import input_rows, problem_rows, refuse_unknown, resolve_app
+from flowlog.cli.output import Row
+from flowlog.cli.text import plural, short_duration, short_time
+from flowlog.client.cluster import Cluster
+from flowlog.streams.runtime.activity.reading import read_app
+from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.streams.runtime.admin.inventory import Inventory, take_inventory
+from flowlog.streams.runtime.readiness import STUCK
+from flowlog.streams.topology.topology import Topology
+
+from .findings import Finding, Status, listed
+
+MEASURE_S: Final = 2.0
+LAG_S: Final = 60.0
+FULL_SHARE: Final = 0.8
+"""A step that takes so much of the task thread's time, or of its places for calls, limits the app."""
+RECENT_MS: Final = 3_600_000
+_WAITS: Final = {
+    "leader": ("start the broker that has the partition", "flowlog cluster health"),
+    "transaction": ("an open transaction hides them until it ends", "flowlog txn list"),
+}
+
+
+def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
+    """`app`: its code, or its name."""
+    name, topology = resolve_app(cluster, app)
+    inventory, first = take_inventory(cluster, name, topology), read_app(cluster, name)
+    given = shlex.quote(app)
+    if topology is None:
+        refuse_unknown(cluster, inventory, has_group=bool(first.workers or inventory.positions))
+    yield from _definition(cluster, inventory, topology, given)
+    if topology is not None:
+        yield from _topics(inventory, topology)
+    activity = first
+    if any(worker.report for worker in first.workers):
+        time.sleep(MEASURE_S)
+        activity = read_app(cluster, name, first)
+    yield from check_workers(
+        activity, "APP" if topology is None else given, inventory.positions != {}
+    )
+    if inventory.positions:
+        yield check_lag(input_rows(cluster, name, topology), given)
+    if activity.steps:
+        yield from check_waits(activity, first)
+        yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
+        yield check_steps(activity, given)
+
+
+def _definition(
+    cluster: Cluster, inventory: Inventory, topology: Topology | None, app: str
+) -> Iterator[Finding]:
+    problems = problem_rows(cluster, inventory, topology)
+    for row in problems:
+        hint = row["hint"] or f"see flowlog errors {row['code']}"
+        yield Finding(
+            "state", "failed", row["message"], hint, row["try"].replace(" APP", f" {app}")
+        )
+    if topology is None:
+        message = "the code is not compared with the stored state"
+        yield Finding("state", "skipped", message, "give APP as app.py or module:attr")
+    elif not problems:
+        fits = "the code fits the stored state" if inventory.positions else "it has no state yet"
+        yield Finding("state", "ok", fits)
+
+
+def _topics(inventory: Inventory, topology: Topology) -> Iterator[Finding]:
+    """A worker creates a topic that is missing, so a misspelt input only stays empty."""
+    existing = inventory.partition_counts
+    missing = [topic.name for topic in topology.external_topics if topic.name not in existing]
+    if not missing:
+        yield Finding("topics", "ok", "its topics exist")
+        return
+    others = existing.keys() - {topic.name for topic in topology.external_topics}
+    close = [
+        f"did you mean {match!r} for {name!r}? "
+        for name in missing
+        for match in get_close_matches(name, others, 1, cutoff=0.8)
+    ]
+    yield Finding(
+        "topics",
+        "warning",
+        f"these topics do not exist: {listed(missing)}",
+        f"{''.join(close[:1])}A worker creates them, empty",
+        "flowlog topics list",
+    )
+
+
+def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Finding]:
+    """Whether workers run, can be read, and are ready."""
+    if not activity.workers:
+        status: Status = "failed" if has_run else "warning"
+        hint = "start one. If it stops, its last lines say why"
+        yield Finding("workers", status, "no worker is running", hint, f"flowlog worker {app}")
+    ready_count = 0
+    for worker in activity.workers:
+        name = f"the worker at {worker.address or worker.host}"
+        if worker.report is None:
+            status = "skipped" if worker.status == "unknown" else "warning"
+            hint = {
+                "no_http": "start it with --http HOST:PORT, or app.run(http=...)",
+                "unreachable": "if it runs, start it with --http at an address that others can reach",
+            }.get(worker.status, "")
+            yield Finding("workers", status, f"{name} cannot be read: {worker.problem}", hint)
+        elif (reason := worker.report.unready_reason) == STUCK:
+            hint = "a call does not return; the worker's log has its line. Give it a timeout"
+            yield Finding("workers", "failed", f"{name} is not ready: {reason}", hint)
+        elif reason:
+            hint, command = "watch its progress", f"flowlog app top {activity.app}"
+            yield Finding("workers", "warning", f"{name} is not ready: {reason}", hint, command)
+        else:
+            ready_count += 1
+    if ready_count:
+        yield Finding("workers", "ok", f"{plural(ready_count, 'worker')} ready")
+
+
+def check_lag(inputs: Sequence[Row], app: str) -> Finding:
+    """How long the oldest unread record has waited."""
+    unread = plural(sum(row["lag"] for row in inputs), "record")
+    worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
+    if worst is None or not worst["lag_seconds"]:
+        return Finding("lag", "ok", f"{unread} unread")
+    waited = short_duration(worst["lag_seconds"])
+    message = f"{unread} unread; the oldest, in {worst['topic']}, has waited {waited}"
+    if worst["lag_seconds"] < LAG_S:
+        return Finding("lag", "ok", message)
+    hint = "if the lag does not shrink, speed up the busiest step or add workers"
+    return Finding("lag", "warning", message, hint, f"flowlog app top {app}")
+
+
+def check_waits(activity: AppActivity, before: AppActivity) -> Iterator[Finding]:
+    """Tasks that have waited for the same obstacle in both readings."""
+
+    def waits(reading: AppActivity) -> set[tuple[str, str, str]]:
+        tasks = (task for one in reading.workers if one.report for task in one.report.tasks)
+        return {(task.wait_reason, task.id, task.waits_for) for task in tasks}
+
+    lasting = sorted(waits(activity) & waits(before))
+    for reason, (hint, command) in _WAITS.items():
+        if found := [f"{task} waits for {text}" for why, task, text in lasting if why == reason]:
+            yield Finding("tasks", "warning", f"task {listed(found)}", hint, command)
+
+
+def check_errors(activity: AppActivity, app: str, *, now_ms: int) -> Iterator[Finding]:
+    """One finding for each step that has failed lately."""
+    recent = [error for error in activity.errors if now_ms - error.at_ms < RECENT_MS]
+    if not recent:
+        yield Finding("errors", "ok", "no record has failed in these workers in the last hour")
+    outcomes = {step.name: Counter(step.outcomes) for step in activity.steps}
+    for name, last in {error.step: error for error in reversed(recent)}.items():
+        failed = plural(outcomes[name]["skipped"] + outcomes[name]["dead_letters"], "record")
+        place = f" ({last.place})" if last.place else ""
+        message = f"{failed} failed in {name}, the last with {last.error}{place}"
+        if last.outcome == "dead_letters":
+            hint, command = "fix the cause, then replay them", f"flowlog dlq list {app}"
+        else:
+            hint = "they were skipped; on_error=fl.dlq() would keep them"
+            command = f"flowlog app top {app} --once -o wide"
+        yield Finding("errors", "warning", message, hint, command)
+
+
+def check_steps(activity: AppActivity, app: str) -> Finding:
+    """Whether one step limits the app."""
+    step = next((one for one in activity.steps if one.name == activity.busiest_step), None)
+    if step is None:
+        return Finding("steps", "ok", "no step is busy")
+    share = step.busy_share or 0.0
+    each = f", {short_time(step.record_s)} a record" if step.record_s else ""
+    message = f"the busiest step is {step.name}: {share:.0%} of the time{each}"
+    places = sum(one.concurrency for one in activity.graph.steps if one.name == step.name)
+    if not places and share >= FULL_SHARE:
+        hint = (
+            "if it waits for I/O, give it concurrency=; if it computes, add workers (--processes)"
+        )
+    elif places and step.running_calls >= FULL_SHARE * places * _read_count(activity):
+        hint = f"all its {places} places are in use: raise its concurrency=, or its rate="
+    else:
+        return Finding("steps", "ok", message)
+    return Finding("steps", "warning", message, hint, f"flowlog app top {app}")
+
+
+def _read_count(activity: AppActivity) -> int:
+    return sum(worker.report is not None for worker in activity.workers)

@@ -1,0 +1,79 @@
+"""Checks the cluster: what `flowlog cluster health` does, the clock, and hanging transactions."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Final
+
+from flowlog.cli.text import plural, short_duration
+from flowlog.cli.txn import MAX_TIMEOUT_S
+from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_admin import ClusterAdmin, Problem, QuorumState
+from flowlog.client.transactions import TransactionAdmin
+from flowlog.clock import SystemClock
+
+from .findings import NAMES_SHOWN, Finding, listed
+
+SKEW_MS: Final = 5_000
+_REMEDIES: Final = {
+    "no-controller": "start the voters that are down",
+    "voter-away": "start it: the cluster stops when it loses the majority of its voters",
+    "broker-away": "start it. If it is gone for good, move its partitions with flowlog cluster drain",
+    "offline": "nobody can read or write them. Start the brokers that have their replicas",
+    "under-replicated": "start the brokers that are down. If all run, wait for them to catch up",
+}
+
+
+def check_health(cluster: Cluster) -> Iterator[Finding]:
+    """One finding for each kind of problem."""
+    clock = SystemClock()
+    before_ms = clock.now_ms()
+    with closing(ClusterAdmin(cluster.settings)) as admin:
+        state = admin.describe()
+    after_ms, cluster_ms = clock.now_ms(), _time_of(state.quorum)
+    kinds: defaultdict[str, list[Problem]] = defaultdict(list)
+    for problem in state.problems(cluster_ms or after_ms):
+        kinds[problem.problem].append(problem)
+    for kind, problems in kinds.items():
+        message = f"{kind}: {listed([one.subject for one in problems])} ({problems[0].detail})"
+        yield Finding(kind, "failed", message, _REMEDIES.get(kind, ""), "flowlog cluster health")
+    if not kinds and state.quorum is not None:
+        partitions = plural(len(state.partitions), "partition")
+        message = f"node {state.quorum.leader} leads the quorum; {partitions}, all in sync"
+        yield Finding("health", "ok", message)
+    if cluster_ms and (skew_ms := max(before_ms - cluster_ms, cluster_ms - after_ms)) > SKEW_MS:
+        yield Finding(
+            "clock",
+            "warning",
+            f"the clocks of this machine and the controller differ by {short_duration(skew_ms / 1000)}",
+            "timestamps, windows and lag depend on them: run NTP on both",
+        )
+
+
+def _time_of(quorum: QuorumState | None) -> int | None:
+    """A leader gives the present as the time of its own last fetch."""
+    members = (one for one in quorum.members if one.node_id == quorum.leader) if quorum else ()
+    return next((one.fetched_ms for one in members), None)
+
+
+def check_transactions(cluster: Cluster) -> Iterator[Finding]:
+    """As `flowlog txn find-hanging`."""
+    now_ms, limit_ms = SystemClock().now_ms(), round(MAX_TIMEOUT_S * 1000)
+    with closing(TransactionAdmin(cluster)) as admin:
+        found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=limit_ms)
+    if not found:
+        yield Finding("transactions", "ok", "no transaction hangs")
+    for one in found[:NAMES_SHOWN]:
+        (topic, partition), offset = one.state.partition, one.state.start_offset
+        yield Finding(
+            "transactions",
+            "failed",
+            f"a transaction hangs in {topic}-{partition} from offset {offset}",
+            "apps and read_committed consumers stop there until it is aborted",
+            f"flowlog txn abort {topic} {partition} {offset}",
+        )
+    if len(found) > NAMES_SHOWN:
+        message = f"{len(found) - NAMES_SHOWN} more transactions hang"
+        yield Finding("transactions", "failed", message, "list them", "flowlog txn find-hanging")
