@@ -288,8 +288,8 @@ def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> No
 def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[str, Any]]:
     """A row for each topic that the app reads."""
     from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
-    from flowlog.client.group_offsets import PartitionLag, group_lag
-    from flowlog.client.offsets import offset_ranges, partitions_of
+    from flowlog.client.group_offsets import group_lag, lag_notes, partition_lags
+    from flowlog.client.offsets import partitions_of
     from flowlog.clock import SystemClock
 
     numbers = {
@@ -304,10 +304,10 @@ def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[
             raise
         lags = ()
     unread = (numbers.keys() - {lag.partition.topic for lag in lags}) & set(cluster.topic_names())
-    ranges = offset_ranges(cluster, [p for topic in unread for p in partitions_of(cluster, topic)])
-    lags += tuple(
-        PartitionLag(p, None, one.end, one.record_count, None, "") for p, one in ranges.items()
-    )
+    never_read = dict.fromkeys(p for topic in unread for p in partitions_of(cluster, topic))
+    lags += partition_lags(cluster, never_read, {}, now_ms=SystemClock().now_ms())
+    for note in lag_notes(lags):
+        options.current().note(note)
     by_topic: dict[str, list[Any]] = {}
     for lag in lags:
         by_topic.setdefault(lag.partition.topic, []).append(lag)
@@ -317,9 +317,9 @@ def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[
             "topic": topic,
             "partitions": len(parts),
             "lag": sum(part.lag for part in parts),
-            "lag_seconds": max(
-                (part.lag_seconds for part in parts if part.lag_seconds is not None), default=None
-            ),
+            "lag_seconds": None
+            if any(part.lag_seconds is None for part in parts)
+            else max(part.lag_seconds for part in parts),
         }
         for topic, parts in by_topic.items()
     ]

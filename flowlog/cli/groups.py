@@ -115,7 +115,7 @@ def members_command(group: str) -> None:
 @click.argument("group")
 @click.option("-w", "--watch", is_flag=True, help="Refresh every 2 seconds, until Ctrl-C.")
 def lag_command(group: str, watch: bool) -> None:
-    """Show how far a group is behind: in records, and by the age of the oldest unread one."""
+    """Show how far a group is behind: in records, and by how long the oldest one has waited."""
     chosen = options.current()
     cluster = chosen.cluster()
     while True:
@@ -212,10 +212,13 @@ def _member_row(member: Any) -> dict[str, Any]:
 
 
 def _lag_rows(cluster: Any, group: str) -> list[dict[str, Any]]:
-    from flowlog.client.group_offsets import group_lag
+    from flowlog.client.group_offsets import group_lag, lag_notes
     from flowlog.clock import SystemClock
 
-    return [_lag_row(lag) for lag in group_lag(cluster, group, now_ms=SystemClock().now_ms())]
+    lags = group_lag(cluster, group, now_ms=SystemClock().now_ms())
+    for note in lag_notes(lags):
+        options.current().note(note)
+    return [_lag_row(lag) for lag in lags]
 
 
 def _lag_row(lag: PartitionLag) -> dict[str, Any]:

@@ -200,19 +200,19 @@ def _consumer(
 
 def first_records(
     cluster: Cluster, offsets: Mapping[Partition, int], *, timeout_s: float
-) -> dict[Partition, ReceivedRecord]:
-    """The first record at or after each offset, for the partitions that respond in time.
+) -> dict[Partition, ReceivedRecord | int]:
+    """The first committed record at or after each offset, for the partitions that respond in time.
 
-    Partitions whose readable log ends before a record comes are left out.
+    If there is none, the last stable offset stands in its place.
     """
     import time
 
-    found: dict[Partition, ReceivedRecord] = {}
+    found: dict[Partition, ReceivedRecord | int] = {}
     if not offsets:
         return found
     waiting = set(offsets)
     deadline = time.monotonic() + timeout_s
-    with RecordReader(cluster, group=None, committed_only=False) as reader:
+    with RecordReader(cluster, group=None, committed_only=True) as reader:
         reader.assign(offsets)
         while waiting and (left_s := deadline - time.monotonic()) > 0:
             for item in reader.poll(min(left_s, 0.1)):
@@ -222,6 +222,7 @@ def first_records(
                 if partition in waiting:
                     waiting.discard(partition)
                     reader.stop_partition(partition)
-                    if isinstance(item, ReceivedRecord):
-                        found[partition] = item
+                    found[partition] = (
+                        reader.reached_ends[item] if isinstance(item, Partition) else item
+                    )
     return found

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+from flowlog.clock import SystemClock
+
 from .cluster import Cluster
-from .consuming import first_records
+from .errors import ClientError
 from .groups import alter_offsets, committed_offsets, describe_group, list_groups
-from .offsets import OffsetRange, Partition, offset_ranges, partitions_of
+from .offsets import Partition, offset_ranges, partitions_of
 from .positions import Position, resolve
+from .unread import first_unread, unread_records
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionLag:
     """One partition of a group.
 
-    `lag_seconds` is the age of the oldest record not yet read; None where no record could be read
-    or the group never committed. `member_id` is "" where nobody reads the partition.
+    `lag`, `lag_seconds` and `is_lower_bound`: see `Unread`. `member_id` is "" where nobody reads it.
     """
 
     partition: Partition
@@ -26,6 +28,7 @@ class PartitionLag:
     lag: int
     lag_seconds: float | None
     member_id: str
+    is_lower_bound: bool = False
 
 
 def group_lag(
@@ -40,31 +43,64 @@ def group_lag(
     owners = {p: member.member_id for member in detail.members for p in member.partitions}
     committed = committed_offsets(cluster, group_id)
     partitions = _whole_topics(cluster, {*owners, *committed})
-    ranges = offset_ranges(cluster, partitions)
-    behind = {p: first_unread(committed.get(p), ranges[p]) for p in partitions}
-    heads = first_records(
-        cluster,
-        {p: offset for p, offset in behind.items() if offset < ranges[p].end},
-        timeout_s=read_timeout_s,
-    )
-    rows = []
-    for partition in partitions:
-        head = heads.get(partition)
-        rows.append(
-            PartitionLag(
-                partition=partition,
-                committed_offset=committed.get(partition),
-                end_offset=ranges[partition].end,
-                lag=ranges[partition].end - behind[partition],
-                lag_seconds=lag_seconds(
-                    ranges[partition].end - behind[partition],
-                    head.timestamp_ms if head else -1,
-                    now_ms=now_ms,
-                ),
-                member_id=owners.get(partition, ""),
-            )
+    offsets = {partition: committed.get(partition) for partition in partitions}
+    return partition_lags(cluster, offsets, owners, now_ms=now_ms, read_timeout_s=read_timeout_s)
+
+
+def partition_lags(
+    cluster: Cluster,
+    committed: Mapping[Partition, int | None],
+    owners: Mapping[Partition, str],
+    *,
+    now_ms: int,
+    read_timeout_s: float = 5.0,
+) -> tuple[PartitionLag, ...]:
+    """A row for each of these partitions, in their order.
+
+    Raises:
+        ClientError: LEADER_NOT_AVAILABLE.
+    """
+    positions = {partition: (partition, offset or 0) for partition, offset in committed.items()}
+
+    def attempt() -> tuple[PartitionLag, ...]:
+        found = unread_records(
+            cluster, positions.values(), now_ms=now_ms, read_timeout_s=read_timeout_s
         )
-    return tuple(rows)
+        rows = []
+        for partition, position in positions.items():
+            if (unread := found.get(position)) is None:
+                message = f"cannot find the lag in {partition}: it has no leader"
+                raise ClientError(message, code="LEADER_NOT_AVAILABLE", retriable=True)
+            rows.append(
+                PartitionLag(
+                    partition=partition,
+                    committed_offset=committed[partition],
+                    end_offset=unread.end_offset,
+                    lag=unread.count,
+                    lag_seconds=unread.waited_s,
+                    member_id=owners.get(partition, ""),
+                    is_lower_bound=unread.is_lower_bound,
+                )
+            )
+        return tuple(rows)
+
+    return cluster.retry(attempt)
+
+
+def lag_notes(lags: Collection[PartitionLag]) -> list[str]:
+    """What a reader must know about these lags in seconds."""
+    notes = []
+    if unknown := sorted({lag.partition.topic for lag in lags if lag.lag_seconds is None}):
+        notes.append(
+            f"the broker cannot tell how long records have waited in {', '.join(unknown)}:"
+            " that takes a flowlog broker, or message.timestamp.type=LogAppendTime"
+        )
+    if bounded := sorted({lag.partition.topic for lag in lags if lag.is_lower_bound}):
+        notes.append(
+            f"records in {', '.join(bounded)} may have waited longer: the broker has lost"
+            " their append times in a crash or an upgrade, or copied them late"
+        )
+    return notes
 
 
 def _whole_topics(cluster: Cluster, some: Iterable[Partition]) -> tuple[Partition, ...]:
@@ -72,25 +108,6 @@ def _whole_topics(cluster: Cluster, some: Iterable[Partition]) -> tuple[Partitio
     known = cluster.metadata().topics
     topics = known.keys() & {partition.topic for partition in some}
     return tuple(sorted(Partition(t, number) for t in topics for number in known[t].partitions))
-
-
-def first_unread(committed: int | None, bounds: OffsetRange) -> int:
-    """Where the group would resume: at the log start if its offset is missing or below it."""
-    if committed is None:
-        return bounds.start
-    return max(bounds.start, min(committed, bounds.end))
-
-
-def lag_seconds(lag: int, head_timestamp_ms: int, *, now_ms: int) -> float | None:
-    """The age of the oldest unread record, not below zero; 0 when nothing is unread.
-
-    None if the timestamp is missing or 0, which some producers write for an unknown time.
-    """
-    if lag == 0:
-        return 0.0
-    if head_timestamp_ms <= 0:
-        return None
-    return max(0, now_ms - head_timestamp_ms) / 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,13 +121,14 @@ class TopicReader:
 
 def topic_readers(cluster: Cluster, topic: str) -> tuple[TopicReader, ...]:
     """The groups with offsets for the topic; queries every group, so it is slow with thousands."""
-    ranges = offset_ranges(cluster, partitions_of(cluster, topic))
+    partitions = partitions_of(cluster, topic)
     readers = []
     for group in list_groups(cluster):
         committed = committed_offsets(cluster, group.group_id)
-        if committed.keys() & ranges.keys():
-            lag = sum(one.end - first_unread(committed.get(p), one) for p, one in ranges.items())
-            readers.append(TopicReader(group.group_id, group.state, lag))
+        if committed.keys() & partitions:
+            offsets = {partition: committed.get(partition) for partition in partitions}
+            lags = partition_lags(cluster, offsets, {}, now_ms=SystemClock().now_ms())
+            readers.append(TopicReader(group.group_id, group.state, sum(one.lag for one in lags)))
     return tuple(readers)
 
 

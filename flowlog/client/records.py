@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 Headers = tuple[tuple[str, bytes | None], ...]
+_LOG_APPEND_TIME: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +20,8 @@ class ReceivedRecord:
     key: bytes | None
     value: bytes | None
     headers: Headers = ()
+    has_append_time: bool = False
+    """The broker set the timestamp (LogAppendTime)."""
 
     @property
     def size_bytes(self) -> int:
@@ -28,7 +31,7 @@ class ReceivedRecord:
     @classmethod
     def of(cls, message: Any) -> ReceivedRecord:
         """From confluent-kafka's Message."""
-        _kind, timestamp_ms = message.timestamp()
+        kind, timestamp_ms = message.timestamp()
         return cls(
             topic=message.topic(),
             partition=message.partition(),
@@ -37,6 +40,7 @@ class ReceivedRecord:
             key=message.key(),
             value=message.value(),
             headers=tuple(message.headers() or ()),
+            has_append_time=kind == _LOG_APPEND_TIME,
         )
 
 

@@ -2150,7 +2150,8 @@ class list_offsets:
             partition_index: int
             current_leader_epoch: int
             timestamp: int
-            def __init__(self, *, partition_index: int = ..., current_leader_epoch: int = ..., timestamp: int = ...) -> None: ...
+            unread_from: int
+            def __init__(self, *, partition_index: int = ..., current_leader_epoch: int = ..., timestamp: int = ..., unread_from: int = ...) -> None: ...
         class ListOffsetsTopic:
             name: str
             partitions: Sequence[list_offsets.request.ListOffsetsPartition]
@@ -2168,7 +2169,11 @@ class list_offsets:
             timestamp: int
             offset: int
             leader_epoch: int
-            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ...) -> None: ...
+            unread_from: int
+            unread_count: int
+            waited_ms: int
+            is_lower_bound: bool
+            def __init__(self, *, partition_index: int = ..., error_code: int = ..., timestamp: int = ..., offset: int = ..., leader_epoch: int = ..., unread_from: int = ..., unread_count: int = ..., waited_ms: int = ..., is_lower_bound: bool = ...) -> None: ...
         class ListOffsetsTopicResponse:
             name: str
             partitions: Sequence[list_offsets.response.ListOffsetsPartitionResponse]

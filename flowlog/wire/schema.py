@@ -89,12 +89,29 @@ def message_schema(name: str, version: int, direction: Direction) -> StructSchem
     return _describe(kio_class(name, version, direction))
 
 
+def _own(name: str, kind: str, tag: int, default: Any) -> FieldSchema:
+    return FieldSchema(name, kind, False, False, tag, default, None)
+
+
+OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
+    "ListOffsetsPartition": (_own("unread_from", "int64", 27_000, -1),),
+    "ListOffsetsPartitionResponse": (
+        _own("unread_from", "int64", 27_000, -1),
+        _own("unread_count", "int64", 27_001, 0),
+        _own("waited_ms", "int64", 27_002, 0),
+        _own("is_lower_bound", "bool", 27_003, False),
+    ),
+}
+"""flowlog's own tagged fields, by struct; see `unread`. Kafka counts its tags from 0."""
+
+
 def _describe(kio_struct: Any) -> StructSchema:
+    own = OWN_FIELDS.get(kio_struct.__name__, ()) if kio_struct.__flexible__ else ()
     return StructSchema(
         name=kio_struct.__name__,
         version=kio_struct.__version__,
         is_flexible=kio_struct.__flexible__,
-        fields=tuple(_describe_field(field) for field in dataclasses.fields(kio_struct)),
+        fields=(*map(_describe_field, dataclasses.fields(kio_struct)), *own),
     )
 
 

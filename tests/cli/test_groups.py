@@ -76,7 +76,7 @@ def test_lag_is_in_records_and_in_seconds(ask: Ask, group: str, topic: str) -> N
         "lag": 6,
         "member_id": "",
     }
-    assert age_s > 700_000_000  # the oldest unread record is of September 2001
+    assert 0 <= age_s < 86_400  # The records' timestamps are of September 2001.
 
 
 def test_a_group_that_read_all_has_no_lag(ask: Ask, group: str) -> None:

@@ -3,6 +3,7 @@
 Versions 1-11. v2 adds the isolation level, v4 the leader epoch used for fencing (KIP-320), v5 the
 error OFFSET_NOT_AVAILABLE, v7 the max timestamp (KIP-734). v8, v9 and v11 add tiered storage
 queries (KIP-405). Nothing is tiered here, so the earliest local offset is the log start offset.
+From v6 on, a tagged field of flowlog's own asks for a consumer's lag: see `wire/unread.py`.
 Source: ListOffsetsRequest.json in apache/kafka.
 """
 
@@ -12,10 +13,12 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.context import RequestContext, Services
 from flowlog.broker.replication.partition import Partition
+from flowlog.broker.storage.unread import unread_in
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
+from flowlog.wire.unread import Unread
 
 API_KEY: Final = 2
 VERSIONS: Final = (1, 11)
@@ -60,6 +63,10 @@ async def _row(topic: str, query: Any, request: Any, context: RequestContext) ->
             found = partition.log.log_end_offset, UNKNOWN, partition.leader_epoch
         else:
             found = await find_offset(partition, query.timestamp, request.isolation_level)
+        if query.unread_from >= 0:
+            unread = await unread_from(partition, query.unread_from, context.services)
+            row.unread_count, row.waited_ms, row.is_lower_bound = unread
+            row.unread_from = query.unread_from
     except KafkaError as error:  # partitions fail independently
         row.error_code = error.error_code
         if error.error_code is ErrorCode.offset_not_available and context.version < 5:
@@ -67,6 +74,13 @@ async def _row(topic: str, query: Any, request: Any, context: RequestContext) ->
     else:
         row.offset, row.timestamp, row.leader_epoch = found
     return row
+
+
+async def unread_from(partition: Partition, offset: int, services: Services) -> Unread:
+    """The committed records from `offset` on. Raises KafkaError."""
+    partition.check_knows_committed()
+    end_offset, now_ms = partition.high_watermark, services.clock.now_ms()
+    return await unread_in(partition.log, offset, end_offset=end_offset, now_ms=now_ms)
 
 
 async def find_offset(partition: Partition, timestamp_ms: int, isolation_level: int) -> Found:

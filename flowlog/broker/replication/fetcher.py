@@ -381,6 +381,7 @@ class ReplicaFetcher:
             if log.log_start_offset == log.log_end_offset > 0:
                 followed.align_with(records)
             now_ms = self._clock.now_ms()
+            log.append_times.late_below = row.high_watermark
             log.append_as_follower(records, now_ms=now_ms, leader_epoch=followed.leader_epoch)
         high_watermark = min(row.high_watermark, log.log_end_offset)
         if high_watermark > followed.high_watermark:

@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
+from flowlog.broker.durations import Durations
 from flowlog.errors import StorageError
 
 from .log_flusher import FlushJob
@@ -35,6 +36,7 @@ class GroupCommit:
         self._rounds: dict[PartitionLog, _Waiting] = {}
         """For each log being flushed, its waiters and the offsets they wait for."""
         self._began_s: dict[PartitionLog, float] = {}
+        self.durations = Durations()
         self._idle = asyncio.Event()
         self._idle.set()
         self._threads = ThreadPoolExecutor(FLUSHING_THREADS, thread_name_prefix="flowlog-flush")
@@ -86,6 +88,7 @@ class GroupCommit:
 
     def _end(self, log: PartitionLog, job: FlushJob, running: asyncio.Future[None]) -> None:
         """Wake the waiters that the job covered, and start another flush if any remain."""
+        self.durations.add(running.get_loop().time() - self._began_s[log])
         waiting = self._rounds[log]
         try:
             _finish(log, job, running)

@@ -46,6 +46,7 @@ from flowlog.clock import Clock, SystemClock
 from flowlog.errors import ConfigError, StorageError
 
 from . import directory_files as df
+from .append_times_file import AppendTimesFile
 from .directory_files import LogCheckpoint, LogCheckpoints
 from .group_commit import flush_all
 from .log_config import LogConfig
@@ -196,6 +197,7 @@ class LogDirectory:
         self.last_used_ms = 0
         """When a broker last wrote to the directory's own files before this start; 0: never."""
         self._checkpoints = LogCheckpoints(environment.files, path, environment.health)
+        self._append_times = AppendTimesFile(environment.files, path)
         self._written = written
         self._starts_anew = starts_anew
         self._deleted = DeletedLogs(environment.files, clock)
@@ -440,6 +442,7 @@ class LogDirectory:
         self._open_log(path, key)
         if key not in self.damaged:
             del self._checkpoints.damaged[key]
+            self._append_times.restore([self._logs[key]])
 
     def _note_stray(self, key: df.LogKey, stray: StrayLog) -> None:
         self.strays[key] = stray
@@ -486,6 +489,7 @@ class LogDirectory:
                 self._note_stray(stray_key, StrayLog(path, identity))
             else:
                 logger.warning("storage.directory: %s is not a known log and is ignored", path)
+        self._append_times.restore(self._logs.values())
         if self.damaged:
             self._checkpoint_losses()
         # Only now: a start that fails midway must not lose the previous state.
@@ -592,7 +596,14 @@ class LogDirectory:
         """
         self.health.check()
         self.remove_deleted()
-        return partial(self._checkpoints.run, self._checkpoints.begin(self._logs))
+        job = self._checkpoints.begin(self._logs)
+        write_append_times = self._append_times.begin_write(self._logs.values())
+
+        def write() -> None:
+            self._checkpoints.run(job)
+            write_append_times()
+
+        return write
 
     def write_checkpoints(self) -> None:
         """Write the checkpoints synchronously. Raises StorageError."""

@@ -48,6 +48,7 @@ from flowlog.records.markers import EndTransactionMarker, build_end_marker, read
 from flowlog.records.rewriting import recompressed
 from flowlog.records.validation import is_small_compressed, validate_batch
 
+from .append_times import TICK_BITS, AppendTimes
 from .epoch_cache import LeaderEpochCache
 from .log_config import LogConfig
 from .log_flusher import Flushed, LogFlusher
@@ -144,6 +145,9 @@ class PartitionLog:
         """Closed or deleted: further use raises instead of touching the files."""
         self.last_used_ms = now_ms
         """When the last record came, or the log was opened."""
+        self.append_times = AppendTimes()
+        self.records_in = self.bytes_in = self.bytes_out = 0
+        """Clients' traffic. The metrics read and reset these."""
         self.environment = environment
         self.errors = LogErrors(self.name, environment.health)
         self.reader = LogReader(self)
@@ -278,6 +282,9 @@ class PartitionLog:
         last_offset = base_offset + batch.last_offset_delta
         buffers = rewriting.assign_offset(batch, base_offset=base_offset, leader_epoch=leader_epoch)
         self._write((batch,), buffers, now_ms)
+        if origin is CLIENT:
+            self.records_in += batch.last_offset_delta + 1
+            self.bytes_in += batch.size_bytes
         if batch.size_bytes >= SHARED_BYTES_MIN and isinstance(whole := buffers[0], memoryview):
             self.segments.active.recent.share(whole)
         if batch.producer_id >= 0:
@@ -328,6 +335,8 @@ class PartitionLog:
             return [None] * len(batches)
         self._take_space(len(joined), now_ms)
         self._write(accepted, (joined,), now_ms)
+        self.records_in += end_offset - accepted[0].base_offset
+        self.bytes_in += len(joined)
         if producer_ids:
             for batch in accepted:
                 if batch.producer_id >= 0:
@@ -520,6 +529,8 @@ class PartitionLog:
         for batch in batches:
             if batch.leader_epoch > self.epochs.latest_epoch:
                 self.epochs.assign(batch.leader_epoch, batch.base_offset)
+        if now_ms >> TICK_BITS != self.append_times.tick:
+            self.append_times.note(first.base_offset, now_ms)
         self.log_end_offset = segment.next_offset
         self.last_used_ms = segment.modified_ms = now_ms
 
@@ -697,6 +708,7 @@ class PartitionLog:
         self.log_end_offset = end_offset
         self._clean_end_offset = NEVER_CLEAN
         self.epochs.truncate_from_end(end_offset)
+        self.append_times.truncate(end_offset)
         before, self.producers = (
             self.producers,
             rebuild_producers(self.snapshots, self.segments, now_ms=self.last_used_ms),

@@ -1,0 +1,156 @@
+"""Lag: how many records wait behind an offset, and how long the oldest has waited.
+
+A flowlog broker knows when it appended each record. Other brokers store that only in topics with
+`message.timestamp.type=LogAppendTime`. Any other timestamp says nothing about waiting.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Final
+
+from flowlog.errors import ConfigError
+
+from .cluster import Cluster
+from .configs import settings_of
+from .consuming import first_records
+from .errors import ClientError
+from .offsets import OffsetRange, Partition, offset_ranges
+from .records import ReceivedRecord
+from .settings import Address
+
+Position = tuple[Partition, int]
+"""A partition, and the first offset that was not read."""
+
+FEW_OFFSETS: Final = 100
+"""On another broker, a lag up to this is checked for being only markers and aborted records."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unread:
+    """The records behind a position.
+
+    count: without transaction markers and aborted records. A large count is an upper bound.
+    waited_s: of the oldest one; 0 if there is none, None if the broker cannot tell.
+    is_lower_bound: it has waited at least that long: the broker did not see it arrive.
+    end_offset: the high watermark.
+    """
+
+    count: int
+    waited_s: float | None
+    is_lower_bound: bool
+    end_offset: int
+
+
+def unread_records(
+    cluster: Cluster, positions: Iterable[Position], *, now_ms: int, read_timeout_s: float = 5.0
+) -> dict[Position, Unread]:
+    """What waits behind each position. Partitions that are unknown or offline are left out.
+
+    Args:
+        positions: of any number of groups. An offset before the log's start stands for its start.
+        now_ms, read_timeout_s: for other brokers, whose records have to be read.
+
+    Raises:
+        ClientError: a leader does not respond, or refuses.
+    """
+    wanted = set(positions)
+    if not wanted:
+        return {}
+    found, rest = _ask_leaders(cluster, wanted)
+    if rest:
+        ranges = offset_ranges(cluster, {partition for partition, _ in rest})  # Waits for leaders.
+        more, rest = _ask_leaders(cluster, rest)
+        found |= more | _from_records(cluster, rest, ranges, now_ms, read_timeout_s)
+    return found
+
+
+def first_unread(committed: int | None, bounds: OffsetRange) -> int:
+    """Where the group would resume: at the log start if its offset is missing or below it."""
+    if committed is None:
+        return bounds.start
+    return max(bounds.start, min(committed, bounds.end))
+
+
+def _ask_leaders(
+    cluster: Cluster, positions: Collection[Position]
+) -> tuple[dict[Position, Unread], set[Position]]:
+    """The answers of flowlog brokers, and the positions whose leader gave none."""
+    from flowlog.wire import unread
+
+    from .wire_client import WireClient
+
+    metadata = cluster.metadata()
+    by_leader: dict[int, set[unread.Position]] = {}
+    led = set()
+    for partition, offset in positions:
+        topic = metadata.topics.get(partition.topic)
+        known = topic.partitions.get(partition.number) if topic else None
+        if known is not None and known.leader in metadata.brokers:
+            asked = partition.topic, partition.number, max(offset, 0)
+            by_leader.setdefault(known.leader, set()).add(asked)
+            led.add((partition, offset))
+    answers = {}
+    # librdkafka knows more ways to log in, and it words the errors.
+    with suppress(ConfigError), closing(WireClient(cluster.settings)) as wire:
+        for leader, questions in by_leader.items():
+            address = Address(metadata.brokers[leader].host, metadata.brokers[leader].port)
+            with suppress(ClientError):
+                request = unread.unread_request(questions)
+                response = wire.call(address, unread.API_KEY, unread.VERSIONS, request)
+                for key, (count, waited_ms, is_bound), end in unread.unread_rows(response):
+                    answers[key] = Unread(count, waited_ms / 1000, is_bound, end)
+    found = {
+        (partition, offset): answer
+        for partition, offset in led
+        if (answer := answers.get((partition.topic, partition.number, max(offset, 0))))
+    }
+    return found, led - found.keys()
+
+
+def _from_records(
+    cluster: Cluster,
+    positions: Collection[Position],
+    ranges: Mapping[Partition, OffsetRange],
+    now_ms: int,
+    timeout_s: float,
+) -> dict[Position, Unread]:
+    """For other brokers: count offsets, and read the first record where that tells more."""
+    starts = {(p, offset): first_unread(offset, ranges[p]) for p, offset in positions}
+    behind = {(p, start) for (p, _), start in starts.items() if start < ranges[p].end}
+    timed = {topic for topic in {p.topic for p, _ in behind} if _has_append_time(cluster, topic)}
+    to_read = {(p, at) for p, at in behind if p.topic in timed or ranges[p].end - at <= FEW_OFFSETS}
+    heads = _first_committed(cluster, to_read, timeout_s)
+    found = {}
+    for (partition, offset), start in starts.items():
+        head, end = heads.get((partition, start), start), ranges[partition].end
+        count = max(0, end - max(start, head if isinstance(head, int) else head.offset))
+        waited_s = None if count else 0.0
+        if count and isinstance(head, ReceivedRecord) and head.has_append_time:
+            waited_s = max(0, now_ms - head.timestamp_ms) / 1000
+        found[partition, offset] = Unread(count, waited_s, False, end)
+    return found
+
+
+def _has_append_time(cluster: Cluster, topic: str) -> bool:
+    return settings_of(cluster, topic).get("message.timestamp.type") == "LogAppendTime"
+
+
+def _first_committed(
+    cluster: Cluster, positions: set[Position], timeout_s: float
+) -> dict[Position, ReceivedRecord | int]:
+    """As `first_records`. A consumer has one position in a partition, so it may take rounds."""
+    found: dict[Position, ReceivedRecord | int] = {}
+    deadline_s = time.monotonic() + timeout_s
+    while positions and (left_s := deadline_s - time.monotonic()) > 0:
+        offsets = dict(positions)
+        positions = positions - offsets.items()
+        try:
+            heads = first_records(cluster, offsets, timeout_s=left_s)
+        except ClientError:  # Describing a topic may be allowed where reading it is not.
+            break
+        found |= {(partition, offsets[partition]): head for partition, head in heads.items()}
+    return found

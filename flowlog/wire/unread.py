@@ -1,0 +1,49 @@
+"""flowlog's question in ListOffsets: which records wait behind this offset, and since when?
+
+It is a request for the latest offset with a tagged field more; see `schema.OWN_FIELDS`. Other brokers
+ignore the field, and their response lacks ours. A partition may be named with several offsets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from . import messages
+
+API_KEY: Final = 2
+VERSIONS: Final = (6, 7)
+"""Version 6 is the first with tagged fields."""
+LATEST: Final = -1
+CONSUMER: Final = -1
+
+Position = tuple[str, int, int]
+"""Topic, partition, and the first offset that was not read."""
+
+
+class Unread(NamedTuple):
+    """`waited_ms`: of the oldest record. With `is_lower_bound` it may have waited longer."""
+
+    record_count: int
+    waited_ms: int
+    is_lower_bound: bool
+
+
+def unread_request(positions: Iterable[Position]) -> Any:
+    """The request for the partitions' leader."""
+    m = messages.list_offsets
+    rows: dict[str, list[Any]] = {}
+    for topic, index, offset in positions:
+        row = m.ListOffsetsPartition(partition_index=index, timestamp=LATEST, unread_from=offset)
+        rows.setdefault(topic, []).append(row)
+    topics = (m.ListOffsetsTopic(name=name, partitions=tuple(rows[name])) for name in rows)
+    return m.ListOffsetsRequest(replica_id=CONSUMER, topics=tuple(topics))
+
+
+def unread_rows(response: Any) -> Iterator[tuple[Position, Unread, int]]:
+    """The positions that were answered, each with its partition's high watermark."""
+    for topic in response.topics:
+        for row in topic.partitions:
+            if not row.error_code and row.unread_from >= 0:
+                unread = Unread(row.unread_count, row.waited_ms, row.is_lower_bound)
+                yield (topic.name, row.partition_index, row.unread_from), unread, row.offset
