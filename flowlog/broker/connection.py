@@ -112,8 +112,8 @@ class Connection(asyncio.BufferedProtocol):
         self._response_bytes = 0
         self._unsent: deque[Buffer | StoredRecords] = deque()
         """The rest of a large response; the next request waits until it is sent."""
-        self._in_progress: deque[tuple[Waiting, int]] = deque()
-        """Requests that wait, with their sizes. The first is answered first."""
+        self._in_progress: deque[tuple[Waiting, int, float]] = deque()
+        """Requests that wait, with their sizes and start times. The first is answered first."""
         self._busy = False
         """A request is waiting, a large response is being sent, or the connection has yielded."""
         self._write_paused = False
@@ -238,7 +238,7 @@ class Connection(asyncio.BufferedProtocol):
             self._counted_bytes = 0
         if self._arriving_since_ms:
             self._services.request_memory.leave(self._on_room)
-        for (_, _, response, _), _ in self._in_progress:
+        for (_, _, response, _), _, _ in self._in_progress:
             if isinstance(response, Parked):
                 response.end_wait()
         self._parked.close()
@@ -359,7 +359,7 @@ class Connection(asyncio.BufferedProtocol):
         small_count = 0 if self._group is None else 1
         while self._waiting and 0 < small_count + len(self._in_progress) < PIPELINED_MAX:
             if self._in_progress:
-                (api, _, response, _), _ = self._in_progress[-1]
+                (api, _, response, _), _, _ = self._in_progress[-1]
                 if api.key != PRODUCE or not isinstance(response, Parked):
                     return
             if int.from_bytes(self._waiting[0][:2]) != PRODUCE or self._transport.is_closing():
@@ -445,7 +445,7 @@ class Connection(asyncio.BufferedProtocol):
             request = api.read(version, body, self._services.metadata.names_max)
         else:
             answer = long_requests.answer_in_parts(api, body, context)
-            self._begin_waiting(frame, (api, header, answer, _written))
+            self._begin_waiting(frame, (api, header, answer, _written), perf_counter())
             return
         started_s = perf_counter()
         try:
@@ -456,12 +456,14 @@ class Connection(asyncio.BufferedProtocol):
             self._fail(api, header)
             return
         if hasattr(response, "__await__"):  # `inspect.isawaitable` costs three calls more
-            self._begin_waiting(frame, (api, header, response, api.write))
+            self._begin_waiting(frame, (api, header, response, api.write), started_s)
         elif self._in_progress or self._group is not None:
-            self._begin_waiting(frame, (api, header, _ready(response), api.write))
+            self._begin_waiting(frame, (api, header, _ready(response), api.write), started_s)
         else:
             self._send(header, api.write(version, response))
-            self._turn_s += perf_counter() - started_s
+            self._turn_s += (duration_s := perf_counter() - started_s)
+            if (durations := self._services.request_durations) is not None:
+                durations[api.key].add(duration_s)
             if self._turn_s > TURN_S and not self._busy:
                 self._end_turn()
         if turns is not None:
@@ -500,8 +502,8 @@ class Connection(asyncio.BufferedProtocol):
         self._flush()
         self._resume()
 
-    def _begin_waiting(self, frame: Buffer, waiting: Waiting) -> None:
-        self._in_progress.append((waiting, len(frame)))
+    def _begin_waiting(self, frame: Buffer, waiting: Waiting, started_s: float) -> None:
+        self._in_progress.append((waiting, len(frame), started_s))
         self._in_progress_bytes += len(frame)
         if not self._busy:
             self._wait_for_first()
@@ -542,7 +544,10 @@ class Connection(asyncio.BufferedProtocol):
 
     def _answer_waiting(self, header: RequestHeader, body: Body) -> None:
         self._busy = False
-        self._in_progress_bytes -= self._in_progress.popleft()[1]
+        _, size_bytes, started_s = self._in_progress.popleft()
+        self._in_progress_bytes -= size_bytes
+        if (durations := self._services.request_durations) is not None:
+            durations[header.api_key].add(perf_counter() - started_s)
         self._send(header, body)
         self._flush()
         self._resume()

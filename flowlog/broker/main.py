@@ -12,7 +12,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
@@ -22,6 +22,9 @@ from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause
+
+if TYPE_CHECKING:
+    from flowlog.broker.metrics.http_port import HttpPort
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
@@ -49,7 +52,7 @@ def keep_large_buffers() -> None:
 logger = logging.getLogger(__name__)
 
 
-def run_broker(properties: Mapping[str, str]) -> int:
+def run_broker(properties: Mapping[str, str], *, http: HttpPort | None = None) -> int:
     """Serve until SIGTERM or SIGINT; return the exit code.
 
     Prints one line beginning with `ready` on standard error once it serves.
@@ -63,7 +66,7 @@ def run_broker(properties: Mapping[str, str]) -> int:
     raise_limit()
     options = {"use_uvloop": _has_uvloop()}
     try:
-        anyio.run(_serve, config, backend="asyncio", backend_options=options)
+        anyio.run(_serve, config, http, backend="asyncio", backend_options=options)
     except BaseExceptionGroup as group:
         cause = first_cause(group)
         if isinstance(cause, OSError):
@@ -85,7 +88,7 @@ def run_broker(properties: Mapping[str, str]) -> int:
     return 0
 
 
-async def _serve(config: BrokerConfig) -> None:
+async def _serve(config: BrokerConfig, http: HttpPort | None) -> None:
     """Serve until a signal arrives, even one that arrives while waiting for other nodes.
 
     When another broker joins a standalone one, that closes and opens again as a cluster.
@@ -103,10 +106,14 @@ async def _serve(config: BrokerConfig) -> None:
                     starting.cancel()
 
     watching = asyncio.create_task(wait_for_signal())
+    if http is not None:
+        http.start()
     try:
         while True:
             async with BrokerServer(config, on_join=must_close.set) as server:
                 starting = None
+                if http is not None:
+                    http.watch(server)
                 collect_garbage_rarely()
                 _announce(server.config, server)
                 await must_close.wait()
@@ -124,6 +131,8 @@ async def _serve(config: BrokerConfig) -> None:
             raise
     finally:
         watching.cancel()
+        if http is not None:
+            http.close()
 
 
 def _announce(config: BrokerConfig, server: BrokerServer) -> None:

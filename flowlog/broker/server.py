@@ -132,6 +132,18 @@ class BrokerServer:
     def connection_count(self) -> int:
         return len(self._connections)
 
+    @property
+    def node(self) -> Node:
+        return self._node
+
+    @property
+    def services(self) -> Services:
+        return self._services
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping
+
     async def _start(self, stack: AsyncExitStack) -> None:
         self.config = await find_cluster(self.config, self._files)
         self._node = node = await Node.open(self.config, self._clock, files=self._files)

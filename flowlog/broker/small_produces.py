@@ -14,11 +14,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
+from time import perf_counter
 from typing import Any, Final, Protocol
 
 import msgspec
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.durations import Durations
 from flowlog.broker.handlers import produce
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
@@ -58,6 +60,8 @@ class Written(msgspec.Struct):
     log_start_offset: int
     requests: list[tuple[Sender, SmallProduce, int]]
     """With their base offsets."""
+    timing: tuple[Durations, float] | None
+    """Where to count the requests once they are answered, and when they began."""
 
     def acknowledge(self) -> None:
         append_time_ms, log_start_offset = self.append_time_ms, self.log_start_offset
@@ -65,6 +69,8 @@ class Written(msgspec.Struct):
             sender.answer_small(
                 request.template.response(request, base_offset, append_time_ms, log_start_offset)
             )
+        if self.timing is not None:
+            self.timing[0].add(perf_counter() - self.timing[1], len(self.requests))
 
     def answer_committed(self) -> None:
         """The wait is over: only what is committed is acknowledged."""
@@ -85,6 +91,8 @@ class Written(msgspec.Struct):
             body = write_produce_response(version, topics, node_endpoints=endpoints)
             start = response_start(produce.API_KEY, version, request.correlation_id, len(body))
             sender.answer_small(start + body)
+        if self.timing is not None:
+            self.timing[0].add(perf_counter() - self.timing[1], len(self.requests))
 
 
 class ProduceGroup:
@@ -111,6 +119,8 @@ class ProduceGroup:
     def _append(self) -> None:
         template, services = self._template, self.requests[0][0].context.services
         now_ms = services.clock.now_ms()
+        durations = services.request_durations
+        timing = None if durations is None else (durations[produce.API_KEY], perf_counter())
         try:
             partition = produce.find_partition(
                 services, template.topic, template.topic_id, self._index
@@ -127,7 +137,9 @@ class ProduceGroup:
             return
         log = partition.log
         append_time_ms = now_ms if log.config.takes_append_time else -1
-        written = Written(partition, log.log_end_offset, append_time_ms, log.log_start_offset, [])
+        written = Written(
+            partition, log.log_end_offset, append_time_ms, log.log_start_offset, [], timing
+        )
         for (sender, request), base_offset in zip(self.requests, base_offsets, strict=True):
             if base_offset is None:
                 sender.serve_alone(request.framed)

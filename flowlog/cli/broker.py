@@ -28,6 +28,7 @@ from flowlog.text_files import EncodingError, read_text
 
 from . import options
 from .commands import ProcessCommand
+from .http_options import allow_host_option
 from .java_properties import parse_properties
 
 log: Final = logging.getLogger("flowlog.cli")
@@ -164,6 +165,14 @@ _ANY: Final = ("", "0.0.0.0", "::")
     help="Join the cluster that these nodes belong to.",
 )
 @click.option(
+    "--http",
+    metavar="HOST:PORT",
+    envvar="FLOWLOG_BROKER_HTTP",
+    show_envvar=True,
+    help="Serve /metrics, /livez and /readyz here; PORT+ is that port or the next free one.",
+)
+@allow_host_option
+@click.option(
     "--processes",
     type=click.IntRange(min=1),
     default=1,
@@ -188,6 +197,7 @@ def command(
     data_dir: str | None,
     voters: str | None,
     join: str | None,
+    http: str | None,
     processes: int,
     properties: tuple[str, ...],
     insecure: bool,
@@ -227,11 +237,18 @@ def command(
 
     if processes > 1:
         shown, secrets = options.split_secrets(properties)
-        return run_several(processes, settings, _repeated(file, shown, insecure=insecure), secrets)
+        repeated = _repeated(file, shown, insecure=insecure)
+        return run_several(processes, settings, repeated, secrets, http=http)
     from flowlog.broker.main import run_broker
 
     warn_if_started_alone(settings)
-    return run_broker(settings)
+    if not http:
+        return run_broker(settings)
+    from flowlog.broker.metrics.http_port import HttpPort
+
+    port = HttpPort(http)
+    click.echo(f"http: {port.url}", err=True)
+    return run_broker(settings, http=port)
 
 
 def _repeated(file: str | None, properties: Mapping[str, str], *, insecure: bool) -> list[str]:

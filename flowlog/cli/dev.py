@@ -33,7 +33,7 @@ from . import options
 from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .worker import allow_host_option
+from .http_options import allow_host_option
 
 RESCAN_MS: Final = 1_000
 

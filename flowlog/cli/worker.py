@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -16,28 +15,13 @@ from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
 from flowlog.errors import FlowlogError
-from flowlog.web.server import ALLOW_HOSTS, parse_http
+from flowlog.web.server import parse_http
 
 from . import options
 from .apps import load_app, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-
-
-def _allow_hosts(_context: click.Context, _option: click.Parameter, names: Sequence[str]) -> None:
-    if names:  # Through the environment, it also reaches workers in child processes.
-        os.environ[ALLOW_HOSTS] = ",".join(names)
-
-
-allow_host_option = click.option(
-    "--http-allow-host",
-    metavar="NAME",
-    multiple=True,
-    envvar=ALLOW_HOSTS,
-    expose_value=False,
-    callback=_allow_hosts,
-    help="Also answer queries for this host name, as behind a proxy; * allows any.",
-)
+from .http_options import allow_host_option
 
 
 class WorkerCommand(ProcessCommand):

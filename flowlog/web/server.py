@@ -49,8 +49,7 @@ class WebServer:
     @property
     def url(self) -> str:
         """Where a browser on this machine finds the server."""
-        host = "localhost" if self.host in ANY_ADDRESS else self.host
-        return f"http://{join_address(host, self.port)}"
+        return url_of(self.host, self.port)
 
     def start(self, app: ASGIApp) -> None:
         """Serve. The app gets no lifespan events."""
@@ -110,6 +109,11 @@ def parse_http(text: str) -> tuple[str, int, bool]:
 def join_address(host: str, port: int) -> str:
     """HOST:PORT, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def url_of(host: str, port: int) -> str:
+    """Where a browser on this machine finds a server that listens there."""
+    return f"http://{join_address('localhost' if host in ANY_ADDRESS else host, port)}"
 
 
 def listen(address: str) -> socket.socket:

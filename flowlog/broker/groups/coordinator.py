@@ -25,7 +25,13 @@ from flowlog.broker.shard_runtime.machine import (
     CoordinatorMarker,
     Decision,
 )
-from flowlog.broker.shard_runtime.runtime import Answer, Decide, answer_or_error, result_of
+from flowlog.broker.shard_runtime.runtime import (
+    Answer,
+    Decide,
+    ShardState,
+    answer_or_error,
+    result_of,
+)
 from flowlog.broker.shard_runtime.shards import Coordinator, Shards
 from flowlog.broker.share_partitions.persister import SharePersister
 from flowlog.clock import Clock, ExpiryTime
@@ -279,6 +285,10 @@ class GroupCoordinator(Coordinator[GroupShard]):
         if not isinstance(group, ConsumerGroup):
             raise not_of_kind("consumer", group_id)
         return views.describe_consumer_group(group)
+
+    def loaded_shards(self) -> list[GroupShard]:
+        """The shards that this broker serves, for reading."""
+        return [shard.machine for shard in self._shards if shard.state is ShardState.ACTIVE]
 
     def list_groups(self) -> list[GroupListing]:
         """Every group of this broker.

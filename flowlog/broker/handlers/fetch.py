@@ -194,6 +194,8 @@ async def _check_repeated(
 
 
 def _changes(fetched: Fetched, session: FetchSession | None) -> Fetched:
+    for served in fetched.served:
+        served.partition.log.bytes_out += len(served.records)
     if session is not None:
         fetched.session_id = session.session_id
         fetched.topics = session.changes(fetched.topics)

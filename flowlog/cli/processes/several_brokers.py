@@ -14,6 +14,7 @@ from typing import Final
 
 from flowlog.errors import ConfigError
 from flowlog.ports import free_range
+from flowlog.web.server import join_address, parse_http
 
 from .children import Child, ChildLine, Events, stop_signals
 from .supervisor import Supervisor
@@ -23,11 +24,17 @@ QUORUM: Final = ("controller.quorum.voters", "controller.quorum.bootstrap.server
 
 
 def run_several(
-    count: int, settings: Mapping[str, str], repeated: Sequence[str], secrets: Mapping[str, str]
+    count: int,
+    settings: Mapping[str, str],
+    repeated: Sequence[str],
+    secrets: Mapping[str, str],
+    *,
+    http: str | None = None,
 ) -> int:
     """Run the brokers until SIGTERM or Ctrl-C; return the exit code.
 
     `settings`: as for a single broker. `repeated`: arguments passed to every broker.
+    `http`: the first broker's HTTP address; the others take the following ports.
     `secrets`: more settings for each, which no process list shows.
 
     Raises:
@@ -40,7 +47,10 @@ def run_several(
                 hint="give each process of a larger cluster its own command",
             )
     check_folders(count, settings)
-    plans = [[*repeated, *one] for one in plan_brokers(count, settings)]
+    plans = [
+        [*repeated, *http_arguments(http, number), *one]
+        for number, one in enumerate(plan_brokers(count, settings))
+    ]
     events: Events = SimpleQueue()
     ready: set[str] = set()
 
@@ -63,6 +73,14 @@ def run_several(
         return Supervisor(
             start, count, events, say=say, on_line=on_line, stops_first_last=True
         ).run()
+
+
+def http_arguments(first: str | None, number: int) -> list[str]:
+    """The `--http` of the broker with this number, counted from 0."""
+    if not first:
+        return ["--http", ""]  # Overrides the environment.
+    host, port, takes_next = parse_http(first)
+    return ["--http", join_address(host, port and port + number) + "+" * takes_next]
 
 
 def say(text: str) -> None:

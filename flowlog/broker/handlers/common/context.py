@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from flowlog.broker.controller.controller import Controller
     from flowlog.broker.controller.image import MetadataImage
     from flowlog.broker.controller.producer_ids import ProducerIds
+    from flowlog.broker.durations import Durations
     from flowlog.broker.groups.coordinator import GroupCoordinator
     from flowlog.broker.replication.fetch_sessions import FetchSessions
     from flowlog.broker.replication.follower_sessions import FollowerSession
@@ -113,6 +114,8 @@ class Services:
     """One shared thread: more would starve the event loop."""
     api_turns: Mapping[int, ApiTurns] = field(default_factory=lambda: defaultdict(ApiTurns))
     """By API key. Produce and Fetch have none."""
+    request_durations: Mapping[int, Durations] | None = None
+    """By API key. None: nobody collects metrics."""
     slow_readers: int = 0
     """Connections that wait for their client to read."""
     read_buffer: memoryview = field(default_factory=lambda: memoryview(bytearray(RECEIVE_BYTES)))

@@ -1,0 +1,39 @@
+"""How the HTTP process asks the broker: one byte, sent with a new socket for the answer.
+
+The broker writes msgpack to that socket and closes it. So questions do not wait for each other,
+and an answer that comes too late cannot be taken for the next one.
+"""
+
+from __future__ import annotations
+
+import socket
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+
+T = TypeVar("T")
+
+STATUS: Final = b"s"
+METRICS: Final = b"m"
+
+
+class Status(NamedTuple):
+    """`bootstrap` is empty until the broker serves. `why_not_ready` is empty if it is ready."""
+
+    bootstrap: str
+    why_not_ready: str
+
+
+def ask(channel: socket.socket, question: bytes, answer_type: type[T], *, timeout_s: float) -> T:
+    """Ask from any thread. Raises OSError if no whole answer comes."""
+    ours, theirs = socket.socketpair()
+    with ours:
+        with theirs:
+            socket.send_fds(channel, [question], [theirs.fileno()])
+        ours.settimeout(timeout_s)
+        with ours.makefile("rb") as answer:
+            data = answer.read()
+    try:
+        return msgspec.msgpack.decode(data, type=answer_type)
+    except msgspec.DecodeError:
+        raise ConnectionError("the answer is incomplete") from None

@@ -1,0 +1,232 @@
+"""`Collector`: takes a snapshot of a broker's metrics on its event loop, in short slices.
+
+Between scrapes the broker only adds to plain numbers. All else is derived from its state here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+from uuid import UUID
+
+from anyio import to_thread
+
+import flowlog
+from flowlog.broker.controller.records import MetadataRecord, PartitionChangeRecord
+from flowlog.broker.durations import Durations
+from flowlog.broker.replication.partition import Partition
+from flowlog.broker.server import BrokerServer
+from flowlog.wire.schema import api_name
+
+from .catalogue import OTHER, SERIES_MAX, Row, Snapshot
+from .group_lag import GroupLags
+from .slices import Slices
+
+PROBE_S: Final = 0.1
+DISK_WAIT_S: Final = 1.0
+TRAFFIC: Final = ("records_in_total", "bytes_in_total", "bytes_out_total")
+
+
+class Collector:
+    """The metrics of one run of a `BrokerServer`. Made and used on its event loop."""
+
+    def __init__(self, server: BrokerServer) -> None:
+        self._server = server
+        self._node, self._services = server.node, server.services
+        self._image = self._services.metadata
+        self._requests: defaultdict[int, Durations] = defaultdict(Durations)
+        self._services.request_durations = self._requests
+        self._lags = GroupLags(self._services)
+        self._traffic: dict[str, list[int]] = {}
+        """By topic, in the order of `TRAFFIC`. Kept here, since a log may move to another broker."""
+        self._has_caught_up = False
+        self._isr_shrinks = 0
+        self._elections = Counter({"true": 0, "false": 0})
+        self._isr_sizes: dict[tuple[UUID, int], int] = {
+            (topic.topic_id, one.index): len(one.isr)
+            for topic in self._image.topics.values()
+            for one in topic.partitions
+            if len(one.isr) < len(one.replicas)
+        }
+        """Of the partitions whose ISR is not full."""
+        self._node.controller.add_listener(self._on_metadata)
+        self._disks: asyncio.Future[Snapshot] | None = None
+        self._loop = asyncio.get_running_loop()
+        self._delays = Durations()
+        self._start_probe()
+
+    def close(self) -> None:
+        """Stop the timer, and hang up on other brokers."""
+        self._probe.cancel()
+        self._lags.close()
+
+    def why_not_ready(self) -> str:
+        """Empty if the broker serves clients, and has caught up since it started.
+
+        A rolling restart that waits for this never takes a partition's last in-sync replica.
+        """
+        cluster = self._services.cluster
+        if self._server.is_stopping:
+            return "the broker is stopping"
+        if cluster is not None and (cluster.membership.is_fenced or cluster.is_outdated):
+            return "the broker is fenced, or its metadata is out of date"
+        if all(one.is_offline for one in self._node.directory.statuses()):
+            return "every data directory is offline"
+        if not self._has_caught_up and (count := self._replicas_behind()):
+            return f"{count} replica(s) are catching up"
+        self._has_caught_up = True
+        return ""
+
+    async def snapshot(self) -> Snapshot:
+        """Every metric of the catalogue."""
+        slices = Slices()
+        found = await self._lags.snapshot(slices)
+        found |= await self._topics(slices)
+        found |= await self._disk_space()
+        values = self._cluster_values() | await self._partition_values(slices)
+        found |= {name: [((), value)] for name, value in values.items()}
+        identity = str(self._services.node_id), self._services.cluster_id, flowlog.__version__
+        found["broker_info"] = [(identity, 1)]
+        found["elections_total"] = _labelled(self._elections)
+        found["fsync_duration_seconds"] = [_histogram(self._node.group_commit.durations)]
+        found["event_loop_delay_duration_seconds"] = [_histogram(self._delays)]
+        found["request_duration_seconds"] = [
+            _histogram(durations, api_name(key)) for key, durations in self._requests.items()
+        ]
+        return {f"flowlog_{name}": rows for name, rows in found.items()}
+
+    @property
+    def _is_controller(self) -> bool:
+        return self._node.quorum is None or self._node.quorum.is_active
+
+    def _cluster_values(self) -> dict[str, float]:
+        live_count = len(self._image.live_brokers())
+        return {
+            "broker_ready": int(not self.why_not_ready()),
+            "controller_active": int(self._is_controller),
+            "brokers_live": live_count,
+            "brokers_fenced": len(self._image.brokers) - live_count,
+            "metadata_offset": self._image.offset,
+            "isr_shrinks_total": self._isr_shrinks,
+            "log_dirs_offline": sum(one.is_offline for one in self._node.directory.statuses()),
+            "connections": self._server.connection_count,
+            "broker_cpu_seconds_total": time.process_time(),
+        }
+
+    async def _topics(self, slices: Slices) -> Snapshot:
+        """Move the logs' counts to their topics' totals."""
+        partitions, traffic = self._services.partitions, self._traffic
+        for deleted in traffic.keys() - self._image.topics.keys() - {OTHER}:
+            del traffic[deleted]
+        sizes: Counter[str] = Counter()
+        async for replica in slices.of(partitions.local_replicas()):
+            log = replica.log
+            label = log.topic if log.topic in traffic or len(traffic) < SERIES_MAX else OTHER
+            totals = traffic.setdefault(label, [0, 0, 0])
+            totals[0] += log.records_in
+            totals[1] += log.bytes_in
+            totals[2] += log.bytes_out
+            log.records_in = log.bytes_in = log.bytes_out = 0
+            sizes[label] += log.size_bytes
+        found = {"log_size_bytes": _labelled(sizes)}
+        async for index, name in slices.of(enumerate(TRAFFIC)):
+            found[name] = [((topic,), totals[index]) for topic, totals in traffic.items()]
+        return found
+
+    async def _partition_values(self, slices: Slices) -> dict[str, float]:
+        services = self._services
+        late_ms = services.config.integer("transaction.max.timeout.ms")
+        led = under_replicated = under_min_isr = offline = late = longest_ms = 0
+        async for topic in slices.of(list(self._image.topics.values())):
+            here = services.partitions.of_topic(topic.name)
+            for image in topic.partitions:
+                partition = here.get(image.index)
+                if partition is None or partition.log.failure is not None:
+                    offline += image.leader < 0 or image.leader == services.node_id
+                    continue
+                led += 1
+                under_replicated += len(image.isr) < len(image.replicas) - len(
+                    image.adding_replicas
+                )
+                under_min_isr += partition.lacks_replicas
+                open_ms = self._open_transaction_ms(partition)
+                late += open_ms > late_ms
+                longest_ms = max(longest_ms, open_ms)
+        return {
+            "partitions_led": led,
+            "partitions_under_replicated": under_replicated,
+            "partitions_under_min_isr": under_min_isr,
+            "partitions_offline": offline,
+            "transactions_late": late,
+            "lso_lag_seconds": longest_ms / 1000,
+        }
+
+    def _open_transaction_ms(self, partition: Partition) -> int:
+        offset = partition.log.first_unstable_offset
+        appended = None if offset is None else partition.log.append_times.time_of(offset)
+        return 0 if appended is None else self._services.clock.now_ms() - appended.time_ms
+
+    async def _disk_space(self) -> Snapshot:
+        """Asked in a thread. A disk that hangs holds up one thread, and no scrape."""
+        if self._disks is None or self._disks.done():
+            paths = [one.path for one in self._node.directory.statuses() if not one.is_offline]
+            self._disks = asyncio.ensure_future(to_thread.run_sync(self._ask_disks, paths))
+        done, _ = await asyncio.wait([self._disks], timeout=DISK_WAIT_S)
+        return self._disks.result() if done else {}
+
+    def _ask_disks(self, paths: Iterable[str]) -> Snapshot:
+        files = self._node.directory.files
+        free, size = {}, {}
+        for path in paths:
+            with suppress(OSError):
+                label = path.encode(errors="replace").decode()
+                free[label], size[label] = files.free_bytes(path), files.total_bytes(path)
+        return {"disk_free_bytes": _labelled(free), "disk_size_bytes": _labelled(size)}
+
+    def _replicas_behind(self) -> int:
+        """Followers that have a leader to catch up with, and are not new to their partition."""
+        me, count = self._services.node_id, 0
+        for topic_id, index in self._services.partitions.followed:
+            if (topic := self._image.topics_by_id.get(topic_id)) is not None:
+                one = topic.partitions[index]
+                count += one.leader >= 0 and me not in one.isr and me not in one.adding_replicas
+        return count
+
+    async def _on_metadata(self, records: Sequence[MetadataRecord]) -> None:
+        for record in records:
+            if isinstance(record, PartitionChangeRecord):
+                self._count_change(record)
+
+    def _count_change(self, record: PartitionChangeRecord) -> None:
+        topic = self._image.topics_by_id.get(record.topic_id)
+        if topic is None:
+            return
+        key, image = (record.topic_id, record.partition_id), topic.partitions[record.partition_id]
+        isr_size = self._isr_sizes.pop(key, len(image.replicas))
+        if len(image.isr) < len(image.replicas):
+            self._isr_sizes[key] = len(image.isr)
+        if self._is_controller:
+            self._isr_shrinks += record.replicas is None and len(image.isr) < isr_size
+            if record.leader is not None and record.leader >= 0:
+                self._elections["false" if record.leader_recovery_state else "true"] += 1
+
+    def _start_probe(self) -> None:
+        self._probe = self._loop.call_later(PROBE_S, self._on_probe, time.monotonic() + PROBE_S)
+
+    def _on_probe(self, due_s: float) -> None:
+        """A long stall counts once for each probe that it held up."""
+        delay_s = max(0.0, time.monotonic() - due_s)
+        self._delays.add(delay_s, 1 + int(delay_s / PROBE_S))
+        self._start_probe()
+
+
+def _labelled(values: Mapping[str, int]) -> list[Row]:
+    return [((label,), value) for label, value in values.items()]
+
+
+def _histogram(durations: Durations, *labels: str) -> Row:
+    return labels, [*durations.counts, durations.sum_s]

@@ -1,0 +1,143 @@
+"""`HttpPort`: the broker's side of its HTTP port.
+
+A child process serves the port, so that no HTTP request competes with the broker for the GIL. It
+ends when its standard input closes, which also happens when the broker is killed. The broker keeps
+the listening socket, and starts a new child if one ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from flowlog.broker.server import BrokerServer
+from flowlog.logs import RARELY
+from flowlog.web.server import listen, url_of
+
+from .catalogue import Snapshot
+from .channel import METRICS, Status
+from .collector import Collector
+
+logger = logging.getLogger(__name__)
+
+PROGRAM: Final = "flowlog.cli.broker_http"
+RESTART_S: Final = 2.0
+STOP_WAIT_S: Final = 3.0
+SEND_WAIT_S: Final = 30.0
+
+
+class HttpPort:
+    """Listens at once. The other methods are called on the broker's event loop."""
+
+    def __init__(self, address: str, arguments: Sequence[str] = ()) -> None:
+        """`arguments`: options for `PROGRAM`. Raises ConfigError for an address that is no use."""
+        self._listener = listen(address)
+        self.url = url_of(*self._listener.getsockname()[:2])
+        self._channel, self._child_channel = socket.socketpair()
+        self._arguments = [address, *arguments]
+        self._child: subprocess.Popen[bytes] | None = None
+        self._starting = threading.Lock()
+        self._is_closed = threading.Event()
+        self._keeper = threading.Thread(target=self._keep_child, name="flowlog-http", daemon=True)
+        self._bootstrap = ""
+        self._collector: Collector | None = None
+        self._snapshot: asyncio.Task[Snapshot] | None = None
+        self._answers: set[asyncio.Task[None]] = set()
+
+    def start(self) -> None:
+        """Serve. Until `watch`, the broker is reported as starting."""
+        self._channel.setblocking(False)
+        asyncio.get_running_loop().add_reader(self._channel, self._on_question)
+        self._keeper.start()
+
+    def watch(self, server: BrokerServer) -> None:
+        """Report on a server that has started."""
+        if self._collector is not None:
+            self._collector.close()
+        self._collector, self._bootstrap = Collector(server), server.bootstrap
+
+    def close(self) -> None:
+        """End the child, and free the port."""
+        asyncio.get_running_loop().remove_reader(self._channel)
+        if self._collector is not None:
+            self._collector.close()
+        with self._starting:
+            self._is_closed.set()
+        self._channel.close()
+        if self._child is not None and self._child.stdin is not None:
+            self._child.stdin.close()
+            self._keeper.join(STOP_WAIT_S)
+            self._child.kill()
+        self._keeper.join()
+        self._child_channel.close()
+        self._listener.close()
+
+    def _keep_child(self) -> None:
+        while True:
+            try:
+                with self._starting:
+                    if self._is_closed.is_set():
+                        return
+                    self._child = child = self._start_child()
+                problem = f"ended with {child.wait()}"
+                assert child.stdin is not None
+                child.stdin.close()
+            except OSError as error:
+                problem = f"cannot start: {error}"
+            if self._is_closed.wait(RESTART_S):
+                return
+            logger.warning(
+                "the process that serves %s %s; retrying", self.url, problem, extra=RARELY
+            )
+
+    def _start_child(self) -> subprocess.Popen[bytes]:
+        descriptors = self._listener.fileno(), self._child_channel.fileno()
+        return subprocess.Popen(
+            [sys.executable, "-P", "-m", PROGRAM, *map(str, descriptors), *self._arguments],
+            stdin=subprocess.PIPE,
+            pass_fds=descriptors,
+            start_new_session=True,  # Ctrl-C must not reach it before the broker has stopped.
+        )
+
+    def _on_question(self) -> None:
+        with suppress(OSError):  # Out of descriptors: the asker sees its socket close.
+            question, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
+            for descriptor in descriptors:
+                reply = socket.socket(fileno=descriptor)
+                task = asyncio.create_task(self._answer(question, reply))
+                self._answers.add(task)
+                task.add_done_callback(self._answers.discard)
+                task.add_done_callback(lambda _, reply=reply: reply.close())  # type: ignore[misc]  # mypy cannot infer the default
+
+    async def _answer(self, question: bytes, reply: socket.socket) -> None:
+        try:
+            answer = await self._metrics() if question == METRICS else self._status()
+        except Exception:  # Monitoring must not stop the broker.
+            logger.exception("cannot collect the metrics", extra=RARELY)
+            return
+        reply.setblocking(False)
+        with suppress(OSError):  # The asker has given up.
+            async with asyncio.timeout(SEND_WAIT_S):
+                await asyncio.get_running_loop().sock_sendall(reply, msgspec.msgpack.encode(answer))
+
+    def _status(self) -> Status:
+        if self._collector is None:
+            return Status("", "the broker is starting")
+        return Status(self._bootstrap, self._collector.why_not_ready())
+
+    async def _metrics(self) -> Snapshot:
+        """Scrapes that arrive together share one snapshot."""
+        if self._collector is None:
+            return {"flowlog_broker_ready": [((), 0)]}
+        if self._snapshot is None or self._snapshot.done():
+            self._snapshot = asyncio.create_task(self._collector.snapshot())
+        return await self._snapshot

@@ -1,0 +1,27 @@
+"""`Slices`: lets a long loop share the event loop with requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from time import perf_counter
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+SLICE_S: Final = 0.001
+
+
+class Slices:
+    """The time budget of one task."""
+
+    def __init__(self) -> None:
+        self._until_s = perf_counter() + SLICE_S
+
+    async def of(self, items: Iterable[T]) -> AsyncIterator[T]:
+        """The items, with a pause whenever a slice is used up. Pass a copy of what may change."""
+        for item in items:
+            if perf_counter() > self._until_s:
+                await asyncio.sleep(0)
+                self._until_s = perf_counter() + SLICE_S
+            yield item

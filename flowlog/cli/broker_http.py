@@ -1,0 +1,170 @@
+"""The process that serves a broker's HTTP port. `broker.metrics.http_port` starts it.
+
+GET /metrics    the broker's metrics, for Prometheus
+GET /livez      200 while the broker starts or its event loop answers, else 503
+GET /readyz     200 once it serves clients and its replicas have caught up, else 503 with the reason
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from itertools import accumulate
+from typing import Final
+
+import click
+from prometheus_client import CollectorRegistry, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.registry import Collector
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import JSONResponse, RedirectResponse, Response
+from starlette.routing import BaseRoute, Route, Router
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from flowlog.broker.durations import BOUNDS_S
+from flowlog.broker.metrics import catalogue, channel
+from flowlog.web.metrics import metrics_route
+from flowlog.web.server import WebServer
+
+logger = logging.getLogger("flowlog.web")
+
+METRICS_WAIT_S: Final = 30.0
+STATUS_WAIT_S: Final = 5.0
+STARTING_WAIT_S: Final = 0.2
+"""Recovering the logs keeps the broker's event loop busy, which is no reason to restart it."""
+NICENESS: Final = 5
+END_WAIT_S: Final = 2.0
+
+
+def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[BaseRoute]:
+    """The routes of the apps on this port, which are Kafka clients of the broker at `bootstrap`.
+
+    Called once, when the broker serves. The first route that matches wins, so an app at
+    `Mount("", app)` goes last. `stack` is closed before the server stops.
+    """
+    return [Route("/", lambda _: RedirectResponse("metrics"))]
+
+
+class BrokerRoutes(Collector):
+    """What the broker itself answers, and the way to the mounted apps."""
+
+    def __init__(self, broker: socket.socket) -> None:
+        self._broker = broker
+        self.bootstrap = ""
+        self.mounted: ASGIApp = _unavailable("the broker is starting")
+
+    def app(self) -> Starlette:
+        """The whole port."""
+        registry = CollectorRegistry(auto_describe=False)
+        registry.register(self)
+        app = Starlette(
+            routes=[
+                metrics_route(registry),
+                Route("/livez", self._live),
+                Route("/readyz", self._ready),
+            ],
+            exception_handlers={OSError: lambda *_: _unavailable("the broker does not answer")},
+        )
+        app.router.default = self._serve_mounted
+        return app
+
+    def status(self) -> channel.Status:
+        """Raises OSError if a broker that has started does not answer."""
+        timeout_s = STATUS_WAIT_S if self.bootstrap else STARTING_WAIT_S
+        try:
+            status = channel.ask(self._broker, channel.STATUS, channel.Status, timeout_s=timeout_s)
+        except OSError:
+            if self.bootstrap:
+                raise
+            return channel.Status("", "the broker is starting")
+        self.bootstrap = status.bootstrap
+        return status
+
+    def collect(self) -> Iterator[Metric]:
+        """Raises OSError if the broker does not answer."""
+        snapshot = channel.ask(
+            self._broker, channel.METRICS, catalogue.Snapshot, timeout_s=METRICS_WAIT_S
+        )
+        for metric in catalogue.METRICS:
+            yield _family(metric, snapshot.get(metric.name, []))
+
+    async def _serve_mounted(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self.mounted(scope, receive, send)
+
+    def _live(self, _request: Request) -> Response:
+        self.status()
+        return JSONResponse({"status": "ok"})
+
+    def _ready(self, _request: Request) -> Response:
+        reason = self.status().why_not_ready
+        return _unavailable(reason) if reason else JSONResponse({"status": "ok"})
+
+
+def _unavailable(reason: str) -> Response:
+    return JSONResponse({"error": reason}, 503, {"retry-after": "1"})
+
+
+def _family(metric: catalogue.Metric, rows: list[catalogue.Row]) -> Metric:
+    if metric.kind == "histogram":
+        histogram = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
+        for labels, value in rows:
+            assert isinstance(value, list), metric
+            buckets = zip([*map(str, BOUNDS_S), "+Inf"], accumulate(value[:-1]), strict=True)
+            histogram.add_metric(labels, list(buckets), value[-1])
+        return histogram
+    kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
+    family = kind(metric.name, metric.help, labels=metric.labels)
+    for labels, value in rows:
+        assert not isinstance(value, list), metric
+        family.add_metric(labels, value)
+    return family
+
+
+def _watch_broker(has_ended: threading.Event) -> None:
+    """End this process soon after the broker, whatever its other threads wait for."""
+    with suppress(OSError):
+        while os.read(sys.stdin.fileno(), 4096):
+            pass
+    has_ended.set()
+    threading.Event().wait(END_WAIT_S)
+    os._exit(0)
+
+
+@click.command()
+@click.argument("listener", type=int)
+@click.argument("broker", type=int)
+@click.argument("address")
+def serve(listener: int, broker: int, address: str) -> None:
+    """Serve on the descriptor LISTENER, and ask the broker on BROKER, until standard input closes."""
+    has_ended = threading.Event()
+    threading.Thread(target=_watch_broker, args=(has_ended,), daemon=True).start()
+    with suppress(OSError):
+        os.nice(NICENESS)  # The broker's clients go first.
+    broker_socket = socket.socket(fileno=broker)
+    broker_socket.settimeout(STATUS_WAIT_S)
+    routes = BrokerRoutes(broker_socket)
+    server = WebServer(address, listener=socket.socket(fileno=listener))
+    server.start(routes.app())
+    with ExitStack() as stack:
+        stack.callback(server.stop)
+        while not routes.bootstrap:
+            with suppress(OSError):
+                routes.status()
+            if not routes.bootstrap and has_ended.wait(STARTING_WAIT_S):
+                return
+        try:
+            routes.mounted = Router(mounted_apps(routes.bootstrap, server, stack))
+        except Exception as error:  # Metrics and health go on without them.
+            logger.error("%s serves only metrics and health: %s", server.url, error)
+            routes.mounted = _unavailable(str(error))
+        has_ended.wait()
+
+
+if __name__ == "__main__":
+    serve()
