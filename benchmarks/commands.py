@@ -2,6 +2,9 @@
 
 The peer is a bare request and transactional reply by confluent-kafka on the same broker, in a process of
 its own as the worker is. The three kinds of request take turns, with a pause between them.
+
+`--postgres` adds the commands per second of the `eventsourcing` package on PostgreSQL, with the best of
+several pool sizes. Neither server waits for the disk before it acknowledges.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ from flowlog.testing.broker_process import BrokerProcess
 PAUSE_S = 0.25
 WAIT_S = 60.0
 CALLERS = 500
+PEER = "eventsourcing==9.5.6", "psycopg==3.3.11", "psycopg-binary==3.3.11", "psycopg-pool==3.3.4"
+POOL_SIZES = 2, 4, 16
 
 
 @dataclass
@@ -115,11 +120,24 @@ async def _commands_per_s(bootstrap: str, each: int) -> float:
         return CALLERS * each / (time.perf_counter() - started_s)
 
 
+def _peer_commands_per_s(pool_sizes: Sequence[int], each: int) -> float:
+    # Imported here, because the worker loads this file as a script.
+    from benchmarks.streams.frameworks import python_with
+    from tests.servers.postgres import PostgresServer
+
+    program = python_with(PEER), Path(__file__).with_name("eventsourcing_program.py")
+    with PostgresServer({"synchronous_commit": "off"}) as server:
+        runs = ((*program, server.port, size, CALLERS, each) for size in pool_sizes)
+        return max(float(subprocess.check_output([*map(str, run)])) for run in runs)
+
+
 def main(arguments: Sequence[str] | None = None) -> None:
     """Print a table in Markdown."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="few requests, to see that it runs")
-    is_quick = parser.parse_args(arguments).quick
+    parser.add_argument("--postgres", action="store_true", help="compare with eventsourcing")
+    options = parser.parse_args(arguments)
+    is_quick, each = options.quick, 2 if options.quick else 30
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         bootstrap = stack.enter_context(BrokerProcess(folder / "data")).bootstrap
@@ -140,11 +158,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
                 stack.callback(stack.enter_context(process).terminate)
             client.execute(sums, "ready", Add(1), timeout="1m")
             waits_ms = _waits_ms(client, bootstrap, 1 if is_quick else 20)
-        rate = asyncio.run(_commands_per_s(bootstrap, 2 if is_quick else 40))
+        rate = asyncio.run(_commands_per_s(bootstrap, each))
     print("| request | median | times the bare one |\n|---|---|---|")
     for name, wait_ms in waits_ms.items():
         print(f"| {name} | {wait_ms:.1f} ms | {wait_ms / waits_ms['bare request and reply']:.1f} |")
     print(f"\n{CALLERS} callers: {rate:,.0f} commands/s")
+    if options.postgres:
+        peer = _peer_commands_per_s(POOL_SIZES[:1] if is_quick else POOL_SIZES, each)
+        print(
+            f"eventsourcing: {peer:,.0f} commands/s; flowlog decides {rate / peer:.1f} times that"
+        )
 
 
 if __name__ == "__main__":

@@ -77,16 +77,7 @@ class PythonFramework:
         return [str(self._python()), *program, *self.options]
 
     def _python(self) -> Path:
-        if not self.packages:
-            return Path(sys.executable)
-        folder = cache_folder() / "-".join(self.packages).replace("==", "-")
-        python = folder / ("Scripts" if os.name == "nt" else "bin") / "python"
-        if not (folder / ".complete").exists():
-            print(f"  installing {', '.join(self.packages)}", flush=True)
-            venv.create(folder, with_pip=True, clear=True)
-            _run([str(python), "-m", "pip", "install", "--quiet", *self.packages])
-            (folder / ".complete").touch()
-        return python
+        return python_with(self.packages) if self.packages else Path(sys.executable)
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +108,18 @@ class JavaFramework:
         command = ["mvn", "-B", "-q", "-f", str(pom), "dependency:copy-dependencies"]
         _run([*command, f"-Dversion.streams={self.version}", f"-DoutputDirectory={jars}"])
         (jars / ".complete").touch()
+
+
+def python_with(packages: Sequence[str]) -> Path:
+    """The Python of a cached virtual environment that has these packages."""
+    folder = cache_folder() / "-".join(packages).replace("==", "-")
+    python = folder / ("Scripts" if os.name == "nt" else "bin") / "python"
+    if not (folder / ".complete").exists():
+        print(f"  installing {', '.join(packages)}", flush=True)
+        venv.create(folder, with_pip=True, clear=True)
+        _run([str(python), "-m", "pip", "install", "--quiet", *packages])
+        (folder / ".complete").touch()
+    return python
 
 
 def _run(command: Sequence[str]) -> None:
