@@ -1,6 +1,9 @@
-"""No module needs itself: imports have no circle, but for names that only type checkers read."""
+"""Imports have no circle, and a program loads only what it uses."""
 
 from __future__ import annotations
+
+import subprocess
+import sys
 
 import grimp
 
@@ -13,3 +16,31 @@ def test_no_imports_go_round_in_circles() -> None:
             del left[module]
 
     assert not left, f"these import each other, or others that do: {sorted(left)}"
+
+
+NOT_FOR_DECLARING = {
+    *("anyio", "asyncio", "confluent_kafka", "rocksdict", "starlette", "uvicorn", "click", "rich"),
+    *("cronsim", "datasketch", "numpy", "pydantic", "cloudpickle", "opentelemetry"),
+    *("prometheus_client", "cryptography", "ssl"),
+    *("flowlog.broker", "flowlog.client", "flowlog.web", "flowlog.testing"),
+    "flowlog.streams.connection.connection",
+    "flowlog.streams.dead_letters",
+    "flowlog.streams.progress.task_progress",
+    "flowlog.streams.runtime.tasks.task",
+}
+
+
+def loaded_by(code: str) -> set[str]:
+    program = f"import sys; {code}; print(*sys.modules)"
+    return set(subprocess.check_output([sys.executable, "-c", program], text=True).split())
+
+
+def test_importing_flowlog_loads_no_part_of_it() -> None:
+    loaded = loaded_by("import flowlog")
+    assert {name for name in loaded if name.startswith("flowlog")} == {"flowlog"}
+    assert not loaded & NOT_FOR_DECLARING
+
+
+def test_declaring_an_app_loads_neither_the_runtime_nor_a_client() -> None:
+    loaded = loaded_by("import flowlog as fl; fl.App('a').topic('t', value=int).count(name='n')")
+    assert not loaded & NOT_FOR_DECLARING

@@ -8,18 +8,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-import anyio.to_thread
-
 from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import find_connection
-from flowlog.streams.connection.commands import (
-    Commands,
-    HistoryEntry,
-    Outcome,
-    commands_of,
-    stored_state,
-)
-from flowlog.streams.connection.waiting import in_background, result_of
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import STOP
@@ -41,6 +31,8 @@ from .decorators import first_state
 from .stream import Stream, Topic
 
 if TYPE_CHECKING:
+    from flowlog.streams.connection.commands import Commands, HistoryEntry, Outcome
+
     from .app import App
 
 K = TypeVar("K")
@@ -226,10 +218,14 @@ class Aggregate(Generic[K, S]):
 
         A key without events has the first state. `at=` and `version=` read as `history` does.
         """
+        import anyio.to_thread
+
         return await anyio.to_thread.run_sync(self._get, key, at, version, abandon_on_cancel=True)
 
     async def history(self, key: K) -> AsyncIterator[HistoryEntry]:
         """The key's events, oldest first. It reads the key's whole partition of the events topic."""
+        from flowlog.streams.connection.waiting import in_background, result_of
+
         entries = self._calls().history(key)
 
         def some() -> list[HistoryEntry]:
@@ -240,6 +236,8 @@ class Aggregate(Generic[K, S]):
                 yield entry
 
     def _get(self, key: K, at: Time | None, version: int | None) -> S:
+        from flowlog.streams.connection.commands import stored_state
+
         state: S
         if at is not None and version is not None:
             raise ConfigError("at= and version= exclude each other")
@@ -254,6 +252,8 @@ class Aggregate(Generic[K, S]):
         return state
 
     def _calls(self) -> Commands:
+        from flowlog.streams.connection.commands import commands_of
+
         return commands_of(self._app._connection(), self._node)
 
     def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]:

@@ -9,7 +9,6 @@ from functools import cache
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar
 
-import anyio.to_thread
 from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
@@ -27,7 +26,7 @@ from flowlog.streams.runtime.queries.query import (
 )
 from flowlog.streams.runtime.queries.retention import incomplete_text
 from flowlog.streams.runtime.queries.texts import Time, time_span
-from flowlog.streams.runtime.tasks.call_pool import is_in_step
+from flowlog.streams.runtime.tasks.in_step import is_in_step
 from flowlog.streams.topology.nodes import StoreNode
 
 K = TypeVar("K")
@@ -252,6 +251,8 @@ def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:
 
 async def _in_thread(function: Callable[[], T]) -> T:
     """Waiting for other workers must not hold up the event loop."""
+    import anyio.to_thread
+
     return await anyio.to_thread.run_sync(function, abandon_on_cancel=True)
 
 

@@ -14,7 +14,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.records import Headers
 from flowlog.streams.runtime.queries.texts import Time
-from flowlog.streams.runtime.tasks.call_pool import is_in_step
+from flowlog.streams.runtime.tasks.in_step import is_in_step
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topics import Topic
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flowlog.streams.errors import TableMovingError
 
 from .call_rate import RateLimit
+from .in_step import STEP_THREAD
 from .open_resources import OpenResources
 from .step_threads import StepThreads
 
@@ -35,12 +36,6 @@ AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
 STOP_WAIT_S: Final = 5.0
 """How long cancelled calls may take to end when the pool closes; resources get as long again."""
 _OPEN_CHECK_S: Final = 0.05
-_THREAD: Final = "flowlog-async-steps"
-
-
-def is_in_step() -> bool:
-    """Whether the caller runs in a step of a worker's pool."""
-    return threading.current_thread().name == _THREAD
 
 
 @dataclass(eq=False, slots=True)
@@ -217,7 +212,7 @@ class CallPool:
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
-                target=self._serve, args=(self._loop,), name=_THREAD, daemon=True
+                target=self._serve, args=(self._loop,), name=STEP_THREAD, daemon=True
             )
             self._thread.start()
         return self._loop
@@ -248,7 +243,7 @@ class CallPool:
     def threads_of(self, step: MapNode) -> StepThreads:
         """The threads of a plain function."""
         if step not in self._threads:
-            self._threads[step] = StepThreads(_THREAD, step.concurrency)
+            self._threads[step] = StepThreads(STEP_THREAD, step.concurrency)
         return self._threads[step]
 
     async def _hold_resources(self, opened: threading.Event) -> None:
