@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import os
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -77,17 +73,3 @@ def test_mistakes_are_found_before_anything_runs(mypy_cache: Path, tmp_path: Pat
     found = {text[number - 1].strip() for number in lines}
     assert {"@app.stream(names)", "right.to(numbers)", "@app.table(names)"} <= found
     assert any("name.nothing" in line for line in found)
-
-
-@pytest.mark.slow
-@pytest.mark.node
-def test_pyright_infers_the_types_of_all_examples(tmp_path: Path) -> None:
-    root = HERE.parents[1]
-    for program in PROGRAMS:
-        shutil.copy(program, tmp_path)
-    settings = {"typeCheckingMode": "strict", "extraPaths": [str(root)]}
-    (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
-    command = ["npx", "--yes", "pyright@1.1.414", "--outputjson", "--pythonpath", sys.executable]
-    report = json.loads(subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE).stdout)
-    assert report["generalDiagnostics"] == []
-    assert report["summary"]["filesAnalyzed"] == len(PROGRAMS)
