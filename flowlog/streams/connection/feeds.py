@@ -5,6 +5,7 @@ Only a few batches are buffered. A slow reader pauses its follower and misses no
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 import weakref
@@ -13,16 +14,21 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
 
+from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.durations import Duration, to_ms
 
 from .connection import Connection, Start
 from .following import POLL_S, Batch, Follower, Offsets
-from .waiting import new_future, result_of
+from .waiting import in_background, new_future, result_of
+
+log: Final = logging.getLogger("flowlog.streams.connection")
 
 T = TypeVar("T")
 
 CHUNKS_MAX: Final = 4
+LOOK_S: Final = 0.25
+"""How often a feed looks for a topic that does not exist yet."""
 
 
 class Chunk(NamedTuple):
@@ -38,6 +44,8 @@ class Source(Protocol):
     topic: str
     behind_max_ms: float
     """A reader that stays behind for longer may miss something."""
+    is_made_by_worker: bool
+    """Whether the topic is missing until the app's first worker has started."""
 
     def start(self, connection: Connection) -> Start:
         """Where to read from; may block."""
@@ -92,15 +100,44 @@ class Pipe:
 
     def _start(self) -> None:
         try:
+            if self._source.is_made_by_worker and self._lacks_topic():
+                app, topic = self._connection.topology.app, self._source.topic
+                log.warning("%s: a feed waits for the first worker, which creates %s", app, topic)
+                in_background(self._start_with_topic, "flowlog-subscribe")
+            else:
+                self._follow(self._source.start(self._connection))
+        except Exception as error:
+            self._fail(error)
+            raise
+
+    def _start_with_topic(self) -> None:
+        try:
+            while self._lacks_topic():
+                wait([self._connection.closed], LOOK_S)
+                self._connection.check_open()
+                if self._is_closed:
+                    return
             start = self._source.start(self._connection)
+            self._follow("earliest" if start == "now" else start)  # All of it is news.
+        except Exception as error:
+            self._fail(error)
+
+    def _lacks_topic(self) -> bool:
+        try:
+            self._connection.identity(self._source.topic)
+        except ClientError as error:
+            if error.code != TOPIC_NOT_FOUND:
+                raise
+            return True
+        return False
+
+    def _follow(self, start: Start) -> None:
+        try:
             topics = [self._source.topic]
             self._follower = self._connection.follow(
                 topics, self._on_batch, self._fail, start=start
             )
             self._put(self._source.take(Batch([], dict(self._follower.start))))
-        except Exception as error:
-            self._fail(error)
-            raise
         finally:
             self._is_begun.set()
         if self._is_closed:

@@ -30,6 +30,7 @@ class TopicRecords:
     """See `Source`."""
 
     behind_max_ms = inf
+    is_made_by_worker = False
 
     def __init__(self, topic: Topic[Any, Any], start: Time, now_ms: int) -> None:
         """Raises ConfigError if `start` cannot be read."""
@@ -79,6 +80,7 @@ class TableChanges:
     """See `Source`. With a snapshot, the first chunk has all rows and no deletes."""
 
     behind_max_ms: float = STALE_AFTER_MS
+    is_made_by_worker = True
 
     def __init__(
         self,

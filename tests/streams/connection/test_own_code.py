@@ -366,3 +366,26 @@ def test_a_record_never_goes_to_the_cluster_of_an_outer_block(app, views, totals
         with app.test() as test:
             run(views.send(View("/")))
             assert len(test.read(views)) == 1
+
+
+@pytest.mark.thorough
+def test_changes_wait_for_the_first_worker(app, views, totals, running, flowlog_broker, caplog):
+    async def program():
+        async with (
+            app.connect(flowlog_broker.bootstrap),
+            totals.changes() as changes,
+            totals.changes(snapshot=True) as rows,
+        ):
+            assert "waits for the first worker" in caplog.text
+            await views.send(View("/"), key="ada")
+            async with running():
+                assert await anext(changes) == await anext(rows) == ("/", 1)
+
+    run(program())
+
+
+def test_a_wait_for_the_first_worker_ends_with_the_connection(app, totals, flowlog_broker):
+    with app.connect(flowlog_broker.bootstrap) as client:
+        changes = client.changes(totals, timeout=WAIT)
+    with pytest.raises(FlowlogError, match="has closed its connection"):
+        next(changes)
