@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
 import subprocess
 import sys
 from contextlib import ExitStack, closing
+from itertools import product
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import admin
 
 from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.ports import free_ports
@@ -20,6 +24,7 @@ from flowlog.streams.runtime.kafka.small_log import append_to_log
 from flowlog.streams.runtime.kafka.upgrade_transaction import transaction
 from flowlog.streams.runtime.upgrading.key_spelling import spelling_topic
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 
@@ -33,6 +38,8 @@ LOGIN = {
 }
 PAGE = Path(__file__).parents[2] / "docs/operating/workers.md"
 NAMED_TOPICS = ("orders", "rates", "copies")
+CALLS = "send", "subscribe", "changes", "execute", "history", "get", "caught_up", "dlq"
+"""Each is a user who has only the ACLs of that call."""
 CODE = """
 import flowlog as fl
 
@@ -48,6 +55,36 @@ def totals(total: int, order: int) -> int:
 PATTERN = """
 app.topics_matching("cop.*", value=int).to(orders)
 """
+PROGRAM = """
+from dataclasses import dataclass
+
+sums = app.aggregate("sums", state=int)
+
+
+@dataclass
+class Add:
+    amount: int
+
+
+@sums.command
+def add(total: int, command: Add) -> Add:
+    return command
+
+
+@sums.event
+def added(total: int, event: Add) -> int:
+    return total + event.amount
+
+
+@app.stream(orders, on_error=fl.dlq())
+def fails(order: int) -> None:
+    raise ValueError(order)
+
+
+@app.cron("* * * * * *", to=app.topic("copies", value=int))
+def tick() -> int:
+    return 1
+"""
 
 
 @pytest.fixture
@@ -58,6 +95,7 @@ def kafka(tmp_path):
         f"PLAINTEXT://127.0.0.1:{port},LOGIN://127.0.0.1:{login_port},"
         f"CONTROLLER://127.0.0.1:{controller_port}"
     )
+    passwords = " ".join(f'user_{name}="secret"' for name in ("shop", *CALLS))
     properties = {
         "node.id": "1",
         "process.roles": "broker,controller",
@@ -66,7 +104,7 @@ def kafka(tmp_path):
         "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
         "sasl.enabled.mechanisms": "PLAIN",
         "listener.name.login.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain"
-        '.PlainLoginModule required user_shop="secret";',
+        f".PlainLoginModule required {passwords};",
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS",
         "group.initial.rebalance.delay.ms": "0",
@@ -88,17 +126,59 @@ def kafka(tmp_path):
 
 
 def bindings():
-    """The rows of the page's table."""
+    """The rows of the page's tables. Those without a call are the app's."""
     rows = re.findall(
-        r"^\| (topic|group|transactional id) \| (.*) \| (.*) \|$", PAGE.read_text(), re.M
+        r"^(\| `.* )?\| (topic|group|transactional id) \| (.*) \| (.*) \|$", PAGE.read_text(), re.M
     )
-    assert len(rows) == 4
-    for kind, names, operations in rows:
-        for name in re.findall("`(.*?)`", names) or NAMED_TOPICS:
+    assert len(rows) == 15
+    for calls, kind, names, operations in rows:
+        users = re.findall(r"(\w+)`", calls) or ["shop"]
+        names = [*re.findall("`(.*?)`", names), *(NAMED_TOPICS if "app names" in names else ())]
+        operations = re.findall(r"[A-Z]\w+", operations.replace("Configs", "_Configs"))
+        for user, name, operation in product(users, names, operations):
             pattern = "PREFIXED" if name.endswith(("-", ".")) else "LITERAL"
-            for operation in re.findall(r"[A-Z]\w+", operations.replace("Configs", "_Configs")):
-                resource = kind.upper().replace(" ", "_"), name, pattern
-                yield admin.AclBinding(*resource, "User:shop", "*", operation.upper(), "ALLOW")
+            resource = kind.upper().replace(" ", "_"), name, pattern
+            yield admin.AclBinding(*resource, f"User:{user}", "*", operation.upper(), "ALLOW")
+
+
+def test_the_documented_acls_are_enough_for_each_call(kafka, tmp_path):
+    (file := tmp_path / "shop.py").write_text(CODE.format(version=1) + PROGRAM)
+    shop = SimpleNamespace(**runpy.run_path(str(file)))
+
+    def connected(user):
+        return shop.app.connect(kafka.login_address, settings={**LOGIN, "sasl.username": user})
+
+    def dlq(*arguments):
+        command = [sys.executable, "-m", "flowlog", "-b", kafka.login_address, "-o", "json"]
+        command += [f"-X{key}={value}" for key, value in (LOGIN | {"sasl.username": "dlq"}).items()]
+        return json.loads(subprocess.check_output([*command, "dlq", *arguments], timeout=120))
+
+    with closing(WorkerProcess(str(file), kafka.login_address, tmp_path, "w", LOGIN)) as worker:
+        worker.start()
+        wait_until(lambda: read_committed(kafka.bootstrap, "copies"), what="a tick", deadline_s=120)
+        with connected("send") as client:
+            client.send(shop.orders, 3, key="k")
+            with pytest.raises(ClientError, match="shop-totals-changelog") as refusal:
+                client.changes(shop.totals)
+            assert refusal.value.code == "NOT_ALLOWED"
+        with connected("subscribe") as client:
+            assert next(client.subscribe(shop.orders, start="earliest", timeout="1m")).value == 3
+            for _ in range(2):
+                with pytest.raises(ClientError) as refusal:
+                    client.send(shop.orders, 4)
+                assert refusal.value.code == "NOT_ALLOWED"
+        with connected("changes") as client:
+            assert next(client.changes(shop.totals, snapshot=True, timeout="1m")) == ("all", 3)
+        with connected("execute") as client:
+            assert client.execute(shop.sums, "k", shop.Add(2), timeout="1m").state == 2
+        with connected("caught_up") as client:
+            client.caught_up()
+        with connected("history") as client:
+            assert [entry.event for entry in client.history(shop.sums, "k")] == [shop.Add(2)]
+        with connected("get") as client:
+            assert (client.get(shop.totals, "all"), client.get(shop.sums, "k")) == (3, 2)
+        assert [one["state"] for one in dlq("replay", "shop", "-y")] == ["replayed"]
+        assert [one["state"] for one in dlq("drop", "shop", "--step", "fails", "-y")] == ["dropped"]
 
 
 def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):

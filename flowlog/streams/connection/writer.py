@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -47,16 +47,17 @@ _Queued = tuple[str, OutgoingRecord, Future[Sent]]
 
 
 class Writer:
-    """Any thread may write."""
+    """Any thread may write. It connects at the first record: a reader may lack the right to write."""
 
     def __init__(self, settings: ClientSettings, topics: Sequence[str]) -> None:
-        """`topics`: some that exist. Raises ConfigError if librdkafka refuses the settings."""
+        """`topics`: some that exist."""
         self._settings = settings
         self._topics = topics
-        self._producer = self._new_producer()
+        self._producer: Any = None
         self._queue: deque[_Queued] = deque()
         self._unanswered = 0
-        self._is_broken = False
+        self._fatal: Any = None
+        """The error after which the producer must be replaced."""
         self._is_closing = False
         self._wake = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flowlog-send", daemon=True)
@@ -87,21 +88,33 @@ class Writer:
 
     def _run(self) -> None:
         while not self._is_closing or self._queue or self._unanswered:
-            if not (self._unanswered or self._queue or self._wake.wait(IDLE_S)):
-                self._producer.poll(0)  # Serves the log and token callbacks.
+            is_idle = not (self._unanswered or self._queue or self._wake.wait(IDLE_S))
+            if is_idle and self._producer is not None:
+                self._serve(self._producer.poll, 0)  # for the log and token callbacks
             self._wake.clear()
-            if self._is_broken and not self._unanswered:
-                self._producer, self._is_broken = self._new_producer(), False
+            if self._fatal is not None and not self._unanswered:
+                self._producer = self._fatal = None
             for _ in range(len(self._queue)):
                 self._produce(*self._queue.popleft())
             if self._unanswered:
-                self._producer.flush(FLUSH_S)
+                self._serve(self._producer.flush, FLUSH_S)
         self._producer = None
+
+    def _serve(self, call: Callable[[float], object], timeout_s: float) -> None:
+        """Call `poll` or `flush`, which raise a fatal error once. The records fail at the next call."""
+        from confluent_kafka import KafkaException
+
+        try:
+            call(timeout_s)
+        except KafkaException as error:
+            self._fatal = error.args[0]
 
     def _produce(self, topic: str, record: OutgoingRecord, future: Future[Sent]) -> None:
         from confluent_kafka import KafkaException
 
         try:
+            if self._producer is None:
+                self._producer = self._new_producer()
             self._producer.produce(
                 topic,
                 record.value,
@@ -122,7 +135,7 @@ class Writer:
                     retriable=True,
                 )
             )
-        except Exception as error:  # an argument of the wrong type
+        except Exception as error:  # an argument of the wrong type, or a setting that is refused
             future.set_exception(error)
         else:
             self._unanswered += 1
@@ -136,7 +149,8 @@ class Writer:
             future.set_exception(self._error_of(error, topic))
 
     def _error_of(self, error: Any, topic: str) -> ClientError:
-        self._is_broken |= error.fatal() or error.name() == "_FATAL"
+        if error.fatal() or error.name() in ("_FATAL", "_PURGE_QUEUE", "_PURGE_INFLIGHT"):
+            error = self._fatal = self._fatal or error
         failure = client_error(error, f"write to {topic!r}")
         if failure.code != TIMED_OUT:
             return failure
