@@ -368,3 +368,85 @@ def test_a_delete_is_replayed_as_a_delete():
         broken.clear()
         t.replay(*t.dead_letters())
         assert [(r.key, r.value) for r in t.read(out)] == [("k", "gone")]
+
+
+@pytest.mark.parametrize("kind", ["batch", "async batch", "threads"])
+def test_letters_of_batches_and_threads_are_replayed_once(kind):
+    app, broken = fl.App("shop", on_error=fl.dlq()), {2}
+    numbers = app.topic("numbers", value=int)
+    seen = numbers.count(name="seen")
+
+    def double(number: int) -> int:
+        if number in broken:
+            raise ValueError("broken")
+        return 2 * number
+
+    def batch(rows: fl.Batch[int]) -> list[int]:
+        return [double(row) for row in rows]
+
+    async def async_batch(rows: fl.Batch[int]) -> list[int]:
+        return batch(rows)
+
+    function = {"batch": batch, "async batch": async_batch, "threads": double}[kind]
+    options = {"concurrency": 3} if kind == "threads" else {"batch": 10}
+    app.stream(numbers, to="out", name="double", **options)(function)
+    with app.test() as t:
+        with t.backlog():
+            for number in 1, 2, 3:
+                t.send(numbers, number, key="a")
+        assert b"2" in [letter.value for letter in t.dead_letters()]
+        t.replay(*t.dead_letters())  # It fails again.
+        broken.clear()
+        letters = t.dead_letters()
+        assert {one.state for one in t.replay(*letters)} == {"replayed"}
+        t.restart()
+        t.replay(*letters)
+        assert sorted(one.value for one in t.read("out")) == [2, 4, 6]
+        assert (t.table(seen)["a"], t.dead_letters()) == (3, [])
+
+
+@pytest.mark.parametrize("step", ["cause", "after"])
+@pytest.mark.parametrize("kind", ["cron", "async cron", "timer", "wall timer"])
+def test_letters_of_ticks_and_timers(kind, step):
+    app, broken = fl.App("shop", on_error=fl.dlq()), {step}
+    numbers = app.topic("numbers", value=int)
+
+    def result(name, value):
+        if name in broken:
+            raise ValueError("broken")
+        return value
+
+    def fire(ctx: fl.Ctx) -> int:
+        return result("cause", ctx.timestamp)
+
+    async def fire_async(ctx: fl.Ctx) -> int:
+        return fire(ctx)
+
+    def remind(number: int, ctx: fl.Ctx, state: fl.State[int]) -> int | None:
+        if number:
+            ctx.timer("due", after="1h")
+
+    if "cron" in kind:
+        cause = app.cron("0 * * * *", name="cause")(fire if kind == "cron" else fire_async)
+    else:
+        cause = app.stream(numbers, name="cause")(remind)
+        cause.on_timer("due", wall_clock="wall" in kind)(fire)
+
+    @app.stream(cause, to="out")
+    def after(at_ms: int) -> int:
+        return result("after", at_ms)
+
+    with app.test() as t:
+        t.send(numbers, 1, key="a")
+        due_ms = t.now_ms + (0 if "wall" in kind else 3_600_000)
+        t.advance("90m")
+        t.send(numbers, 0, key="b")
+        [letter] = t.dead_letters()
+        broken.clear()
+        [outcome] = t.replay(letter)
+        t.replay(letter)
+        if "timer" in kind and step == "cause":
+            assert (outcome.state, t.read("out")) == ("refused", [])
+            assert "a timer" in outcome.note
+        else:
+            assert (outcome.state, [one.value for one in t.read("out")]) == ("replayed", [due_ms])
