@@ -49,6 +49,8 @@ class Ids(Protocol):
 
     def next_number(self, message: Any) -> int: ...
 
+    def note_command(self, message: Any) -> None: ...
+
     def id_of(self, message: Any, key: bytes | None, number: int) -> str: ...
 
 
@@ -173,6 +175,8 @@ class Ctx:
         topic, headers = aggregate._command_record(id, expected_version)
         if not is_replayed(self._message):
             self.send(topic, command, key=key, headers=headers)
+            if self._ids is not None:
+                self._ids.note_command(self._message)
 
     def timer(
         self,

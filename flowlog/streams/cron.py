@@ -22,7 +22,13 @@ from flowlog.streams.topology.functions import (
     caller_locals,
     read_function,
 )
-from flowlog.streams.topology.names import application_id, checked_name, step_name
+from flowlog.streams.topology.names import (
+    CRON_SUFFIX,
+    application_id,
+    checked_name,
+    cron_topic,
+    step_name,
+)
 from flowlog.streams.topology.nodes.cron import CronNode
 
 from .cron_schedule import CronSchedule
@@ -90,7 +96,7 @@ class CronDecorator:
         _check_takes_no_value(read)
         check_returns(read, wants_result=self._to is not None)
         clock = CronNode(
-            name=f"{name}-cron",
+            name=name + CRON_SUFFIX,
             key_serde=STR,
             value_serde=INT,
             state_key_serde=BYTES,
@@ -103,7 +109,7 @@ class CronDecorator:
         add_step = app.stream(ticks, to=self._to, name=name, on_error=self._on_error)
         step = add_step(_taking_tick(read, annotations_of(function, caller_locals(1))))
         step.__wrapped__ = function
-        topic = f"{application_id(app.name, app.version)}-{clock.name}"
+        topic = cron_topic(application_id(app.name, app.version), clock.name)
         if topic not in app.topics:  # If it is, compiling reports the two steps of one name.
             app.topic(topic, value=bytes, partitions=1)
         app.topics[topic]._as_node().add(clock)

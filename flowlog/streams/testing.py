@@ -61,6 +61,7 @@ class TopologyTestDriver:
         resources: Fakes | None = None,
     ) -> None:
         self._app = app
+        self._resources = resources
         topology = app.topology().for_tests(resources)
         self._worker = LockstepWorker(topology, partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
@@ -70,18 +71,16 @@ class TopologyTestDriver:
 
     def __enter__(self) -> Self:
         self._worker.start()
-        self._app.set_query_service(self._worker.tables)
-        if any(isinstance(node, CronNode) for _, node in self._worker.topology.stores()):
-            self._worker.run()  # A cron stores the time of its first start.
-        self._connection = MemoryConnection(self._app.topology(), self._worker.tables, self)
-        attach(self._app, self._connection)
+        self._attach()
+        has_cron = any(isinstance(node, CronNode) for _, node in self._worker.topology.stores())
+        # A cron stores the time of its first start. A backfill has to find that nothing came before.
+        if has_cron or any(task.backfills.pending for task in self._worker.running().values()):
+            self._worker.run()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._connection.close()
-        detach(self._app, self._connection)
+        self._detach()
         self._worker.crash()
-        self._app.set_query_service(None)
 
     # Records
 
@@ -350,6 +349,40 @@ class TopologyTestDriver:
             self._worker.work(records)
             self._worker.commit()
         self._work()
+
+    def deploy(self, app: RunnableApp, *, resources: Fakes | None = None) -> None:
+        """Go on with changed code, on the same topics and state. Its backfills run before it returns.
+
+        From then on, use the topics and tables of the new app.
+
+        Args:
+            resources: its fakes; by default those that the test began with.
+
+        Raises:
+            ConfigError: it has another name or version.
+            StateError: a worker would refuse this change; the earlier code goes on.
+        """
+        topology = app.topology().for_tests(self._resources if resources is None else resources)
+        if topology.app != self._worker.topology.app:
+            raise ConfigError(
+                f"{topology.app} does not have the state of {self._worker.topology.app}",
+                hint="keep the app's name and version",
+            )
+        self._worker.deploy(topology)
+        self._detach()
+        self._app = app
+        self._attach()
+        self.restart()
+
+    def _attach(self) -> None:
+        self._app.set_query_service(self._worker.tables)
+        self._connection = MemoryConnection(self._app.topology(), self._worker.tables, self)
+        attach(self._app, self._connection)
+
+    def _detach(self) -> None:
+        self._connection.close()
+        detach(self._app, self._connection)
+        self._app.set_query_service(None)
 
     def _named(self, name: str) -> Topic[Any, Any]:
         topics = {topic.name: topic for topic in self._app.topology().external_topics}

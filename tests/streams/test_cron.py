@@ -10,6 +10,9 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.memory.views import MemoryView
+from flowlog.streams.runtime.versions.log import Versions
 from flowlog.streams.runtime.versions.rebuild import refuse
 from flowlog.streams.testing import START_MS
 
@@ -203,9 +206,13 @@ def test_a_cron_may_have_state_or_no_result():
     assert calls == [1, 2]
 
 
-def test_a_rebuild_is_refused():
-    with pytest.raises(StateError, match=r"hourly-cron .* is a cron"):
-        refuse(hourly_app(version=2)[0].topology())
+@pytest.mark.parametrize("is_rekeyed", [False, True])
+def test_a_rebuild_is_refused_only_if_state_depends_on_earlier_ticks(is_rekeyed):
+    app, hourly = hourly_app(version=2)
+    refuse(hourly_app(version=2)[0].topology())
+    (hourly.by(str, name="by-hour") if is_rekeyed else hourly).count(name="counts")
+    with pytest.raises(StateError, match=r"hourly-cron .* is a cron that feeds state"):
+        refuse(app.topology())
 
 
 @pytest.mark.parametrize("function", [plain, waiting])
@@ -223,3 +230,24 @@ def test_check_runs_the_cron():
 
     with pytest.raises(AssertionError, match="calls"):
         fl.testing.check(app, lambda t: t.advance("4h"))
+
+
+def test_a_reset_and_a_rebuild_know_its_topic():
+    app, _ = hourly_app()
+    with app.test() as t:
+        positions = MemoryView(t._worker.cluster, None).positions("clock")
+    assert Inventory("clock", positions, {}, (), ()).cron_topics == {"clock-hourly-cron"}
+
+
+def test_each_tick_runs_in_one_version_only():
+    def run(versions, duration):
+        t._worker.cluster.versions["clock"] = versions
+        t.advance(duration)
+        return values(t)
+
+    with hourly_app()[0].test() as t:
+        assert run(Versions(1, next=2, step="building"), "1h") == [1]
+        assert run(Versions(2, next=2, step="stopping"), "1h") == []
+        assert run(Versions(3, next=2, step="building"), "1m") == [2]
+        ticks = {"hourly-cron": START_MS + 4 * HOUR_MS}
+        assert run(Versions(4, last_ticks=ticks), "3h") == [5]

@@ -71,6 +71,11 @@ def command_headers(
     return tuple(headers)
 
 
+def is_event(message: Any) -> bool:
+    """Whether the record in a step comes from an event."""
+    return message is not None and any(name == VERSION for name, _ in message.headers() or ())
+
+
 def is_replayed(message: Any) -> bool:
     """Whether the record in a step comes from an event that the app has acted on before."""
     return message is not None and any(name == REPLAYED for name, _ in message.headers() or ())

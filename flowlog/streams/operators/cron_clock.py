@@ -49,6 +49,11 @@ class CronClock(Operator):
             cause = TimerCause("", "cron", self._key, tick_ms)
             yield [(self._key, tick_ms, tick_ms, cause, stream_time_ms, None)]
 
+    def skip_until(self, tick_ms: int) -> None:
+        """Another version of the app has run the ticks up to this one."""
+        if self._next_ms <= tick_ms:
+            self._next_ms = self._schedule.next_after(tick_ms)
+
     def dirty_count(self) -> int:
         return len(self._writes)
 

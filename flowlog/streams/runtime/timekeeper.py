@@ -92,6 +92,10 @@ class Timekeeper:
     def _check(self, task: Task, now_s: float, conditions: Conditions) -> None:
         due = task.progress.check(now_s, conditions)
         log_alerts(task)
+        if task.wall_timers:
+            role = self._links.guard.role
+            is_held = not role.is_live or bool(role.drain_request)
+            task.wall_timers.follow_version(is_held=is_held, last_ticks=role.last_ticks)
         if due.timer_lag_s is not None:
             task.wall_timers.advance(lag_s=due.timer_lag_s)
         if due.idle_tables:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 
+CRON_SUFFIX: Final = "-cron"
 RESET_SUFFIX: Final = ".flowlog-reset"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
@@ -48,6 +49,11 @@ def repartition_topic(app: str, name: str) -> str:
 def changelog_topic(app: str, store: str) -> str:
     """The name of a store's changelog topic, as in Kafka Streams."""
     return f"{app}-{store}-changelog"
+
+
+def cron_topic(app: str, clock: str) -> str:
+    """The empty topic that gives a cron's clock its task. The clock's name ends in `CRON_SUFFIX`."""
+    return f"{app}-{clock}"
 
 
 def definition_topic(app: str) -> str:

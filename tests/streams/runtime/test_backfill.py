@@ -10,9 +10,13 @@ from math import inf
 import pytest
 
 import flowlog as fl
+from flowlog.client.offsets import Partition
+from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.progress import polls
 from flowlog.streams.progress.timing import Timing
+from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.admin.start_checks import doubts, problems
 from flowlog.streams.runtime.memory.cluster import MemoryCluster
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.log import Transaction
@@ -485,3 +489,48 @@ def test_a_repartition_topic_that_was_read_before_is_refused():
     world.deploy(version("first", "second"))
     with pytest.raises(StateError, match="second cannot be backfilled"):
         world.settle()
+
+
+def test_a_test_can_deploy_the_code_that_adds_the_tables():
+    before, after = shop(), shop("counts", "lists", "by-rest")
+    with before.test(partitions=2) as t:
+        for key, number in ("a", 1), ("b", 2), ("a", 4):
+            t.send("numbers", number, key=key, timestamp=t.now_ms + number)
+        t.deploy(after)
+        t.send("numbers", 7, key="a", timestamp=t.now_ms + 7)
+        t.restart(wipe_state=True)
+        tables = [fl.Table(after, node) for _, node in after.topology().tables()]
+        rows = {table.name: dict(t.table(table).items()) for table in tables}
+        assert rows["counts"] == rows["seen"] == {"a": 3, "b": 1}
+        assert rows["lists"] == {"a": [2, 8, 14], "b": [4]}
+        assert rows["by-rest"] == {1: [1, 4, 7], 2: [2]}
+        assert sorted(one.value for one in t.read("doubles")) == [2, 4, 8, 14]
+
+
+def test_a_test_refuses_the_code_that_a_worker_would_refuse():
+    renamed = fl.App("shop")
+    renamed.topic("numbers", value=int).count(name="other")
+    with shop().test() as t:
+        t.send("numbers", 1, key="a")
+        with pytest.raises(StateError, match="would be left behind"):
+            t.deploy(renamed)
+        with pytest.raises(ConfigError, match="does not have the state"):
+            t.deploy(shop(version=2))
+        t.send("numbers", 2, key="a")
+        assert [one.value for one in t.read("doubles")] == [2, 4]
+
+
+@pytest.mark.parametrize("table", ["counts", "by-rest"])
+def test_offsets_that_a_tool_has_set_do_not_skip_a_backfill_silently(table):
+    topology = shop(table).topology()
+
+    def inventory(offset, *topics):
+        counts = dict.fromkeys(topics, 1)
+        return Inventory("shop", {}, counts, (), (), {Partition("numbers", 0): offset})
+
+    [refusal] = problems(topology, inventory(5))
+    assert (refusal.code, table in str(refusal)) == ("CANNOT_BACKFILL", True)
+    assert list(problems(topology, inventory(0))) == []
+    existing = inventory(5, f"shop-{table}-changelog")
+    assert list(problems(topology, existing)) == []
+    assert any(f"backfill of {table}" in doubt for doubt in doubts(topology, existing))

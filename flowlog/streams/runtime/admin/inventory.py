@@ -25,8 +25,10 @@ from flowlog.streams.runtime.kafka.positions import (
 )
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import (
+    CRON_SUFFIX,
     DEFINITION_SUFFIX,
     changelog_topic,
+    cron_topic,
     definition_topic,
     reset_topic,
 )
@@ -80,6 +82,17 @@ class Inventory:
     def tables(self) -> set[str]:
         """The tables that the commits name."""
         return {name for position in self.positions.values() for name in position.stores}
+
+    @property
+    def cron_topics(self) -> set[str]:
+        """The empty topics of the crons that the commits name."""
+        return {
+            topic
+            for (topic, _), position in self.positions.items()
+            if topic.endswith(CRON_SUFFIX)
+            and position.offset <= 0
+            and any(topic == cron_topic(self.app, name) for name in position.stores)
+        }
 
     @property
     def sorted_topics(self) -> frozenset[str]:

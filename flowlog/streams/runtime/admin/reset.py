@@ -76,12 +76,13 @@ def plan_reset(
     `own_topics`: what to do with the old records of topics that the app both writes and reads.
 
     Raises:
-        StateError: workers of the app are running, or `own_topics` is needed.
+        StateError: workers of the app are running, or `own_topics` is needed. Only "reread" allows
+            that commands are sent again.
     """
     refuse_running(cluster, inventory)
     attempts = read_attempts(cluster, inventory.app) if inventory.is_resetting else []
     left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
-    own = {*inventory.internal_topics, *inventory.abandoned_topics, *left}
+    own = {*inventory.internal_topics, *inventory.abandoned_topics, *inventory.cron_topics, *left}
     own_inputs = _own_inputs(inventory, attempts, topology)
     committed = {topic for topic, _ in inventory.positions} | own_inputs
     if topology is not None:
@@ -93,6 +94,7 @@ def plan_reset(
         wanted = [part for topic in moved for part in partitions_of(cluster, topic)]
         offsets = resolve(cluster, begin, wanted)
     app = inventory.app
+    _refuse_repeated_commands(inventory, own_topics)
     rewritten = sorted(own_inputs.intersection(sources))
     if rewritten and own_topics is None and begin.anchor is not Anchor.END:
         raise StateError(
@@ -115,6 +117,18 @@ def plan_reset(
         tuple(rewritten),
         tuple(skipped),
     )
+
+
+def _refuse_repeated_commands(inventory: Inventory, own_topics: str | None) -> None:
+    senders = {name for one in inventory.positions.values() for name in one.command_senders}
+    if senders and own_topics != "reread":
+        raise StateError(
+            f"after a reset, {', '.join(sorted(senders))} would send the commands of timers, tables"
+            " or topics again, and their events would be stored twice",
+            code="COMMANDS_REPEATED",
+            hint="raise the app's version= and run flowlog app rebuild, which sends none again; or"
+            " pass --own-topics reread if these commands are safe to repeat",
+        )
 
 
 def _own_inputs(

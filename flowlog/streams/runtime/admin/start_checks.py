@@ -14,7 +14,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.runtime.refusals import cannot_backfill, unfinished_reset
 from flowlog.streams.runtime.tasks.start_position import steps_moved_ahead
-from flowlog.streams.topology.backfill import is_backfilled, targets_of
+from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_of
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import changelog_topic, definition_topic
 from flowlog.streams.topology.nodes import (
@@ -42,6 +42,8 @@ def doubts(topology: Topology, inventory: Inventory) -> Iterator[str]:
     moved = {part.topic for part in inventory.foreign_offsets}
     for topic in sorted(moved & topology.stream_topics()):
         yield f"another program has set the offsets of {topic}, so records may be skipped or repeated"
+    for node, topic in _backfills_on_foreign_offsets(topology, inventory):
+        yield f"if the backfill of {node.name} was not complete, it lacks records: its position was lost with the offsets of {topic}"
     for topic in resumed_topics(topology, inventory):
         yield f"the last version did not write {topic}, so the tables behind it lack the records of that time"
     for name, ahead_ms in sorted(_moved_ahead(topology, inventory).items()):
@@ -120,6 +122,7 @@ def problems(topology: Topology, inventory: Inventory) -> Iterator[FlowlogError]
     yield from _deleted(topology, inventory)
     yield from _added(topology, inventory)
     yield from _not_backfilled(topology, inventory)
+    yield from _backfills_without_end(topology, inventory)
     yield from _changed(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
@@ -248,6 +251,26 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[StateE
                 elif topic in resumed:
                     topics = topic, changelog_topic(topology.app, name)
                     yield cannot_backfill(name, "it has rows of an earlier run", topics)
+
+
+def _backfills_without_end(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
+    """Errors for new backfills on offsets that a tool has set. Only a commit says which tables are new."""
+    for node, topic in _backfills_on_foreign_offsets(topology, inventory):
+        if topology.changelog_of(node) not in inventory.partition_counts:
+            yield StateError(
+                f"{node.name} cannot be backfilled: another program has set the offsets of {topic}",
+                code="CANNOT_BACKFILL",
+                hint="run the app once without this table, which commits its offsets; then add it",
+            )
+
+
+def _backfills_on_foreign_offsets(
+    topology: Topology, inventory: Inventory
+) -> Iterator[tuple[StoreNode, str]]:
+    moved = {part.topic for part, offset in inventory.foreign_offsets.items() if offset > 0}
+    for _, node in topology.stores():
+        if backfills(node) and (topics := moved.intersection(source_topics(node))):
+            yield node, min(topics)
 
 
 def _changed(topology: Topology, inventory: Inventory) -> Iterator[StateError]:

@@ -56,6 +56,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     definition: the id of the app's `Definition`; "" if it has none. A commit of b95a1ce7 has its task's
         part of the definition instead.
     own_inputs: the topics that it writes and that the app also reads as streams.
+    command_senders: its steps that have sent commands which a reset would make them send again.
     loading: the tables that have not been read to their end since the app's first start.
     backfills: those that are not complete.
     commit_number: increases with each of the task's commits, and jumps when the task starts.
@@ -81,6 +82,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")
     own_inputs: tuple[str, ...] = msgspec.field(default=(), name="o")
+    command_senders: tuple[str, ...] = msgspec.field(default=(), name="cs")
     loading: tuple[str, ...] = msgspec.field(default=(), name="l")
     backfills: tuple[Backfill, ...] = msgspec.field(default=(), name="b")
     commit_number: int = msgspec.field(default=0, name="n")

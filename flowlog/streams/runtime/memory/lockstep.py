@@ -10,11 +10,13 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.admin.start_checks import problems
 from flowlog.streams.runtime.lockstep_loop import LockstepLoop
 from flowlog.streams.runtime.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -33,7 +35,7 @@ from .log import Log, Message
 from .machine import Killed, Point
 from .output import BufferedOutput
 from .transport import MemoryTransport
-from .views import create_topics
+from .views import MemoryView, create_topics
 
 ALL: Final = 2**31
 
@@ -133,6 +135,29 @@ class LockstepWorker:
         session = self.session = Session(self._app, self._transport, options, threading.Event())
         self.topology, self.global_rows = session.topology, session.global_rows
         self._take_tasks(session)
+
+    def deploy(self, topology: Topology) -> None:
+        """Stop, and use other code from the next `start` on. If it is refused, nothing changes.
+
+        Raises:
+            FlowlogError: a worker would refuse it; see `start_checks`.
+        """
+        self.commit()
+        cluster = self.cluster
+        inventory = Inventory(
+            topology.app,
+            MemoryView(cluster, self._transport.machine).positions(topology.app),
+            cluster.partition_counts(),
+            internal_topics=(),
+            unused_topics=(),
+            topic_ids=cluster.topic_ids,
+            definitions=tuple(cluster.definitions.values()),
+        )
+        for problem in problems(topology, inventory):
+            raise problem
+        self.crash()
+        self._app = replace(self._app, compiled=topology)
+        create_topics(cluster, topology, self._app.partitions)
 
     def run(self, *, commit: bool = True) -> None:
         """Work until nothing is left to do. After an error the next call goes on behind it.

@@ -39,10 +39,8 @@ if TYPE_CHECKING:
 class Backfills:
     """Used by the task thread; `incomplete` may be read by others."""
 
-    def __init__(
-        self, task: Task, last: TaskPosition, time_arguments: TimeArguments, *, is_test: bool
-    ) -> None:
-        """`is_test`: the app has no earlier version.
+    def __init__(self, task: Task, last: TaskPosition, time_arguments: TimeArguments) -> None:
+        """Find the backfills that are due.
 
         Raises:
             StateError: a table cannot get each earlier record once.
@@ -51,7 +49,7 @@ class Backfills:
         self._time_arguments = time_arguments
         self._sources = {s.topic.name: s for s in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
-        self.pending = [] if is_test else [*self._resumed(last), *self._new(last)]
+        self.pending = [*self._resumed(last), *self._new(last)]
         """The first one is running."""
         self.incomplete: frozenset[str] = frozenset()
         """The tables that must not be queried, as of the last commit."""

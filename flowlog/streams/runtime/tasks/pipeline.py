@@ -10,6 +10,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.context import Ctx
+from flowlog.streams.operators.cron_clock import CronClock
 from flowlog.streams.operators.rows import Record, Row
 from flowlog.streams.runtime.restoring.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -193,6 +194,12 @@ class Pipeline:
                 return count
         return 0
 
+    def skip_ticks(self, last_ticks: Mapping[str, int]) -> None:
+        """See `Versions.last_ticks`."""
+        for stage in self._operators:
+            if isinstance(stage.operator, CronClock) and stage.node.name in last_ticks:
+                stage.operator.skip_until(last_ticks[stage.node.name])
+
     def held_until_ms(self, node: Node) -> int | None:
         """The step's own time at which its open windows are all closed; None if it has none."""
         stage = self._stages.get(node)  # Some branches of a merge run in other tasks.
@@ -283,6 +290,10 @@ class Pipeline:
     def new_ctx(self, step: Node, key_serde: Serde[Any]) -> Ctx:
         """A context for a step that runs on the task thread."""
         return self._ids_of(step).context(key_serde, partial(self.writer.send, step))
+
+    def command_senders(self) -> list[str]:
+        """See `TaskPosition.command_senders`."""
+        return [step.name for step, ids in self._ids.items() if ids.has_repeatable_commands]
 
     def _ids_of(self, step: Node) -> RecordIds:
         if step not in self._ids:

@@ -15,6 +15,7 @@ from typing import Any
 from uuid import UUID
 
 from flowlog.streams.context import Ctx, NumberedCtx, Send
+from flowlog.streams.operators.command_records import is_event
 from flowlog.streams.operators.timers import TimerCause
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.functions import Form, read_function
@@ -38,6 +39,8 @@ class RecordIds:
             map(may_read_id, node.senders)
         )
         """Whether a cause may give the step several records, and the step may ask for their ids."""
+        self.has_repeatable_commands = False
+        """Whether the step has sent a command that it would send again after a reset."""
         self._counts: dict[Hashable, int] = {}
         self._update_count = 0
         self._salt = os.urandom(16)
@@ -54,6 +57,12 @@ class RecordIds:
         cause = message if type(message) is TimerCause else (message.topic(), message.offset())
         number = self._counts[cause] = self._counts.get(cause, -1) + 1
         return number
+
+    def note_command(self, message: Any) -> None:
+        """The step has sent a command. A reset repeats no tick of a cron, and marks old events."""
+        is_tick = type(message) is TimerCause and not message.step
+        if not is_tick and not is_event(message):
+            self.has_repeatable_commands = True
 
     def committed(self) -> None:
         """All records of the causes so far have reached the step."""

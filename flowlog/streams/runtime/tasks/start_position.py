@@ -39,6 +39,7 @@ def start_position(
         sent={topic: sent_ms for one in oldest_first for topic, sent_ms in one.sent.items()},
         stores=tuple(dict.fromkeys(name for one in oldest_first for name in one.stores)),
         own_inputs=tuple({topic for one in oldest_first for topic in one.own_inputs}),
+        command_senders=tuple({name for one in oldest_first for name in one.command_senders}),
         jumps=(),
     )
 

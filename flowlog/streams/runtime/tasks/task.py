@@ -129,9 +129,7 @@ class Task:
         self._stream_topics = topology.stream_topics()
         self._is_dirty = False
         self.pipeline.bind(self._time_arguments)
-        self.backfills = Backfills(
-            self, position, self._time_arguments, is_test=topology.time_rules.is_test
-        )
+        self.backfills = Backfills(self, position, self._time_arguments)
         self._replayer = Replayer(topology, self.pipeline, self._time_arguments)
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
@@ -248,6 +246,7 @@ class Task:
     def position(self, *, owner: str = "", producer: str = "", member: str = "") -> TaskPosition:
         """The position to store in the commit metadata."""
         written = {*self.outputs.topics, *self.committed_position.own_inputs}
+        senders = {*self.pipeline.command_senders(), *self.committed_position.command_senders}
         progress = self.progress
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
@@ -255,6 +254,7 @@ class Task:
             progress=progress.upstream.pack_finished(),
             done={name: one.pack_done() for name, one in self._merged.items()},
             own_inputs=tuple(sorted(self._stream_topics & written)),
+            command_senders=tuple(sorted(senders)),
             loading=self.inputs.loading,
             backfills=tuple(self.backfills.pending),
             sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},

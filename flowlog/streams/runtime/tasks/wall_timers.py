@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final
 
@@ -35,6 +35,7 @@ class WallTimers:
         self._waits_for = waits_for
         self._wall_clock = wall_clock
         self._reached_ms = wall_clock()
+        self._is_held = False
         self.may_be_due = False
 
     def __bool__(self) -> bool:
@@ -52,10 +53,17 @@ class WallTimers:
                 _LATE, *self._names, late_ms // 1000, self._waits_for() or "a backlog", extra=RARELY
             )
 
+    def follow_version(self, *, is_held: bool, last_ticks: Mapping[str, int]) -> None:
+        """`is_held`: none may fire, because another version of the app is live or takes over."""
+        self._is_held = is_held
+        if last_ticks:
+            self._pipeline.skip_ticks(last_ticks)
+
     def fire(self, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
         if self.may_be_due:
-            if count := self._pipeline.fire_wall_timers(self._reached_ms, limit):
+            until_ms = -1 if self._is_held else self._reached_ms  # A cron still stores its start.
+            if count := self._pipeline.fire_wall_timers(until_ms, limit):
                 return count
             self.may_be_due = False
         return 0

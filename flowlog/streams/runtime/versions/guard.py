@@ -29,7 +29,8 @@ from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow, Refused, Sende
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.topology.names import application_id, name_and_version, reset_topic
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.nodes.cron import CronNode
+from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .log import VersionRole, Versions, role_of
 
@@ -367,12 +368,18 @@ class VersionGuard:
 
 
 def wall_clock_steps(topology: Topology) -> list[str]:
-    """The steps with `idle_close` or wall-clock timers."""
+    """The steps with `idle_close` or wall-clock timers, except the crons that can be handed over."""
     return [
         node.name
-        for _, node in topology.stores()
-        if node.idle_close_ms is not None or node.has_wall_timers
+        for sub_topology, node in topology.stores()
+        if (node.idle_close_ms is not None or node.has_wall_timers)
+        and not (isinstance(node, CronNode) and _is_alone(sub_topology))
     ]
+
+
+def _is_alone(cron: SubTopology) -> bool:
+    """Then no state depends on earlier ticks, and the task's stream time is its last tick."""
+    return len(cron.sources) == len(cron.stores) == 1 and not cron.writes
 
 
 def reads_what_it_writes(topic: str) -> StateError:

@@ -7,7 +7,8 @@ counts, so one of several concurrent writers wins and all readers agree on which
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import msgspec
@@ -28,6 +29,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     followed: the topics that both read; in these, the next version never passes the live one.
     replaced: the previous version, whose resources are still to be deleted; 0 once they are.
     leftover: the replaced version's topics to delete.
+    last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
     """
 
     number: int = 0
@@ -38,6 +40,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     followed: tuple[str, ...] = ()
     replaced: int = 0
     leftover: tuple[str, ...] = ()
+    last_ticks: dict[str, int] = msgspec.field(default_factory=dict)
 
     def take(self, entry: Versions) -> Versions:
         """The state after applying an entry."""
@@ -60,11 +63,13 @@ class VersionRole:
     followed: topics that it reads only as far as the live version has.
     drain_request: the number of the entry that asks it to stop reading and to report when its in-flight
         work is done; 0 if none.
+    last_ticks: see `Versions`.
     """
 
     is_live: bool = True
     followed: frozenset[str] = frozenset()
     drain_request: int = 0
+    last_ticks: Mapping[str, int] = field(default_factory=dict)
 
 
 def role_of(app: str, version: int, versions: Versions) -> VersionRole:
@@ -75,7 +80,8 @@ def role_of(app: str, version: int, versions: Versions) -> VersionRole:
     """
     if version == versions.live:
         must_drain = versions.step in ("stopping", "handover")
-        return VersionRole(drain_request=versions.number if must_drain else 0)
+        drain_request = versions.number if must_drain else 0
+        return VersionRole(drain_request=drain_request, last_ticks=versions.last_ticks)
     if version == versions.next:
         drain_request = versions.number if versions.step == "handover" else 0
         return VersionRole(

@@ -34,11 +34,13 @@ from flowlog.streams.topology.definition import Definition, compare, define
 from flowlog.streams.topology.names import (
     application_id,
     changelog_topic,
+    cron_topic,
     definition_topic,
     name_and_version,
     reset_topic,
 )
 from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
+from flowlog.streams.topology.nodes.cron import CronNode
 from flowlog.streams.topology.topology import Topology
 
 from .guard import reads_what_it_writes, wall_clock_steps
@@ -245,6 +247,7 @@ class Rebuild:
         self._state_dir = state_dir
         self._report = report
         self.app, self.version = name_and_version(topology.app)
+        self._clocks = [node.name for _, node in topology.stores() if isinstance(node, CronNode)]
         self._log = VersionLog(cluster, self.app)
         self._name = uuid4().hex
         self._disagreement_count = 0
@@ -290,6 +293,7 @@ class Rebuild:
                 f" without it, and write all results again: flowlog app reset {live}",
             )
         own = {topic.name for topic in self._topology.internal_topics}
+        own |= {cron_topic(self._topology.app, clock) for clock in self._clocks}
         sources = set(self._topology.source_topics()) - own
         return RebuildPlan(
             self.app,
@@ -411,8 +415,8 @@ class Rebuild:
         )
         if -versions.number in now.live.finished.values():
             raise StateError(
-                f"version {versions.live} of {self.app} has idle_close or wall-clock timers: it is"
-                " unknown which of their results it has written",
+                f"version {versions.live} of {self.app} has idle_close, wall-clock timers or a cron"
+                " that feeds state: it is unknown which of their results it has written",
                 code="CANNOT_REBUILD",
                 hint="stop it, then recompute all tables and write all results again",
                 try_command=f"flowlog app reset {live}",
@@ -422,7 +426,13 @@ class Rebuild:
         if step == "":
             self._log.append(
                 versions.settled(
-                    live=self.version, replaced=versions.live, leftover=self._topics_of(live)
+                    live=self.version,
+                    replaced=versions.live,
+                    leftover=self._topics_of(live),
+                    last_ticks={
+                        clock: now.live.times.get(Partition(cron_topic(live, clock), 0), -1)
+                        for clock in self._clocks
+                    },
                 )
             )
         elif step is not None:
@@ -504,7 +514,7 @@ class Rebuild:
         """A version's internal topics, as named in its commits."""
         inventory = take_inventory(self._cluster, app)
         named = {changelog_topic(app, table) for table in inventory.tables}
-        named.add(definition_topic(app))
+        named |= {definition_topic(app), *inventory.cron_topics}
         named |= {topic for position in inventory.positions.values() for topic in position.sent}
         return tuple(sorted(named & inventory.partition_counts.keys()))
 
@@ -523,7 +533,8 @@ class Rebuild:
             time.sleep(POLL_INTERVAL_S)
         inventory = take_inventory(self._cluster, app)
         known = inventory.partition_counts.keys()
-        wanted = {*(inventory.internal_topics if topics is None else topics), reset_topic(app)}
+        own = *inventory.internal_topics, *inventory.cron_topics
+        wanted = {*(own if topics is None else topics), reset_topic(app)}
         for folder in state_folders(self._state_dir, app):
             delete_stores(folder)
         delete_resources(self._cluster, app, topics=known & wanted, producers=inventory.producers)
@@ -540,8 +551,8 @@ def refuse(topology: Topology) -> None:
     """Raises StateError, CANNOT_REBUILD, for apps whose results cannot be handed over exactly."""
     if steps := wall_clock_steps(topology):
         raise StateError(
-            f"{steps[0]} has idle_close or wall-clock timers, or is a cron: it is unknown which of"
-            " their results the old version has written",
+            f"{steps[0]} has idle_close or wall-clock timers, or is a cron that feeds state or is"
+            " merged: it is unknown which of their results the old version has written",
             code="CANNOT_REBUILD",
             hint="to recompute all tables and write all results again, keep the version and reset"
             " the app",

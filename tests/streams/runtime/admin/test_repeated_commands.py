@@ -1,0 +1,96 @@
+"""A reset must not send commands again without being told to."""
+
+from dataclasses import dataclass
+
+import pytest
+
+import flowlog as fl
+from flowlog.client.positions import Anchor, Position
+from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.admin import reset
+from flowlog.streams.runtime.admin.inventory import Inventory
+from flowlog.streams.runtime.memory.views import MemoryView
+
+
+@dataclass
+class Add:
+    amount: int
+
+
+@dataclass
+class Added:
+    amount: int
+
+
+def sums_app(cause):
+    """The step `sender` adds 10 to "b", once."""
+    app = fl.App("app")
+    sums, numbers = app.aggregate("sums", state=int), app.topic("numbers", value=int)
+
+    @sums.command
+    def add(total: int, command: Add) -> Added:
+        return Added(command.amount)
+
+    @sums.event
+    def added(total: int, event: Added) -> int:
+        return total + event.amount
+
+    def send(ctx: fl.Ctx) -> None:
+        ctx.execute(sums, "b", Add(10))
+
+    def forward(value: object, ctx: fl.Ctx) -> None:
+        if ctx.key == "a":
+            send(ctx)
+
+    async def forward_async(value: object, ctx: fl.Ctx) -> None:
+        forward(value, ctx)
+
+    def wait(event: Added, ctx: fl.Ctx, state: fl.State[int]) -> None:
+        if ctx.key == "a":
+            ctx.timer("due", after="1h")
+
+    if cause == "cron":
+        app.cron("0 * * * *", name="sender")(send)
+    elif cause in ("event timer", "wall timer"):
+        options = {"wall_clock": cause == "wall timer"}
+        app.stream(sums.events, name="sender")(wait).on_timer("due", **options)(send)
+    else:
+        source = numbers if "topic" in cause else sums.events
+        if cause == "table":
+            source = source.count(name="counts")
+        if cause == "repartitioned event":
+            source = source.repartition(name="moved")
+        app.stream(source, name="sender")(forward_async if "async" in cause else forward)
+    return app, sums
+
+
+REPEATED = ["event timer", "wall timer", "table", "topic", "async topic"]
+
+
+@pytest.mark.parametrize(
+    "cause", [*REPEATED, "event", "async event", "repartitioned event", "cron"]
+)
+def test_only_commands_that_would_be_sent_again_stop_a_reset(cause, tmp_path, monkeypatch):
+    app, sums = sums_app(cause)
+    with app.test() as t:
+        t.execute(sums, "a", Add(1))
+        t.send("numbers", 1, key="a")
+        t.advance("90m")
+        t.execute(sums, "c", Add(1))
+        t.restart()
+        assert t.state(sums, "b") == 10
+        positions = MemoryView(t._worker.cluster, None).positions("app")
+    monkeypatch.setattr(reset, "members_of", lambda *_: ())
+
+    def plan(own_topics):
+        inventory, start = Inventory("app", positions, {}, (), ()), Position(Anchor.START)
+        options = {"topology": None, "state_dir": tmp_path, "own_topics": own_topics}
+        return reset.plan_reset(None, inventory, start, **options).app
+
+    assert plan("reread") == "app"
+    for own_topics in None, "skip":
+        if cause in REPEATED:
+            with pytest.raises(StateError, match="sender would send the commands"):
+                plan(own_topics)
+        else:
+            assert plan(own_topics) == "app"
