@@ -24,6 +24,7 @@ from flowlog.config.file import (
     prefixed_variables,
 )
 from flowlog.errors import ConfigError
+from flowlog.logs import say
 from flowlog.text_files import EncodingError, read_text
 
 from . import options
@@ -246,8 +247,8 @@ def command(
         return run_broker(settings)
     from flowlog.broker.metrics.http_port import HttpPort
 
-    port = HttpPort(http)
-    click.echo(f"http: {port.url}", err=True)
+    port = HttpPort(http, options.child_environment())
+    say(f"http: {port.url}")
     return run_broker(settings, http=port)
 
 

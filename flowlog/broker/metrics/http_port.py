@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -38,12 +39,13 @@ SEND_WAIT_S: Final = 30.0
 class HttpPort:
     """Listens at once. The other methods are called on the broker's event loop."""
 
-    def __init__(self, address: str, arguments: Sequence[str] = ()) -> None:
-        """`arguments`: options for `PROGRAM`. Raises ConfigError for an address that is no use."""
+    def __init__(self, address: str, environment: Mapping[str, str]) -> None:
+        """`environment`: more variables for the child. Raises ConfigError for a bad address."""
         self._listener = listen(address)
         self.url = url_of(*self._listener.getsockname()[:2])
         self._channel, self._child_channel = socket.socketpair()
-        self._arguments = [address, *arguments]
+        self._address = address
+        self._environment = {**os.environ, **environment}
         self._child: subprocess.Popen[bytes] | None = None
         self._starting = threading.Lock()
         self._is_closed = threading.Event()
@@ -102,7 +104,8 @@ class HttpPort:
     def _start_child(self) -> subprocess.Popen[bytes]:
         descriptors = self._listener.fileno(), self._child_channel.fileno()
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", PROGRAM, *map(str, descriptors), *self._arguments],
+            [sys.executable, "-P", "-m", PROGRAM, *map(str, descriptors), self._address],
+            env=self._environment,
             stdin=subprocess.PIPE,
             pass_fds=descriptors,
             start_new_session=True,  # Ctrl-C must not reach it before the broker has stopped.
@@ -112,22 +115,22 @@ class HttpPort:
         with suppress(OSError):  # Out of descriptors: the asker sees its socket close.
             question, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
             for descriptor in descriptors:
-                reply = socket.socket(fileno=descriptor)
-                task = asyncio.create_task(self._answer(question, reply))
+                task = asyncio.create_task(self._answer(question, descriptor))
                 self._answers.add(task)
                 task.add_done_callback(self._answers.discard)
-                task.add_done_callback(lambda _, reply=reply: reply.close())  # type: ignore[misc]  # mypy cannot infer the default
 
-    async def _answer(self, question: bytes, reply: socket.socket) -> None:
-        try:
-            answer = await self._metrics() if question == METRICS else self._status()
-        except Exception:  # Monitoring must not stop the broker.
-            logger.exception("cannot collect the metrics", extra=RARELY)
-            return
-        reply.setblocking(False)
-        with suppress(OSError):  # The asker has given up.
-            async with asyncio.timeout(SEND_WAIT_S):
-                await asyncio.get_running_loop().sock_sendall(reply, msgspec.msgpack.encode(answer))
+    async def _answer(self, question: bytes, descriptor: int) -> None:
+        with socket.socket(fileno=descriptor) as reply:
+            try:
+                answer = await self._metrics() if question == METRICS else self._status()
+            except Exception:  # Monitoring must not stop the broker.
+                logger.exception("cannot collect the metrics", extra=RARELY)
+                return
+            reply.setblocking(False)
+            data = msgspec.msgpack.encode(answer)
+            with suppress(OSError):  # The asker has given up.
+                async with asyncio.timeout(SEND_WAIT_S):
+                    await asyncio.get_running_loop().sock_sendall(reply, data)
 
     def _status(self) -> Status:
         if self._collector is None:

@@ -6,13 +6,13 @@ it. Clients discover all brokers from its address.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.logs import relay, say, text_lines
 from flowlog.ports import free_range
 from flowlog.web.server import join_address, parse_http
 
@@ -60,11 +60,12 @@ def run_several(
 
     def on_line(line: ChildLine) -> None:
         """Print a single `ready` line once all brokers are ready."""
-        if not line.text.startswith("ready"):
-            say(f"{line.name}: {line.text}")
+        text = text_lines(line.text)[0]
+        if not text.startswith("ready"):
+            relay(line.name, line.text)
             return
         ready.add(line.name)
-        say(line.text.replace("ready", f"{line.name} serves", 1))
+        say(text.replace("ready", f"{line.name} serves", 1))
         if len(ready) == count:
             ready.clear()
             say(f"ready: {count} brokers as one cluster on {plans[0][-1].partition('@')[2]}")
@@ -81,10 +82,6 @@ def http_arguments(first: str | None, number: int) -> list[str]:
         return ["--http", ""]  # Overrides the environment.
     host, port, takes_next = parse_http(first)
     return ["--http", join_address(host, port and port + number) + "+" * takes_next]
-
-
-def say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
 
 
 def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
