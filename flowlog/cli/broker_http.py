@@ -29,6 +29,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
+from flowlog.logs import configure_logging
 from flowlog.web.metrics import metrics_route
 from flowlog.web.server import WebServer
 
@@ -142,6 +143,7 @@ def _watch_broker(has_ended: threading.Event) -> None:
 @click.argument("address")
 def serve(listener: int, broker: int, address: str) -> None:
     """Serve on the descriptor LISTENER, and ask the broker on BROKER, until standard input closes."""
+    configure_logging(logging.WARNING)
     has_ended = threading.Event()
     threading.Thread(target=_watch_broker, args=(has_ended,), daemon=True).start()
     with suppress(OSError):
