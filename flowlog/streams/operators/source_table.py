@@ -56,6 +56,12 @@ class SourceTable(Table):
                 decoded.pop(key, None)
         return None
 
+    def lookup(self, key: bytes | None) -> Any:
+        """Like `Table.lookup`, in one call if the value is cached: joins ask for every record."""
+        if key is None:
+            return None
+        return (self._decoded.get(key) or self.value_of(key))[0]
+
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The latest value and its timestamp, committed or not; see `Lookup`.
 

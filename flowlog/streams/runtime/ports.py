@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flowlog.streams.topology.definition import Definition
     from flowlog.streams.topology.topology import Topology
 
-BATCH_RECORDS: Final = 1_000  # larger batches fall out of the processor's cache between two steps
+BATCH_RECORDS: Final = 1_000  # a worker that has so many to process has a backlog
 OFFSET_UNKNOWN: Final = -1001
 
 TopicPart = tuple[str, int]

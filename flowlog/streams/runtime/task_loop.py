@@ -26,7 +26,8 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 BACKLOG_COMMIT_S: Final = 1.0  # results are late anyway then, and fewer commits catch up sooner
 DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
-JOIN_BATCH_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
+JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
 WORK_S: Final = 0.5  # processing time between polls
 TABLE_AWAY_MAX_S: Final = 120.0
 
@@ -62,7 +63,7 @@ class TaskLoop:
         self._replays = replays
         self._commit_interval_s = commit_interval_s
         has_joins = any(len(part.sources) > 1 for part in links.topics.topology.sub_topologies)
-        self._poll_records = JOIN_BATCH_RECORDS if has_joins else BATCH_RECORDS
+        self._poll_records = JOIN_POLL_RECORDS if has_joins else POLL_RECORDS
         self._answers = [one.outcomes for one in links.topics.topology.aggregate_topics()]
         self._next_turn: Task | None = None
         self._has_more_work = False
