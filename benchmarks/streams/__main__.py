@@ -15,7 +15,7 @@ from pathlib import Path
 from benchmarks import report
 from benchmarks.servers import KAFKA_PORT, FlowlogServer, KafkaServer, Server, cpu_seconds
 from benchmarks.streams.drain import drain
-from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Framework
+from benchmarks.streams.frameworks import FRAMEWORKS, JOBS, RESTORE, Baseline, Framework
 from benchmarks.streams.inputs import Inputs
 from benchmarks.streams.restore import restore
 from benchmarks.streams.results import Results
@@ -29,6 +29,8 @@ class Benchmark:
 
     def __init__(self, options: argparse.Namespace, bootstrap: str, server_pid: int | None) -> None:
         self._frameworks = [FRAMEWORKS[name] for name in options.frameworks.split(",")]
+        if options.baseline:
+            self._frameworks.append(Baseline(options.baseline.resolve()))
         self._jobs = options.jobs.split(",")
         self._count = _QUICK_EVENTS if options.quick else options.events
         self._key_count = _QUICK_EVENTS if options.quick else options.keys
@@ -104,6 +106,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--keys", type=int, default=1_000_000, help="of a store to restore")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument("--frameworks", default=",".join(FRAMEWORKS))
+    parser.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
     parser.add_argument("--jobs", default=",".join(JOBS))
     parser.add_argument("--deadline", type=float, default=600.0, help="seconds for one run")
     parser.add_argument("--quick", action="store_true", help="few events, to see that it runs")

@@ -90,6 +90,21 @@ class PythonFramework:
 
 
 @dataclass(frozen=True, slots=True)
+class Baseline:
+    """The flowlog of another checkout, with that checkout's program."""
+
+    folder: Path
+    name: str = "baseline"
+    share: float = 1.0
+    jobs: Collection[str] = (*DRAINS, RESTORE)
+    ends_itself: bool = False
+
+    def command(self) -> list[str]:
+        # `-m` puts the working directory first on the path. env execs, so the pid is the worker's.
+        return ["env", "-C", str(self.folder), *FRAMEWORKS["flowlog"].command()]
+
+
+@dataclass(frozen=True, slots=True)
 class JavaFramework:
     """A folder with a `pom.xml` that names jars and `*.java` files that are compiled with them."""
 

@@ -63,7 +63,7 @@ class Results:
         is_other = own is not None and name != self._names[0]
         return [
             report.median_text(cell.rates),
-            f"{median(own.rates) / median(cell.rates):.1f}" if own and is_other else "",
+            f"{median(own.rates) / median(cell.rates):.2f}" if own and is_other else "",
             report.median_text(cell.worker_us),
             report.median_text(cell.server_us),
             report.median_text(cell.peak_mb, "MB"),
