@@ -1,0 +1,256 @@
+"""`flowlog doctor`: each fault is named, with its remedy."""
+
+import json
+import resource
+import socket
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+
+from flowlog.cli.apps import load_app
+from flowlog.cli.doctor import cluster as cluster_checks
+from flowlog.cli.doctor.app import check_errors, check_lag, check_steps, check_waits, check_workers
+from flowlog.client.cluster_admin import (
+    Broker,
+    ClusterState,
+    PartitionState,
+    QuorumMember,
+    QuorumState,
+)
+from flowlog.client.settings import Address, ClientSettings
+from flowlog.ports import free_ports
+from flowlog.streams.runtime.activity.report import (
+    ErrorReport,
+    Graph,
+    GraphStep,
+    TaskReport,
+    WorkerReport,
+)
+from flowlog.streams.runtime.activity.summary import AppActivity, StepActivity, WorkerActivity
+from flowlog.streams.runtime.readiness import STUCK
+from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.running_worker import RunningWorker
+
+APP = """
+import flowlog as fl
+
+app = fl.App({name!r}, partitions=1, on_error=fl.dlq())
+numbers = app.topic({topic!r}, value=int)
+numbers.count(name={table!r})
+
+
+@app.stream(numbers)
+def invert(number: int) -> float:
+    return 1 / number
+"""
+
+
+@pytest.fixture
+def doctor(run):
+    """Returns the exit code, and the last finding of each check."""
+
+    def doctor(bootstrap, *more):
+        code, out, _ = run("doctor", "-b", bootstrap, "-o", "json", *more)
+        rows = json.loads(out)
+        assert all(row["hint"] for row in rows if row["status"] in ("warning", "failed"))
+        return code, {row["check"]: SimpleNamespace(**row, command=row["try"]) for row in rows}
+
+    return doctor
+
+
+def closed_port():
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+# Installation and connection
+
+
+def test_a_healthy_cluster_passes(run, flowlog_broker):
+    code, out, _ = run("doctor", "-b", flowlog_broker.bootstrap)
+    assert [line for line in out.splitlines() if line.isalpha()] == [
+        "installation",
+        "connection",
+        "cluster",
+    ]
+    assert (code, "leads the quorum" in out, "no transaction hangs" in out) == (0, True, True)
+
+
+def test_a_library_that_does_not_load_ends_the_checks(doctor, monkeypatch):
+    monkeypatch.setitem(sys.modules, "rocksdict", None)
+    code, found = doctor(closed_port())
+    assert (code, found["libraries"].command) == (6, "pip install --force-reinstall rocksdict")
+    assert found["connection"].status == "skipped"
+
+
+def test_only_strict_fails_on_a_warning(doctor, flowlog_broker, monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (256, 256))
+    code, found = doctor(flowlog_broker.bootstrap)
+    assert (code, found["open-files"].status) == (0, "warning")
+    assert doctor(flowlog_broker.bootstrap, "--strict")[0] == 6
+
+
+def test_a_mistake_in_the_settings_is_a_finding(doctor):
+    for arguments in (["host:port"], [closed_port(), "--config", "missing.toml"]):
+        code, found = doctor(*arguments)
+        assert (code, found["settings"].status) == (6, "failed")
+
+
+def test_nothing_listens(doctor):
+    code, found = doctor(closed_port(), "shop")
+    assert "nothing listens there" in found["bootstrap"].message
+    assert (code, found["cluster"].status, found["app"].status) == (6, "skipped", "skipped")
+
+
+def test_a_name_that_does_not_resolve(doctor, monkeypatch):
+    def unknown(*arguments):
+        raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    assert "kafka:9092: the name does not resolve" in doctor("kafka")[1]["bootstrap"].message
+
+
+@contextmanager
+def serving(answer):
+    """A port that calls `answer` with each connection."""
+
+    def serve():
+        with suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection, suppress(OSError):
+                    connection.settimeout(5)
+                    answer(connection)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+        with suppress(OSError):
+            listener.shutdown(socket.SHUT_RDWR)
+
+
+@pytest.mark.thorough
+def test_a_port_of_another_protocol(doctor):
+    with serving(lambda peer: peer.recv(4096) and peer.sendall(b"HTTP/1.1 400 Bad\r\n\r\n")) as at:
+        found = doctor(at, "--timeout", "1")[1]
+    assert "does not answer as a Kafka broker" in found["protocol"].message
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ("security.protocol=ssl", "does not use TLS"),
+        (
+            "security.protocol=sasl_plaintext sasl.mechanism=PLAIN sasl.username=a sasl.password=b",
+            "takes no login",
+        ),
+    ],
+)
+def test_a_client_that_expects_more_than_the_broker(doctor, flowlog_broker, settings, message):
+    properties = [part for one in settings.split() for part in ("-X", one)]
+    found = doctor(flowlog_broker.bootstrap, "--timeout", "2", *properties)[1]["protocol"]
+    assert (message in found.message, found.hint) == (True, "set -X security.protocol=plaintext")
+
+
+@pytest.mark.thorough
+def test_an_advertised_address_that_does_not_answer(doctor, tmp_path):
+    wrong = closed_port()
+    with BrokerProcess(tmp_path, {"advertised.listeners": f"PLAINTEXT://{wrong}"}) as broker:
+        code, found = doctor(f"127.0.0.1:{broker.port}")
+    assert (code, found["protocol"].status) == (6, "ok")
+    assert f"advertises {wrong}: nothing listens" in found["advertised"].message
+
+
+# The cluster
+
+
+def test_problems_of_the_cluster_are_grouped_and_judged_by_its_own_clock(monkeypatch):
+    members = tuple(QuorumMember(node, True, 5, 1_000, 1_000, None) for node in (1, 2))
+    brokers = tuple(Broker(node, Address("host", node), None, node == 3) for node in (1, 2, 3))
+    partitions = [PartitionState("a", number, 1, (1, 3), (1,)) for number in range(7)]
+    partitions.append(PartitionState("b", 0, None, (3,), (3,)))
+    state = ClusterState("id", QuorumState(1, 1, 5, members), brokers, tuple(partitions), ())
+    monkeypatch.setattr(cluster_checks.ClusterAdmin, "describe", lambda admin: state)
+    findings = cluster_checks.check_health(SimpleNamespace(settings=ClientSettings()))
+    found = {one.check: one for one in findings}
+    assert {check: one.status for check, one in found.items()} == {
+        **dict.fromkeys(["broker-away", "under-replicated", "offline"], "failed"),
+        "clock": "warning",
+    }
+    assert "a-4 and 2 more (not in sync: 3)" in found["under-replicated"].message
+
+
+def test_a_hanging_transaction_comes_with_its_abort(doctor, flowlog_broker, monkeypatch):
+    one = SimpleNamespace(state=SimpleNamespace(partition=("orders", 2), start_offset=17))
+    monkeypatch.setattr(cluster_checks.TransactionAdmin, "find_hanging", lambda *_, **__: [one])
+    code, found = doctor(flowlog_broker.bootstrap)
+    command = f"flowlog txn abort orders 2 17 -b {flowlog_broker.bootstrap}"
+    assert (code, found["transactions"].command) == (6, command)
+
+
+# The app
+
+
+@pytest.mark.thorough
+def test_an_app_through_its_life(doctor, ask, flowlog_broker, tmp_path):
+    name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
+
+    def code_of(file, topic=name, table="counts"):
+        (tmp_path / file).write_text(APP.format(name=name, topic=topic, table=table))
+        return str(tmp_path / file)
+
+    assert doctor(bootstrap, name)[1]["app"].message.startswith(f"no app {name!r} has run")
+    ask("topics", "create", name)
+    code, found = doctor(bootstrap, code_of("misspelt.py", topic=f"{name}s"))
+    assert (code, found["workers"].status) == (0, "warning")
+    assert found["topics"].hint.startswith(f"did you mean {name!r}")
+
+    ask("produce", name, stdin="1\n0\n")
+    with RunningWorker(load_app(code_of("first.py")), bootstrap, tmp_path / "state") as worker:
+        worker.wait_until(lambda: worker.ask("/v1/activity")["errors"], "failed")
+        code, found = doctor(bootstrap, code_of("first.py"))
+    assert (code, [found[one].status for one in ("state", "workers", "lag")]) == (0, ["ok"] * 3)
+    assert found["errors"].message.startswith("1 record failed in invert, the last with ZeroDiv")
+    assert found["errors"].command.startswith("flowlog dlq list")
+
+    code, found = doctor(bootstrap, code_of("renamed.py", table="totals"))
+    assert (code, found["state"].status, found["workers"].status) == (6, "failed", "failed")
+
+
+def reading(*, tasks=(), unready="", **more):
+    report = WorkerReport(app="shop", run_id="1", tasks=tasks, unready_reason=unready)
+    return AppActivity("shop", (WorkerActivity("m", "h", "h:1", "ok", report=report),), **more)
+
+
+@pytest.mark.parametrize(
+    ("share", "places", "calls", "status"),
+    [(0.3, 0, 0, "ok"), (0.95, 0, 0, "warning"), (1, 16, 2, "ok"), (1, 16, 15.5, "warning")],
+)
+def test_a_step_is_slow_if_it_fills_the_thread_or_its_places(share, places, calls, status):
+    step = StepActivity("price", {}, 0, busy_share=share, running_calls=calls, record_s=0.04)
+    graph = Graph((GraphStep("step:price", "price", "map", 0, places),))
+    found = check_steps(reading(steps=(step,), graph=graph, busiest_step="price"), "shop")
+    assert (found.status, "price" in found.message, "40ms" in found.message) == (status, True, True)
+
+
+@pytest.mark.parametrize(("seconds", "status"), [(None, "ok"), (5, "ok"), (600, "warning")])
+def test_lag_counts_by_its_age(seconds, status):
+    assert check_lag([{"topic": "a", "lag": 9, "lag_seconds": seconds}], "shop").status == status
+
+
+@pytest.mark.parametrize(
+    ("reason", "status"), [("", "ok"), ("restoring", "warning"), (STUCK, "failed")]
+)
+def test_a_worker_that_is_not_ready(reason, status):
+    assert [one.status for one in check_workers(reading(unready=reason), "shop", True)] == [status]
+
+
+def test_only_a_lasting_wait_and_a_recent_error_are_named():
+    held = reading(tasks=(TaskReport("0_1", "running", waits_for="it", wait_reason="transaction"),))
+    assert list(check_waits(held, reading())) == []
+    assert [one.message for one in check_waits(held, held)] == ["task 0_1 waits for it"]
+    old = reading(errors=(ErrorReport(0, "price", "skipped", "ValueError"),))
+    assert [one.status for one in check_errors(old, "shop", now_ms=10**9)] == ["ok"]
