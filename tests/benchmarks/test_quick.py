@@ -46,6 +46,12 @@ def test_the_broker_benchmark_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_benchmark_of_worker_metrics_prints_their_cost() -> None:
+    assert "metrics cost" in _run("benchmarks.worker_metrics")
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_benchmark_of_async_steps_prints_its_table() -> None:
     assert "| fast | this |" in _run("benchmarks.async_steps", "--only", "fast")
 

@@ -23,7 +23,7 @@ from flowlog.streams.runtime.tasks.look_ahead import LookAhead
 from flowlog.streams.runtime.tasks.stages import OperatorStage
 from flowlog.streams.topology.segment import STEP_NAMES
 
-INTERVAL_S: Final = 0.01, 0.04
+INTERVAL_S: Final = 0.025, 0.075
 """Random within these bounds, so that it does not keep step with the commits."""
 ACTIVITIES: Final = ("steps", "polling", "committing", "other")
 
