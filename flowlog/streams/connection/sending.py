@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import reprlib
 from concurrent.futures import Future
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
+from flowlog import tracing
 from flowlog.client.records import Headers as RawHeaders
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError
@@ -50,7 +52,14 @@ def send_record(
         record = OutgoingRecord(
             record.key, record.value, record.headers, partition, record.timestamp_ms
         )
-    return connection.send(topic.name, record)
+    if tracing.tracer is None:
+        return connection.send(topic.name, record)
+    return tracing.traced_send(
+        tracing.tracer,
+        topic.name,
+        record.headers,
+        lambda headers: connection.send(topic.name, replace(record, headers=tuple(headers))),
+    )
 
 
 def _encode(serde: Serde[Any], given: Any, what: str, topic: str) -> bytes:

@@ -6,7 +6,7 @@ import dis
 from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from inspect import CO_COROUTINE
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.operators.rows import OnFailure
@@ -20,6 +20,9 @@ from .call_pool import AsyncFunction, Call, Caller, CallPool, as_result
 from .counters import Outcome
 from .pulse import Pulse
 from .record_ids import RecordIds
+
+if TYPE_CHECKING:
+    from .traces import TaskTraces
 
 _SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
 _NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
@@ -55,6 +58,7 @@ class AsyncStage:
         fail: OnFailure,
         then: Callable[[Sequence[Any]], None],
         counts: Counter[Outcome],
+        traces: TaskTraces | None,
     ) -> None:
         self.inputs: Sequence[list[Any]] = ([],)
         self.node = node
@@ -62,10 +66,11 @@ class AsyncStage:
         needs_pool = bool(options.needing_pool or function.resources)
         self.may_suspend = needs_pool or may_suspend(function.call)
         self._is_bare = function.form is Form.COROUTINE and not (
-            needs_pool or function.takes_context
+            needs_pool or function.takes_context or traces
         )
         """Whether a call is only the function's, with the values as its arguments."""
         run = function.call if self._is_bare else Attempts(node, pool, ids, prepare_send).run
+        run = run if traces is None else traces.around_calls(node, run)
         self.caller = Caller(node, task, run, has_rate=options.rate_per_s is not None)
         self.batcher = None if options.batch is None else Batcher(self.caller, pool, options.batch)
         self._gives_many = function.form is Form.GENERATOR and options.batch is None
@@ -82,6 +87,7 @@ class AsyncStage:
         self._fail = fail
         self._then = then
         self._counts = counts
+        self._traces = traces
 
     def process(self, stream_time_ms: int) -> None:
         """If `is_waiting` afterwards, call it again before any later stage gets its turn."""
@@ -129,7 +135,10 @@ class AsyncStage:
     ) -> Call:
         """The call for a record; see `RecordIds` for its `number`. It is not started."""
         if not self._is_bare:
-            values = (Item(key, values, timestamp_ms, message, number),)
+            item = Item(key, values, timestamp_ms, message, number)
+            if self._traces is not None:
+                item.trace = self._traces.context_of(self.node, key, message)
+            values = (item,)
         return Call(self.caller, self._lane(key), values)
 
     def _lane(self, key: bytes | None) -> Hashable | None:

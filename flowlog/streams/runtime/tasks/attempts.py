@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -42,6 +43,8 @@ class Item:
     message: Any
     number: int
     sends: list[Callable[[], object]] = field(default_factory=list)
+    trace: Any = None
+    """The record's trace context, if tracing is on."""
 
 
 class Attempts:
@@ -95,7 +98,7 @@ class Attempts:
         )
         try:
             if self._node.function.form is not Form.COROUTINE:
-                return await self._call_in_thread(arguments)
+                return await self._call_in_thread(arguments, is_traced=items[0].trace is not None)
             if self._timeout_s is None:
                 return await self._function(*arguments)
             return await self._call_with_timeout(arguments)
@@ -125,9 +128,12 @@ class Attempts:
                 raise self._timeout_error() from error
             raise
 
-    async def _call_in_thread(self, arguments: Sequence[Any]) -> Any:
+    async def _call_in_thread(self, arguments: Sequence[Any], *, is_traced: bool) -> Any:
         threads = self._pool.threads_of(self._node)
-        outcome = await threads.run(partial(self._call_plain, arguments), self._timeout_s)
+        call: Callable[[], Any] = partial(self._call_plain, arguments)
+        if is_traced:  # The current span is a context variable.
+            call = partial(copy_context().run, call)
+        outcome = await threads.run(call, self._timeout_s)
         result, error = outcome or (None, self._timeout_error())
         if error is not None:
             raise error

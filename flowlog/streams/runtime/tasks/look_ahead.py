@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
@@ -26,6 +26,9 @@ from flowlog.streams.topology.topology import Source
 from .async_stage import AsyncStage
 from .call_pool import Call, CallPool
 from .pulse import Pulse
+
+if TYPE_CHECKING:
+    from .traces import TaskTraces
 
 MESSAGES_MAX: Final = 10_000
 BYTES_MAX: Final = 16 << 20
@@ -64,6 +67,7 @@ class LookAhead:
             self._find_ways(source.node, stages)
         maps = (node for node in self._next if isinstance(node, MapNode))
         self._functions = {node: pool.resources.bind(node.function) for node in maps}
+        self._traces: TaskTraces | None = None
         self._seen: deque[_Seen] = deque()
         """The first messages of the input buffer."""
         self._size_bytes = self._ready_count = 0
@@ -102,7 +106,11 @@ class LookAhead:
                 seen = _Seen(message, len(raw or b""))
                 self._seen.append(seen)
                 self._size_bytes += seen.size_bytes
-                self._read(seen, raw)
+                if self._traces is None:
+                    self._read(seen, raw)
+                else:
+                    with self._traces.within(message):
+                        self._read(seen, raw)
                 for node, call in seen.calls.items():
                     calls[node].append(call)
                 if self._pulse.is_due:
@@ -183,8 +191,11 @@ class LookAhead:
             self._ready_count += 1
         return min(limit, self._ready_count)
 
-    def replace(self, arguments: dict[str, Any]) -> None:
+    def replace(self, arguments: dict[str, Any], traces: TaskTraces | None) -> None:
         """Change the arguments of the source's segment, so that it uses what was done ahead."""
+        if traces is not None:
+            self._traces = traces
+            self._functions = {step: traces.around(step, f) for step, f in self._functions.items()}
         segment = self._source.segment
         for name, node in segment.functions.items():
             if node in self._next:

@@ -264,6 +264,8 @@ class Pipeline:
         self._counters.commit(self.id, self.tally)
         for ids in self._ids.values():
             ids.committed()
+        if self.writer.traces is not None:
+            self.writer.traces.committed()
 
     def written_changelogs(self) -> dict[str, str]:
         """The stores whose changelogs have grown since `note_changelog_end`, and the topics."""
@@ -311,6 +313,7 @@ class Pipeline:
             fail=self.writer.on_failure(node),
             then=partial(self._follow, node),
             counts=self.tally.steps[node.name],
+            traces=self.writer.traces,
         )
 
     def _bind(
@@ -349,12 +352,18 @@ class Pipeline:
             if isinstance(step, MapNode) and step.function.resources:
                 arguments[parameter] = self.pool.resources.bind(step.function)
         arguments.update(replaced or {})
+        traces = None if replaced else self.writer.traces
+        if traces is not None:
+            traces.wrap_arguments(bound, arguments)
         look_ahead = self.calls.look_aheads.get(topic) if looks_ahead else None
         if look_ahead is not None:
-            look_ahead.replace(arguments)
+            look_ahead.replace(arguments, traces)
         run = bound.make(*(arguments.get(parameter) for parameter in bound.parameters))
 
         def run_and_advance(rows: Sequence[Any]) -> None:
             self.stream_time_ms = run(rows, self.stream_time_ms)
 
-        return run_and_advance if look_ahead is None else partial(look_ahead.run, run_and_advance)
+        run_rows: Callable[[Sequence[Any]], None] = run_and_advance
+        if traces is not None:
+            run_rows = traces.row_by_row(run_rows, origin, reads_topic=bool(topic))
+        return run_rows if look_ahead is None else partial(look_ahead.run, run_rows)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import UNSET
 
+from flowlog import tracing
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.operators.rows import OnFailure, Record, Row
 from flowlog.streams.records import Headers, Tombstone
@@ -25,6 +26,9 @@ from .counters import Tally
 from .failures import Failures
 from .outputs import Outputs, OutRow, Refused, SentBy
 from .step_inputs import HAS_EFFECTS, StepInputs
+
+if TYPE_CHECKING:
+    from .traces import TaskTraces
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -43,6 +47,8 @@ class StepWriter:
         self.outputs = Outputs(self._on_refused)
         inputs = StepInputs(topology.app, sub_topology, partition)
         self.failures = Failures(topology.app, topology.on_error, self.outputs, tally, inputs)
+        self.traces = _traces(topology, sub_topology)
+        """None unless tracing is on."""
         self._topology = topology
         self._sub_topology = sub_topology
         self._declared_topics = {topic.name: topic for topic in topology.external_topics}
@@ -69,6 +75,8 @@ class StepWriter:
             topic = self._declared_topics[topic]
         key_bytes = None if key is None else topic.key_serde_or_text.encode(key)
         encoded = None if value is None or value is Tombstone else topic.value_serde.encode(value)
+        if self.traces is not None:
+            headers = self.traces.for_send(step, headers, message)
         row = (key_bytes, encoded, timestamp_ms, headers, SentBy(step, message))
         partition = None
         if topic.partitioner is not None:
@@ -152,3 +160,11 @@ class StepWriter:
                 if any(isinstance(c, SinkNode) and c.topic.name == topic for c in node.children):
                     yield node
                 left += node.children
+
+
+def _traces(topology: Topology, sub_topology: SubTopology) -> TaskTraces | None:
+    if tracing.tracer is None:
+        return None
+    from .traces import TaskTraces
+
+    return TaskTraces(tracing.tracer, topology.app, sub_topology)
