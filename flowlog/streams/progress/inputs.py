@@ -368,3 +368,6 @@ class UnorderedInputs(Inputs):
         if self.is_loading:
             return self._take_loading(limit)
         return next(((topic.name, topic.take(limit)) for topic in self.topics if topic), None)
+
+    def unconfirmed(self) -> list[str]:
+        return []

@@ -102,7 +102,10 @@ class Committer:
     def _commit(self, tasks: Sequence[Task], released: Collection[TaskId], end_s: float) -> bool:
         links = self._links
         started_s = links.clock.monotonic_s()
-        self._check_topics(tasks, is_releasing=bool(released))
+        self._check_matches(is_releasing=bool(released))
+        has_read = any(task.next_offsets != task.committed_offsets for task in tasks)
+        if has_read and not links.output.transactional_id:
+            links.topics.check_before_commit()
         give_up = self._patience(started_s, is_releasing=bool(released))
         self._check.maybe_check(self._tasks.running.values(), give_up)
         tasks = [task for task in tasks if self._flush(task, started_s, task.id in released, end_s)]
@@ -110,6 +113,8 @@ class Committer:
             return True
         for task in tasks:  # All steps have run, so no transaction waits for them.
             self._steps.send(task)
+        if has_read and links.output.transactional_id:  # The producer gets ready meanwhile.
+            links.topics.check_before_commit()
         offsets = [one for task in tasks for one in self._offsets(task, task.id in released)]
         try:
             is_committed = links.output.commit(offsets, links.input, give_up)
@@ -177,12 +182,10 @@ class Committer:
 
         return give_up
 
-    def _check_topics(self, tasks: Sequence[Task], *, is_releasing: bool) -> None:
+    def _check_matches(self, *, is_releasing: bool) -> None:
         if is_releasing:  # The rebalance may be that of a worker that saw a change.
             self._links.matches.refresh()
         self._links.matches.check_commit()
-        if any(task.next_offsets != task.committed_offsets for task in tasks):
-            self._links.topics.check_before_commit()
 
     def _flush(self, task: Task, started_s: float, is_released: bool, end_s: float) -> bool:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
