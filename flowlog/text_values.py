@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Final
 
 from flowlog.errors import ConfigError
@@ -37,6 +38,7 @@ _MILLISECONDS: Final = range(10**10, 10**13)  # April 1970 to the year 2286
 _LAST_MS: Final = 253_402_300_799_999  # the end of the year 9999
 
 
+@lru_cache(256)  # `timeout="30s"` is read at every call.
 def parse_duration(text: str) -> int:
     """Milliseconds of `90s`, `1h30m`, `1.5h`, `250ms`.
 

@@ -13,8 +13,6 @@ from itertools import count
 from typing import Any, Final, Generic, TypeVar
 from uuid import uuid4
 
-import anyio
-
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.errors import ConfigError
@@ -121,10 +119,10 @@ class Commands:
 
     async def execute_async(self, request: OutgoingRecord, timeout_s: float) -> Outcome[Any]:
         """See `Aggregate.execute`."""
+        end_s = time.monotonic() + timeout_s
         try:
-            with anyio.fail_after(timeout_s):
-                await result_of(self._follow())
-                answer = await result_of(self._send(request))
+            await result_of(self._follow(), timeout_s)
+            answer = await result_of(self._send(request), end_s - time.monotonic())
         except TimeoutError:
             raise self._unknown(request, timeout_s) from None
         finally:
