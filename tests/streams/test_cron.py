@@ -17,6 +17,13 @@ from flowlog.streams.runtime.versions.rebuild import refuse
 from flowlog.streams.testing import START_MS
 
 HOUR_MS = 3_600_000
+BUILDING, STOPPING, HANDOVER = (
+    Versions(1, next=2, step=step) for step in ("building", "stopping", "handover")
+)
+
+
+def switched(last_hour):
+    return Versions(2, live=2, last_ticks={"hourly-cron": START_MS + last_hour * HOUR_MS})
 
 
 def hour_of(ctx):
@@ -239,15 +246,26 @@ def test_a_reset_and_a_rebuild_know_its_topic():
     assert Inventory("clock", positions, {}, (), ()).cron_topics == {"clock-hourly-cron"}
 
 
-def test_each_tick_runs_in_one_version_only():
-    def run(versions, duration):
-        t._worker.cluster.versions["clock"] = versions
-        t.advance(duration)
-        return values(t)
+@pytest.mark.parametrize(
+    ("version", "story"),
+    [
+        (1, [(BUILDING, [1]), (STOPPING, []), (BUILDING, [2, 3])]),
+        (2, [(BUILDING, []), (HANDOVER, []), (switched(last_hour=1), [2, 3])]),
+        (2, [(BUILDING, []), (HANDOVER, []), (switched(last_hour=2), [3])]),
+    ],
+)
+def test_each_tick_runs_in_one_version_only(version, story):
+    """Each state of the version log lasts an hour."""
+    calls = []
 
-    with hourly_app()[0].test() as t:
-        assert run(Versions(1, next=2, step="building"), "1h") == [1]
-        assert run(Versions(2, next=2, step="stopping"), "1h") == []
-        assert run(Versions(3, next=2, step="building"), "1m") == [2]
-        ticks = {"hourly-cron": START_MS + 4 * HOUR_MS}
-        assert run(Versions(4, last_ticks=ticks), "3h") == [5]
+    def note(ctx: fl.Ctx) -> int:
+        calls.append(hour_of(ctx))
+        return 0
+
+    with hourly_app(note, version=version)[0].test() as t:
+        for versions, hours in story:
+            t._worker.cluster.versions["clock"] = versions
+            t.advance("1m")
+            t.advance("59m")
+            assert calls == hours
+            calls.clear()
