@@ -1,0 +1,146 @@
+"""`Login`: takes one connection through its TLS handshake and SASL, and ends its session in time.
+
+The connection is locked until the login succeeds, and again from the end of the session or the start
+of a new login (KIP-368) until that succeeds. A locked connection serves only the handshake.
+Source: SaslServerAuthenticator in apache/kafka.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final, Protocol
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.errors import KafkaError
+
+from .mechanisms import Exchange, RefusedError, Step
+from .policy import LoginPolicy
+
+SESSION_MS_MAX: Final = 2**40
+
+logger = logging.getLogger(__name__)
+
+
+class Guarded(Protocol):
+    """The connection."""
+
+    def lock(self) -> None: ...
+
+    def unlock(self, principal: str | None) -> None: ...
+
+    def drain(self) -> None: ...
+
+    def abort(self) -> None: ...
+
+
+class Login:
+    """Lives as long as its connection, which begins locked."""
+
+    def __init__(self, policy: LoginPolicy, connection: Guarded, peer: str) -> None:
+        self.policy = policy
+        self.takes_bare_messages = False
+        """After version 0 of SaslHandshake, the mechanism's messages come without Kafka's header."""
+        self._connection = connection
+        self._peer = peer
+        self._loop = asyncio.get_running_loop()
+        self._mechanism = ""
+        self._exchange: Exchange | None = None
+        self._user: str | None = None
+        self._is_closed = False
+        self._timer = self._start_login_timer()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._timer.cancel()
+
+    def on_secured(self, certificate: bytes | None) -> None:
+        """The TLS handshake is complete; `certificate` is the client's, verified, in DER."""
+        if self.policy.exchanges:
+            return  # SASL names the user.
+        try:
+            principal = None if certificate is None else f"User:{self._user_of(certificate)}"
+        except RefusedError as error:
+            self.log_failure(error)
+            self._connection.abort()
+            return
+        self._timer.cancel()
+        self._connection.unlock(principal)
+
+    def _user_of(self, certificate: bytes) -> str:
+        from cryptography.x509 import load_der_x509_certificate
+
+        try:
+            subject = load_der_x509_certificate(certificate).subject.rfc4514_string()
+        except ValueError:
+            raise RefusedError("its certificate is malformed") from None
+        user = self.policy.rules.user_of(subject)
+        if user is None:
+            raise RefusedError(f"no rule in ssl.principal.mapping.rules matches {subject!r}")
+        return user
+
+    async def begin(self, mechanism: str, *, takes_bare_messages: bool) -> None:
+        """Begin a login. Raises KafkaError, after whose response the connection closes."""
+        if self._exchange is not None:
+            raise await self._fail(ErrorCode.illegal_sasl_state, "a second handshake in one login")
+        if self._user is not None:
+            self._lock()
+            self._timer = self._start_login_timer()
+        if mechanism not in self.policy.exchanges or self._mechanism not in ("", mechanism):
+            reason = f"the mechanism {mechanism!r} is not offered"
+            raise await self._fail(ErrorCode.unsupported_sasl_mechanism, reason)
+        self._mechanism, self._exchange = mechanism, self.policy.exchanges[mechanism]()
+        self.takes_bare_messages = takes_bare_messages
+
+    async def authenticate(self, message: bytes) -> tuple[bytes, int]:
+        """The reply to a message, and the session's length in ms or 0. Raises as `begin`."""
+        if self._exchange is None:
+            raise await self._fail(ErrorCode.illegal_sasl_state, "a login without a handshake")
+        try:
+            step = await self._exchange.step(message)
+            if self._user is not None and step.user not in (None, self._user):
+                raise RefusedError(f"the connection of {self._user!r} cannot change its user")
+        except RefusedError as error:
+            reason = f"{self._mechanism}: {error}"
+            raise await self._fail(ErrorCode.sasl_authentication_failed, reason) from None
+        if step.user is None or self._is_closed:
+            return step.reply, 0
+        return step.reply, self._begin_session(step)
+
+    def _begin_session(self, step: Step) -> int:
+        self._user, self._exchange, self.takes_bare_messages = step.user, None, False
+        self._timer.cancel()
+        self._connection.unlock(f"User:{step.user}")
+        limits = (self.policy.reauth_ms[self._mechanism] or None, step.lifetime_ms)
+        session_ms = min((max(1, one) for one in limits if one is not None), default=0)
+        session_ms = min(session_ms, SESSION_MS_MAX)
+        if session_ms:
+            self._timer = self._loop.call_later(session_ms / 1000, self._lock)
+        return session_ms
+
+    def _lock(self) -> None:
+        self._timer.cancel()
+        self._connection.lock()
+
+    async def _fail(self, error_code: ErrorCode, reason: str) -> KafkaError:
+        """Delay the response, which slows guessing. The client is never told the reason."""
+        self._connection.lock()
+        self._connection.drain()
+        self.log_failure(reason)
+        delay_ms = self.policy.settings.integer("connection.failed.authentication.delay.ms")
+        await asyncio.sleep(delay_ms / 1000)
+        if error_code is not ErrorCode.sasl_authentication_failed:
+            return KafkaError(error_code, reason)
+        return KafkaError(error_code, f"Authentication failed: invalid {self._mechanism} credentials")
+
+    def log_failure(self, reason: object) -> None:
+        logger.warning("login from %s on %s failed: %s", self._peer, self.policy.settings.name, reason)
+
+    def _start_login_timer(self) -> asyncio.TimerHandle:
+        limit_ms = self.policy.settings.integer("connections.max.login.ms")
+        return self._loop.call_later(limit_ms / 1000, self._on_too_slow, limit_ms)
+
+    def _on_too_slow(self, limit_ms: int) -> None:
+        self.log_failure(f"not complete after {limit_ms} ms (connections.max.login.ms)")
+        self._connection.abort()

@@ -1,0 +1,103 @@
+"""`Authority`: a private certificate authority, which issues certificates for nodes and clients."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Final, Self
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+CLOCK_SKEW: Final = timedelta(hours=1)
+USES: Final = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
+"""A node is both: it connects to the others."""
+
+
+@dataclass(frozen=True)
+class Authority:
+    """A signing key and its certificate. All keys are ECDSA on the curve P-256."""
+
+    key: ec.EllipticCurvePrivateKey
+    certificate: x509.Certificate
+
+    @classmethod
+    def create(cls, name: str = "flowlog CA", *, days: float = 3650) -> Self:
+        key = ec.generate_private_key(ec.SECP256R1())
+        builder = _builder(name, key, days=days, is_authority=True).issuer_name(_subject(name))
+        return cls(key, builder.sign(key, hashes.SHA256()))
+
+    @property
+    def pem(self) -> str:
+        """The certificate, for trust stores."""
+        return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+    @property
+    def key_pem(self) -> str:
+        return _key_pem(self.key)
+
+    def issue(self, name: str, hosts: Sequence[str] = (), *, days: float = 825) -> str:
+        """A new key and its certificate for `CN=name`, as one PEM text: a key store."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
+        builder = (
+            _builder(name, key, days=days, is_authority=False)
+            .issuer_name(self.certificate.subject)
+            .add_extension(signer, critical=False)
+            .add_extension(x509.ExtendedKeyUsage(USES), critical=False)
+        )
+        if hosts:
+            names = x509.SubjectAlternativeName(map(_host_name, hosts))
+            builder = builder.add_extension(names, critical=False)
+        certificate = builder.sign(self.key, hashes.SHA256())
+        return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _builder(
+    name: str, key: ec.EllipticCurvePrivateKey, *, days: float, is_authority: bool
+) -> x509.CertificateBuilder:
+    now = datetime.now(UTC)
+    end = now + timedelta(days=days)
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=is_authority,
+        crl_sign=is_authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .subject_name(_subject(name))
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(min(now, end) - CLOCK_SKEW)
+        .not_valid_after(end)
+        .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _subject(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def _key_pem(key: ec.EllipticCurvePrivateKey) -> str:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    ).decode()

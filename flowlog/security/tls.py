@@ -1,0 +1,247 @@
+"""`Tls`: a TLS context that follows its files, for servers and clients. TLS 1.2 and later.
+
+A new context is built when a store's content changes. Open connections keep the one they began with.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import secrets
+import ssl
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import IO, TYPE_CHECKING, Any, Final
+
+from flowlog.errors import ConfigError
+
+from .stores import Store
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
+
+CHECK_S: Final = 1.0
+WARN_BEFORE: Final = timedelta(days=30)
+"""Or a quarter of the certificate's life, if that is less: short-lived ones are renewed late."""
+WARN_EVERY_S: Final = 3600.0
+CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""For TLS 1.2: as in TLS 1.3, only those with forward secrecy and authenticated encryption."""
+VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
+CLIENT_AUTH: Final = {
+    "none": ssl.CERT_NONE,
+    "requested": ssl.CERT_OPTIONAL,
+    "required": ssl.CERT_REQUIRED,
+}
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, kw_only=True)
+class TlsSettings:
+    """One side's certificate, and what it demands of the other side."""
+
+    key_store: Store = field(default_factory=Store)
+    trust_store: Store = field(default_factory=Store)
+    """If empty, a client trusts the system's authorities."""
+    versions: Sequence[str] = tuple(VERSIONS)
+    client_auth: str = "none"
+    """For a server: none, requested or required."""
+    checks_host_name: bool = True
+    checks_certificate: bool = True
+    """These two are for a client."""
+
+
+class Tls:
+    """May be used from any thread."""
+
+    def __init__(self, settings: TlsSettings, *, is_server: bool) -> None:
+        """Raises ConfigError if a store cannot be used."""
+        self._settings = settings
+        self._is_server = is_server
+        self._lock = threading.Lock()
+        self._contents = self._read()
+        self._context, self._certificates = self._build(*self._contents)
+        self._problem = ""
+        self._next_check_s = self._next_warning_s = 0.0
+
+    def current(self) -> ssl.SSLContext:
+        """The context for a new connection. Looks at the files at most once a second."""
+        with self._lock:
+            if (now_s := time.monotonic()) >= self._next_check_s:
+                self._next_check_s = now_s + CHECK_S
+                self._reload()
+                self._maybe_warn_of_expiry(now_s)
+            return self._context
+
+    def fixed_context(self) -> ssl.SSLContext:
+        """For a server that takes one context for good: each handshake switches to the current one."""
+
+        def switch(connection: Any, _name: str | None, _context: object) -> None:
+            connection.context = self.current()
+
+        context, _ = self._build(*self._contents)
+        context.sni_callback = switch
+        return context
+
+    def _read(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+        return self._settings.key_store.read(), self._settings.trust_store.read()
+
+    def _reload(self) -> None:
+        """Files that cannot be used are logged once, and leave the context as it is."""
+        try:
+            contents = self._read()
+            if contents == self._contents:
+                return
+            self._contents = contents
+            context, certificates = self._build(*contents)
+            self._check_dates(certificates)
+        except ConfigError as error:
+            if str(error) != self._problem:
+                logger.error("tls: the previous certificates stay in use: %s", error)
+            self._problem = str(error)
+            return
+        self._context, self._certificates = context, certificates
+        self._problem, self._next_warning_s = "", 0.0
+        stores = filter(None, (self._settings.key_store, self._settings.trust_store))
+        logger.info("tls: reloaded %s", ", ".join(map(str, stores)))
+
+    def _check_dates(self, certificates: Sequence[Certificate]) -> None:
+        """An expired certificate must not replace the one in use."""
+        if self._settings.key_store and certificates[0].not_valid_after_utc < datetime.now(UTC):
+            raise ConfigError(f"the certificate in {self._settings.key_store} has expired")
+
+    def _maybe_warn_of_expiry(self, now_s: float) -> None:
+        if now_s < self._next_warning_s:
+            return
+        self._next_warning_s, now = now_s + WARN_EVERY_S, datetime.now(UTC)
+        for certificate in self._certificates:
+            start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+            if end - now < min(WARN_BEFORE, (end - start) / 4):
+                logger.warning(
+                    "tls: the certificate of %s %s at %s",
+                    certificate.subject.rfc4514_string(),
+                    "expires" if end > now else "expired",
+                    f"{end:%Y-%m-%d %H:%M} UTC",
+                )
+
+    def _build(
+        self, own: tuple[bytes, ...], trusted: tuple[bytes, ...]
+    ) -> tuple[ssl.SSLContext, list[Certificate]]:
+        """The context, and the certificates whose expiry would break it, its own first."""
+        settings = self._settings
+        context = _server_context(settings) if self._is_server else _client_context(settings)
+        versions = [VERSIONS[name] for name in settings.versions or VERSIONS]
+        context.minimum_version, context.maximum_version = min(versions), max(versions)
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As Java: any entry is an anchor.
+        chain = _load_key(context, settings.key_store, own) if settings.key_store else []
+        if settings.trust_store:
+            anchors = settings.trust_store.parse(trusted)[1]
+            context.load_verify_locations(cadata=_as_pem(anchors).decode())
+            # Of a bundle of many authorities some have always expired; the last one matters.
+            chain.append(max(anchors, key=lambda one: one.not_valid_after_utc))
+        elif not self._is_server:
+            context.load_default_certs()
+        return context, list(dict.fromkeys(chain))
+
+
+def _server_context(settings: TlsSettings) -> ssl.SSLContext:
+    if not settings.key_store:
+        raise ConfigError("a TLS server needs a key and a certificate")
+    if settings.client_auth != "none" and not settings.trust_store:
+        raise ConfigError("client certificates need a trust store with the authority that signs them")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers(CIPHERS)
+    context.verify_mode = CLIENT_AUTH[settings.client_auth]
+    # Without session tickets, each connection's certificate is checked.
+    context.options |= ssl.OP_NO_TICKET
+    context.num_tickets = 0
+    return context
+
+
+def _client_context(settings: TlsSettings) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = settings.checks_host_name and settings.checks_certificate
+    if not settings.checks_certificate:
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _load_key(
+    context: ssl.SSLContext, store: Store, contents: tuple[bytes, ...]
+) -> list[Certificate]:
+    """`ssl` reads keys only from PEM files. The key is in one briefly, under a random password."""
+    from cryptography.hazmat.primitives import serialization as formats
+
+    key, chain = store.parse(contents)
+    if key is None:
+        raise ConfigError(f"cannot load {store}: it has no private key")
+    password = secrets.token_hex().encode()
+    encryption = formats.BestAvailableEncryption(password)
+    pem = key.private_bytes(formats.Encoding.PEM, formats.PrivateFormat.PKCS8, encryption)
+    try:
+        with _scratch_file() as (file, path):
+            file.write(pem + _as_pem(chain))
+            file.flush()
+            context.load_cert_chain(path, password=password)
+    except OSError as error:
+        raise ConfigError(
+            f"cannot load {store}: {describe(error)}",
+            hint="the first certificate must belong to the key",
+        ) from None
+    return chain
+
+
+@contextmanager
+def _scratch_file() -> Iterator[tuple[IO[bytes], str]]:
+    """A file and its path; in memory where possible, since a container's disk may be read-only."""
+    if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+        with open(os.memfd_create("key"), "wb") as file:
+            yield file, f"/proc/self/fd/{file.fileno()}"
+    else:
+        with tempfile.NamedTemporaryFile() as named:
+            yield named, named.name
+
+
+def _as_pem(certificates: Sequence[Certificate]) -> bytes:
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    return b"".join(one.public_bytes(Encoding.PEM) for one in certificates)
+
+
+def describe(error: OSError) -> str:
+    """An error of OpenSSL in its own words, without its codes and source lines."""
+    reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
+    return str(reason).replace("_", " ").lower() if reason else str(error)
+
+
+def client_tls(properties: Mapping[str, Any]) -> Tls | None:
+    """TLS as librdkafka's settings describe it; None if they ask for none. Raises ConfigError."""
+
+    def text(name: str) -> str:
+        return str(properties.get(name, ""))
+
+    if not text("security.protocol").lower().endswith("ssl"):
+        return None
+    if text("ssl.crl.location"):
+        raise ConfigError("this command does not support ssl.crl.location")
+    key_store = Store(text("ssl.keystore.location"), password=text("ssl.keystore.password")) or Store(
+        text("ssl.certificate.location"),
+        text("ssl.key.location"),
+        text=text("ssl.certificate.pem") + text("ssl.key.pem"),
+        password=text("ssl.key.password"),
+    )
+    authority = text("ssl.ca.location")
+    verification = text("enable.ssl.certificate.verification").lower()
+    settings = TlsSettings(
+        key_store=key_store,
+        trust_store=Store("" if authority == "probe" else authority, text=text("ssl.ca.pem")),
+        checks_host_name=text("ssl.endpoint.identification.algorithm").lower() != "none",
+        checks_certificate=verification not in ("false", "f", "0"),
+    )
+    return Tls(settings, is_server=False)
