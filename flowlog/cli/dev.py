@@ -25,14 +25,15 @@ from flowlog.cli.processes.children import (
 )
 from flowlog.cli.processes.session import DevSession, wait_event
 from flowlog.client.settings import Address, parse_property
+from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError
-from flowlog.streams.runtime.queries.http_server import listen, parse_http
+from flowlog.web.server import listen, parse_http
 
 from . import options
 from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .worker import DEFAULT_HTTP, allow_host_option
+from .worker import allow_host_option
 
 RESCAN_MS: Final = 1_000
 
