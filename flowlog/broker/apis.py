@@ -56,6 +56,9 @@ MODULES: Final = (
     "describe_client_quotas",
     "alter_client_quotas",
     "describe_user_scram_credentials",
+    "alter_user_scram_credentials",
+    "sasl_handshake",
+    "sasl_authenticate",
     "describe_quorum",
     "update_features",
     "describe_cluster",
@@ -97,8 +100,6 @@ NODE_MODULES: Final = (
     "add_raft_voter",
     "remove_raft_voter",
     "update_raft_voter",
-    "sasl_handshake",
-    "sasl_authenticate",
 )
 """Inter-node APIs, and those that only a cluster serves."""
 
@@ -134,14 +135,14 @@ HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
 |---|---|---|---|
 """
 
-_USERS = "no: users and credentials are not implemented"
+_TOKENS = "no: delegation tokens are not implemented"
 _NODES = "between the nodes of a cluster; not advertised to clients"
 _VOTERS = "by a cluster, whose voters can change; not by a standalone broker"
 _METRICS = "no: as Kafka without a receiver of clients' metrics"
 _STREAMS = "no: groups of Kafka Streams' own protocol"
 
 NOT_SERVED: Final = {
-    **dict.fromkeys((17, 36, 38, 39, 40, 41, 51), _USERS),
+    **dict.fromkeys((38, 39, 40, 41), _TOKENS),
     **dict.fromkeys((52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82), _NODES),
     **dict.fromkeys((80, 81), _VOTERS),
     **dict.fromkeys((71, 72), _METRICS),

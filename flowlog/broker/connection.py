@@ -7,6 +7,7 @@ request of a connection at a time. Only Produce requests go ahead while earlier 
 so that the leader and its followers work at the same time.
 A small Produce request on an idle connection is appended together with those of other connections
 (`SmallProduces`); requests that follow it are treated as behind any other that waits.
+On a secured listener the connection is locked, and serves only the handshake, while its `Login` says so.
 A client that does not read its responses, or sends faster than it is served, is paused.
 
 Most of a large request is read straight into a buffer of its own, from which it is written to the log
@@ -24,12 +25,14 @@ import select
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from flowlog.broker import long_requests
 from flowlog.broker.handlers.api_versions import unknown_api_versions_body
-from flowlog.broker.handlers.common.context import Client, RequestContext, Services
+from flowlog.broker.handlers.common.context import Client, ClientListener, RequestContext, Services
+from flowlog.broker.handlers.common.listener_apis import HANDSHAKE, is_served_on
 from flowlog.broker.handlers.common.parked import Parked, ParkedWaiter
 from flowlog.broker.request_memory import COUNTED_BYTES_MIN, PATIENCE_MS, STALLED_MS
 from flowlog.broker.small_produces import SMALL_BYTES_MAX, ProduceGroup, SmallProduces, Spawn
@@ -52,6 +55,8 @@ from .handlers.common.context import Api, Body
 
 if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster
+    from flowlog.broker.config.listeners import ListenerConfig
+    from flowlog.broker.security.login import Login
 
 logger = logging.getLogger(__name__)
 
@@ -68,14 +73,14 @@ TURN_S: Final = 0.005
 """Yield after handling requests for this long."""
 PEER_CLOSED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 API_VERSIONS: Final = 18
-WHILE_JOINING: Final = frozenset({1, 2, API_VERSIONS})
+WHILE_JOINING: Final = HANDSHAKE | {1, 2}
 """Fetch and ListOffsets: other nodes replicate the metadata and partitions."""
 SHORT_FETCH_BYTES: Final = 512
 """Such a Fetch names few partitions, and does not queue behind long ones."""
 PRODUCE: Final = 0
 FETCH: Final = 1
 """Only Produce has a lower key. Neither is split, and both may name all existing partitions."""
-FORWARDED: Final = frozenset({19, 20, 33, 37, 43, 44, 45, 46, 49, 55, 57, 64, 80, 81})
+FORWARDED: Final = frozenset({19, 20, 33, 37, 43, 44, 45, 46, 49, 51, 55, 57, 64, 80, 81})
 """Sent to the active controller: metadata changes, and reassignment and quorum queries."""
 
 Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
@@ -93,9 +98,16 @@ class Connection(asyncio.BufferedProtocol):
         spawn: Spawn,
         on_open: Callable[[Connection], bool],
         on_close: Callable[[Connection], None],
+        listener: ListenerConfig,
+        login: Login | None = None,
     ) -> None:
         self._services = services
         self._apis = services.apis
+        if not (listener.is_for_clients and listener.is_for_controllers):
+            self._apis = {k: api for k, api in self._apis.items() if is_served_on(listener, k)}
+        self._listener = listener
+        self._login = login
+        self._is_locked = login is not None
         self._spawn = spawn
         self._on_open = on_open
         self._on_close = on_close
@@ -104,7 +116,8 @@ class Connection(asyncio.BufferedProtocol):
         self._read_buffer = services.read_buffer
         self._small_produces = small_produces
         small_bytes_max = min(SMALL_BYTES_MAX, self._frames.max_frame_bytes)
-        self._small_reader = SmallProduceReader(0 if services.is_joining else small_bytes_max)
+        takes_produces = listener.is_for_clients and not services.is_joining
+        self._small_reader = SmallProduceReader(small_bytes_max if takes_produces else 0)
         self._group: ProduceGroup | None = None
         """Set while a small Produce request is unanswered. It comes before all `_in_progress`."""
         self._waiting: deque[memoryview] = deque()
@@ -133,13 +146,25 @@ class Connection(asyncio.BufferedProtocol):
         self.was_active = True  # since the last housekeeping check
         self.last_active_ms = services.clock.monotonic_ms()
 
+    def outermost(self) -> asyncio.BaseProtocol:
+        """The protocol for the socket: this one, or TLS around it."""
+        return self if self._login is None else self._login.wrap(self)
+
     # What the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         peer = transport.get_extra_info("peername") or ("", 0)
         local = transport.get_extra_info("sockname") or ("", 0)
-        self.client = Client(peer[0], peer[1], local[0], local[1])
+        own = self._listener
+        listener = ClientListener(
+            own.name, own.security.protocol, own.is_for_brokers, own.is_for_controllers
+        )
+        self.client = Client(peer[0], peer[1], local[0], local[1], listener)
+        if (login := self._login) is not None:
+            self._frames.max_frame_bytes = login.policy.request_bytes_max
+            self.client.login = login
+            login.start(self, f"{peer[0]}:{peer[1]}")
         self.context = RequestContext(self._services, self.client, -1, None)
         self._parked = ParkedWaiter(self._finish_parked)
         self._loop = asyncio.get_running_loop()
@@ -164,7 +189,9 @@ class Connection(asyncio.BufferedProtocol):
         self.was_active = True
         if self._group is not None:
             self._append_small()
-        is_idle = not (self._busy or self._write_paused or self._frames.pending_bytes)
+        is_idle = not (
+            self._busy or self._write_paused or self._is_locked or self._frames.pending_bytes
+        )
         if not is_idle or (request := self._small_reader.read(data)) is None:
             self._receive(self._frames.split(data))
             return
@@ -242,6 +269,8 @@ class Connection(asyncio.BufferedProtocol):
             if isinstance(response, Parked):
                 response.end_wait()
         self._parked.close()
+        if self._login is not None:
+            self._login.close()
         self._services.last_client = None
         self.client.leave()
         self._on_close(self)
@@ -296,6 +325,18 @@ class Connection(asyncio.BufferedProtocol):
         """Close now."""
         self._transport.abort()
 
+    # What its `Login` calls.
+
+    def lock(self) -> None:
+        """Serve only the handshake from the next request on."""
+        self._is_locked = True
+
+    def unlock(self, principal: str | None) -> None:
+        """Serve every request; None leaves the client anonymous."""
+        self._is_locked = False
+        self.client.principal = principal or self.client.principal
+        self._frames.max_frame_bytes = self._services.config.integer("socket.request.max.bytes")
+
     # What a `ProduceGroup` calls.
 
     def answer_small(self, response: bytes) -> None:
@@ -340,7 +381,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _needs_no_response(self, frame: Buffer) -> bool:
         """Whether it is a Produce request with acks=0."""
-        api = self._apis[PRODUCE]
+        api = self._services.apis[PRODUCE]
         try:
             header, body_start = read_request_header(frame)
             version = header.api_version
@@ -415,6 +456,8 @@ class Connection(asyncio.BufferedProtocol):
         Raises:
             ProtocolError: the frame is no request that this broker can answer.
         """
+        if self._is_locked and self._serve_locked(frame):
+            return
         header, body_start = self._headers.read(frame)
         api = self._apis.get(header.api_key)
         if api is None:
@@ -466,6 +509,28 @@ class Connection(asyncio.BufferedProtocol):
                 self._end_turn()
         if turns is not None:
             turns.charge(perf_counter() - started_s)
+
+    def _serve_locked(self, frame: memoryview) -> bool:
+        """Take a bare SASL message and return True, or let the handshake pass. Raises ProtocolError."""
+        login = self._login
+        assert login is not None
+        if self._transport.is_closing():
+            return True
+        if login.takes_bare_messages:
+            self._busy = True
+            self._spawn(self._answer_bare, login.authenticate(bytes(frame)))
+            return True
+        if (api_key := read_request_header(frame)[0].api_key) not in HANDSHAKE:
+            raise ProtocolError(f"API key {api_key} needs a login: {login.why_locked}")
+        return False
+
+    async def _answer_bare(self, answer: Awaitable[tuple[bytes, int]]) -> None:
+        with suppress(
+            KafkaError
+        ):  # Without a header there is no error code; the connection closes.
+            reply, _ = await answer
+            self._responses += (size_before(len(reply)), reply)
+        self._begin_turn()
 
     def _is_for_others(self, api: Api, frame: Buffer) -> bool:
         """Reject the request while the metadata is old, or forward it; True if either."""

@@ -7,6 +7,7 @@ operator can still connect. A remote client cannot come from an address of this 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import Final
 
 KEPT_SHARE: Final = 10
@@ -16,7 +17,11 @@ KEPT_SHARE: Final = 10
 class ConnectionQuota:
     """Counts connections by address. Pure."""
 
-    def __init__(self, connections_max: int, per_address_max: int) -> None:
+    def __init__(
+        self, connections_max: int, per_address_max: int, overrides: Mapping[str, int] | None = None
+    ) -> None:
+        """`overrides` has other limits for some addresses."""
+        self._overrides = overrides or {}
         kept = connections_max // KEPT_SHARE
         self._max = connections_max
         self._per_address_max = min(per_address_max, connections_max - kept)
@@ -28,8 +33,8 @@ class ConnectionQuota:
         """Count a new connection, or return the reason for refusing it."""
         if self._count >= self._max:
             return f"{self._max} are open (max.connections)"
-        if self._counts[address] >= self._per_address_max:
-            return f"{address} has {self._per_address_max} (max.connections.per.ip)"
+        if self._counts[address] >= self._overrides.get(address, self._per_address_max):
+            return f"{address} has {self._counts[address]} (max.connections.per.ip)"
         if is_remote and self._remote_count >= self._remote_max:
             return f"{self._remote_max} are open, and the rest are reserved for local clients"
         self._counts[address] += 1

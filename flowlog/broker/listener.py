@@ -13,7 +13,7 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from flowlog.broker.connection_quota import ConnectionQuota
 from flowlog.broker.storage.files.file_system import NO_DESCRIPTORS
@@ -30,20 +30,37 @@ NOT_HERE: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 logger = logging.getLogger(__name__)
 
 
+class Accepted(Protocol):
+    """What serves a connection."""
+
+    def outermost(self) -> asyncio.BaseProtocol:
+        """The protocol that gets the socket's bytes."""
+        ...
+
+
 class Listener:
     """Listens from `open` to `close`. Runs on the event loop's thread."""
 
     def __init__(
         self,
-        make_protocol: Callable[[], asyncio.BaseProtocol],
+        make_protocol: Callable[[], Accepted],
         quota: ConnectionQuota,
+        *,
+        connections_max: int,
+        is_for_nodes: bool,
     ) -> None:
+        """`quota` is shared by all listeners; `connections_max` is this one's own limit.
+
+        `is_for_nodes`: clients have other listeners, and this one may use the quota's reserve.
+        """
+        self._connections_max = connections_max
+        self._is_for_nodes = is_for_nodes
         self._make_protocol = make_protocol
         self._quota = quota
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
-        self._opening: dict[asyncio.BaseProtocol, asyncio.Task[object]] = {}
-        self._taken: dict[asyncio.BaseProtocol, tuple[str, bool]] = {}
+        self._opening: dict[Accepted, asyncio.Task[object]] = {}
+        self._taken: dict[Accepted, tuple[str, bool]] = {}
         """Each connection's quota entry: its address, and whether that is remote."""
         self._refused_count = 0
         self._next_line_s = 0.0
@@ -92,11 +109,16 @@ class Listener:
                 self._pause(listening, error)
                 return
             try:
-                is_remote = address != sock.getsockname()[0]
+                is_remote = address != sock.getsockname()[0] and not self._is_for_nodes
             except OSError:  # The client has already disconnected.
                 sock.close()
                 continue
-            refusal = self._quota.take(address, is_remote=is_remote)
+            if len(self._taken) >= self._connections_max:
+                refusal: str | None = (
+                    f"{len(self._taken)} are open (the listener's max.connections)"
+                )
+            else:
+                refusal = self._quota.take(address, is_remote=is_remote)
             if refusal is not None:
                 sock.close()
                 self._note_refused(refusal)
@@ -105,22 +127,22 @@ class Listener:
             protocol = self._make_protocol()
             self._taken[protocol] = address, is_remote
             task: asyncio.Task[object] = self._loop.create_task(
-                self._loop.connect_accepted_socket(partial(_same, protocol), sock)
+                self._loop.connect_accepted_socket(protocol.outermost, sock)
             )
             self._opening[protocol] = task
             task.add_done_callback(partial(self._on_ended, protocol, sock))
 
-    def on_made(self, protocol: asyncio.BaseProtocol) -> None:
+    def on_made(self, protocol: Accepted) -> None:
         """Note that the protocol's `connection_made` was called; `on_lost` will follow."""
         self._opening.pop(protocol, None)
 
-    def on_lost(self, protocol: asyncio.BaseProtocol) -> None:
+    def on_lost(self, protocol: Accepted) -> None:
         """Release the quota of a closed connection."""
         address, is_remote = self._taken.pop(protocol)
         self._quota.give_back(address, is_remote=is_remote)
 
     def _on_ended(
-        self, protocol: asyncio.BaseProtocol, sock: socket.socket, task: asyncio.Task[object]
+        self, protocol: Accepted, sock: socket.socket, task: asyncio.Task[object]
     ) -> None:
         if self._opening.pop(protocol, None) is not None:
             self.on_lost(protocol)
@@ -147,10 +169,6 @@ class Listener:
         if now_s >= self._next_line_s:
             logger.warning("no room for %d connections: %s", self._refused_count, reason)
             self._refused_count, self._next_line_s = 0, now_s + LINE_EVERY_SECONDS
-
-
-def _same(protocol: asyncio.BaseProtocol) -> asyncio.BaseProtocol:
-    return protocol
 
 
 def _bound(family: int, address: tuple[object, ...]) -> socket.socket:

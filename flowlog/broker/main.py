@@ -18,6 +18,7 @@ import anyio
 
 from flowlog.broker.cluster.joining import as_only_voter
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.listeners import PLAINTEXT, ListenerConfig
 from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
@@ -111,7 +112,8 @@ async def _serve(config: BrokerConfig) -> None:
                 collect_garbage_rarely()
                 _announce(server.config, server)
                 await must_close.wait()
-                config = as_only_voter(config, Address(*server.address))
+                ports = {name: address.port for name, address in server.addresses.items()}
+                config = as_only_voter(config, ports)
             if is_stopping:
                 break
             logger.warning("another broker joins: this one reopens as a cluster, and stays one")
@@ -128,14 +130,21 @@ async def _serve(config: BrokerConfig) -> None:
 
 
 def _announce(config: BrokerConfig, server: BrokerServer) -> None:
-    host, port = server.address
-    if not ipaddress.ip_address(host.partition("%")[0]).is_loopback:
-        logger.warning(
-            "other machines can connect without authentication: anyone who reaches port %d can"
-            " read, change and delete everything",
-            port,
-        )
-    address = describe_address(config, host, port, here=server.bootstrap)
+    shown = []
+    for listener in sorted(config.listeners.values(), key=lambda one: not one.is_for_clients):
+        host, port = server.addresses[listener.name]
+        weakness = listener.security.weakness
+        if weakness and not ipaddress.ip_address(host.partition("%")[0]).is_loopback:
+            logger.warning(
+                "other machines can connect %s: anyone who reaches port %d can read, change and"
+                " delete everything%s",
+                weakness,
+                port,
+                " that ACLs allow" if config.properties.get("authorizer.class.name") else "",
+            )
+        is_named = len(config.listeners) > 1 or listener.security.protocol != PLAINTEXT
+        shown.append(describe_address(listener, host, port, is_named=is_named))
+    address = ", ".join(shown)
     folders = ", ".join(str(folder.absolute()) for folder in config.data_dirs)
     say(
         f"ready: broker {config.integer('node.id')} on {address}, data in {folders}; "
@@ -143,17 +152,16 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
     )
 
 
-def describe_address(config: BrokerConfig, host: str, port: int, *, here: str) -> str:
-    """Where the broker really listens, and where clients find it if that is not the same.
-
-    `here` is the address for clients on this machine.
-    """
-    shown = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    notes = []
+def describe_address(listener: ListenerConfig, host: str, port: int, *, is_named: bool) -> str:
+    """Where a listener really listens, and where clients find it if that is not the same."""
+    shown = str(Address(host, port))
+    names = dict.fromkeys((listener.name, listener.security.protocol))
+    notes = [": ".join(names)] if is_named else []
     if ipaddress.ip_address(host.partition("%")[0]).is_unspecified:
+        here = Address("::1" if ":" in host else "127.0.0.1", port)
         notes.append(f"every address of this machine, here {here}")
-    if (advertised := config.advertised) is not None:
-        notes.append(f"clients are told {advertised.host}:{advertised.port or port}")
+    if listener.advertised is not None:
+        notes.append(f"clients are told {listener.told(host, port)}")
     return f"{shown} ({'; '.join(notes)})" if notes else shown
 
 

@@ -21,8 +21,9 @@ from flowlog.broker import descriptors
 from flowlog.broker.admin.configs import ConfigAdmin
 from flowlog.broker.admin.stray_topics import decide_restored_partitions, decide_restored_topics
 from flowlog.broker.admin.topics import INTERNAL_TOPICS
-from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
+from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import ConfigValue
+from flowlog.broker.config.listeners import Endpoint
 from flowlog.broker.controller.brokers import RESERVED_DIRECTORIES
 from flowlog.broker.controller.control_records import Voter, VoterEndpoint
 from flowlog.broker.controller.controller import Controller
@@ -60,6 +61,7 @@ from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, reconcile_logs
+from flowlog.broker.security.dialers import dialer_for
 from flowlog.broker.storage.directory_files import (
     START_ANEW,
     VOTERS,
@@ -124,11 +126,11 @@ class Node:
         if config.voters:
             self._join(clock)
             return
-        listener = config.listener
+        listener = config.quorum_listeners[0]
         me = Voter(
             self.node_id,
             decode_topic_id(directory.directory_id),
-            (VoterEndpoint("CONTROLLER", listener.host, listener.port),),
+            (VoterEndpoint(listener.quorum_name, *listener.bound.address),),
         )
         log = PartitionMetadataLog(directory, self.group_commit, clock.now_ms, me)
         image = self._load_image(log)
@@ -224,6 +226,10 @@ class Node:
             bootstrap=[Address(one.host, one.port) for one in map(Endpoint.parse, servers)],
             is_copy=self.stamp.is_copy,
             may_begin_cluster=may_begin_cluster,
+            dialer=dialer_for(self.config, self.config.quorum_security),
+            listener_name=next(
+                iter(self.config.controller_names), self.config.quorum_listeners[0].quorum_name
+            ),
         )
         self._check_voters(self.quorum, is_joining=bool(servers))
         if self.stamp.is_copy:
@@ -301,8 +307,13 @@ class Node:
         config, directory = self.config, self.directory
         if config.boolean(START_ANEW) or config.boolean(RESTORE):
             return f"it runs with {START_ANEW} or {RESTORE}, which are for one start only"
-        if (config.advertised or config.listener).is_wildcard:
+        if any((one.advertised or one.bound).is_wildcard for one in config.listeners.values()):
             return "it listens on every address, and has no --advertise"
+        try:
+            for listener in (config.quorum_security, config.client_listeners[0].security):
+                dialer_for(config, listener)
+        except ConfigError as error:
+            return str(error)
         if self.stamp.is_copy:
             return "its folder was copied or restored, and may be an old backup of a cluster's first broker"
         if any(status.is_offline for status in directory.statuses()):
@@ -572,14 +583,11 @@ class Node:
         is_clean = not self._is_joining or broker_epoch >= 0
         self.directory.close(clean=is_clean, broker_epoch=broker_epoch)
 
-    async def register(self, host: str, port: int) -> None:
-        """Register this broker and its address in the metadata.
+    async def register(self, endpoints: tuple[BrokerEndpoint, ...]) -> None:
+        """Register this broker and its addresses in the metadata.
 
         If the disk is full the old address stays: nothing on this broker reads it.
         """
-        advertised = self.config.advertised
-        if advertised is not None:
-            host, port = advertised.host, advertised.port or port
 
         def decide(image: MetadataImage) -> list[MetadataRecord]:
             return [
@@ -587,7 +595,7 @@ class Node:
                     broker_id=self.node_id,
                     incarnation_id=uuid4(),
                     broker_epoch=image.offset,
-                    end_points=(BrokerEndpoint("PLAINTEXT", host, port),),
+                    end_points=endpoints,
                     features=tuple(
                         FeatureRange(feature.name, feature.min_level, feature.max_level)
                         for feature in FEATURES.values()

@@ -3,20 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import math
 import socket
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from struct import Struct
-from typing import Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
+from flowlog.logs import RARELY
 from flowlog.wire import codec
 from flowlog.wire.framing import API_VERSIONS_KEY, SIZE_BYTES
 from flowlog.wire.primitives import Buffer, ProtocolError
 from flowlog.wire.schema import is_flexible
 
+if TYPE_CHECKING:
+    from flowlog.security.sasl import Requests, SaslLogin
+    from flowlog.security.tls import Tls
+
 RESPONSE_BYTES_MAX: Final = 128 * 2**20
 SMALL_BYTES: Final = 16 * 1024
 CONNECT_S: Final = 2.0
+LOGIN_S: Final = 10.0
 UNREACHABLE_MS: Final = 5_000
 """On Linux, close a connection after this long without a TCP acknowledgement. A request with a
 longer timeout then waits for a slow node, but not for a cut link."""
@@ -29,6 +39,8 @@ _size: Final = Struct(">i")
 ANY_REPLICA: Final = -3
 """Replica id that lets the controller's leader search query followers. Clients send -1 and -2."""
 
+logger = logging.getLogger(__name__)
+
 
 class Address(NamedTuple):
     """Where a node listens."""
@@ -38,6 +50,25 @@ class Address(NamedTuple):
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+@dataclass(frozen=True)
+class Dialer:
+    """How this node connects to one kind of listener on the others."""
+
+    tls: Tls | None = None
+    login: SaslLogin | None = None
+    certified_hosts: dict[Address, str] = field(default_factory=dict)
+    """For this node's local address, the host that its certificate names."""
+
+    def tls_options(self, address: Address) -> dict[str, Any]:
+        if self.tls is None:
+            return {}
+        host = self.certified_hosts.get(address, address.host)
+        return {"ssl": self.tls.current(), "server_hostname": host}
+
+
+PLAIN_DIALER: Final = Dialer()
 
 
 class PeerError(OSError):
@@ -66,6 +97,8 @@ class _Link(asyncio.BufferedProtocol):
         self._follow_up: FollowUp | None = None
         self._follow_up_s = 0.0
         """When the latest follow-up request was sent."""
+        self.login_due_s = -math.inf
+        """When to log in, or log in again, by the event loop's clock."""
 
     async def exchange(
         self, request: bytes, timeout_s: float, follow_up: FollowUp | None = None
@@ -158,8 +191,9 @@ class _Link(asyncio.BufferedProtocol):
 class Peer:
     """One connection, opened when it is needed; one request at a time, others wait their turn."""
 
-    def __init__(self, address: Address, client_id: str) -> None:
+    def __init__(self, address: Address, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
         self.address = address
+        self._dialer = dialer
         self._client_id = client_id.encode()
         self._correlation_id = 0
         self._turn = asyncio.Lock()
@@ -217,9 +251,69 @@ class Peer:
         self, api_key: int, version: int, body: Buffer, timeout_s: float, follow_up: FollowUp | None
     ) -> memoryview:
         if self._link is None or self._link.transport.is_closing():
-            loop = asyncio.get_running_loop()
+            self._link = await self._connect(timeout_s)
+        link, login = self._link, self._dialer.login
+        if login is None:
+            return await self._send(link, api_key, version, body, timeout_s, follow_up)
+        now_s = asyncio.get_running_loop().time
+        held: list[Buffer] = [body]
+
+        def follow_up_in_session(response: memoryview) -> Buffer | None:
+            """Holds the next request back when a login is due."""
+            request = follow_up(response) if follow_up else None
+            if request is None or now_s() < link.login_due_s:
+                return request
+            held.append(request)
+            return None
+
+        while True:
+            if now_s() >= link.login_due_s:
+                await self._log_in(link, login.requests(), timeout_s)
+            last = await self._send(
+                link, api_key, version, held.pop(), timeout_s, follow_up_in_session
+            )
+            if not held:
+                return last
+
+    async def _connect(self, timeout_s: float) -> _Link:
+        loop, options = asyncio.get_running_loop(), self._dialer.tls_options(self.address)
+        try:
             async with asyncio.timeout(min(CONNECT_S, timeout_s)):
-                _, self._link = await loop.create_connection(_Link, *self.address)
+                _, link = await loop.create_connection(_Link, *self.address, **options)
+        except ssl.SSLError as error:
+            logger.error("TLS with the node at %s failed: %s", self.address, error, extra=RARELY)
+            raise
+        return link
+
+    async def _log_in(self, link: _Link, requests: Requests, timeout_s: float) -> None:
+        """A refusal is logged here: callers retry quietly, as they do for a node that is down."""
+        from flowlog.security.sasl import LoginError, advance
+
+        started_s, response = asyncio.get_running_loop().time(), None
+        try:
+            while isinstance(step := await asyncio.to_thread(advance, requests, response), tuple):
+                api_key, version, request = step
+                body = codec.write_request(api_key, version, request)
+                frame = await self._send(
+                    link, api_key, version, body, min(LOGIN_S, timeout_s), None
+                )
+                response = codec.read_response(api_key, version, frame)
+        except (LoginError, ProtocolError) as error:
+            logger.error(
+                "the login to the node at %s failed: %s", self.address, error, extra=RARELY
+            )
+            raise PeerError(f"the login failed: {error}") from None
+        link.login_due_s = started_s + step
+
+    async def _send(
+        self,
+        link: _Link,
+        api_key: int,
+        version: int,
+        body: Buffer,
+        timeout_s: float,
+        follow_up: FollowUp | None,
+    ) -> memoryview:
         name, tags = self._client_id, b"\0" if is_flexible(api_key, version) else b""
         header_bytes = _request_start.size - SIZE_BYTES + len(name) + len(tags)
         body_start = SIZE_BYTES + (0 if api_key == API_VERSIONS_KEY else len(tags))
@@ -239,7 +333,7 @@ class Peer:
             request = follow_up(body_of(frame)) if follow_up else None
             return None if request is None else framed(request)
 
-        return body_of(await self._link.exchange(framed(body), timeout_s, next_frame))
+        return body_of(await link.exchange(framed(body), timeout_s, next_frame))
 
     def close(self) -> None:
         """Hang up; the next call connects again."""
@@ -265,15 +359,16 @@ async def is_gone(address: Address) -> bool:
 class Peers:
     """Connections by address; each purpose has its own, so that none waits for another."""
 
-    def __init__(self, client_id: str) -> None:
+    def __init__(self, client_id: str, dialer: Dialer = PLAIN_DIALER) -> None:
         self._client_id = client_id
+        self._dialer = dialer
         self._peers: dict[Address, Peer] = {}
 
     def at(self, address: Address) -> Peer:
         """The connection to an address."""
         peer = self._peers.get(address)
         if peer is None:
-            peer = self._peers[address] = Peer(address, self._client_id)
+            peer = self._peers[address] = Peer(address, self._client_id, self._dialer)
         return peer
 
     def close(self) -> None:

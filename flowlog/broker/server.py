@@ -8,7 +8,6 @@ progress, flushes the logs and marks the folder clean.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import random
 from collections.abc import Callable, Coroutine, Sequence
@@ -22,7 +21,6 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
-from flowlog.broker import descriptors
 from flowlog.broker.admin.features import FeatureAdmin
 from flowlog.broker.admin.quotas import QuotaAdmin
 from flowlog.broker.admin.topics import TopicAdmin
@@ -30,8 +28,8 @@ from flowlog.broker.cluster.joining import find_cluster
 from flowlog.broker.cluster.transactions import ClusterGate
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.keys import INT_MAX
+from flowlog.broker.config.listeners import ListenerConfig
 from flowlog.broker.connection import Connection
-from flowlog.broker.connection_quota import ConnectionQuota
 from flowlog.broker.controller.records import (
     MetadataRecord,
     PartitionChangeRecord,
@@ -40,18 +38,19 @@ from flowlog.broker.controller.records import (
 )
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
-from flowlog.broker.listener import Listener
 from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.maintenance.log_cleaner import LogCleaner
 from flowlog.broker.node import Node
+from flowlog.broker.open_listeners import OpenListeners
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.fetch_sessions import FetchSessions
 from flowlog.broker.request_memory import RequestMemory
+from flowlog.broker.security.dialers import dialer_for
+from flowlog.broker.security.scram_users import decide_initial_users, read_initial_users
 from flowlog.broker.small_produces import SmallProduces
 from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.clock import Clock, SystemClock
-from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
 
 from .apis import load_apis
@@ -59,12 +58,11 @@ from .apis import load_apis
 if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster
     from flowlog.broker.raft.quorum import Quorum
+    from flowlog.broker.security.login import Login
 
 logger = logging.getLogger(__name__)
 
 DRAIN_SECONDS: Final = 5.0
-FEW_CONNECTIONS: Final = 100
-"""Warn if fewer connections fit, even when `max.connections` is not set."""
 
 
 class BrokerServer:
@@ -115,24 +113,32 @@ class BrokerServer:
 
     @property
     def address(self) -> tuple[str, int]:
-        """The host and port that it really listens on."""
-        return self._listener.address
+        """The host and port that its first listener for clients really listens on."""
+        return self._listeners[self._first_listener.name].address
+
+    @property
+    def addresses(self) -> dict[str, Address]:
+        """Where each listener really listens, by name."""
+        return self._listeners.addresses
 
     @property
     def bootstrap(self) -> str:
         """The address for a client on this machine, as `host:port`."""
-        return str(self._local_address)
+        return str(self._listeners.local_address(self._first_listener))
 
     @property
-    def _local_address(self) -> Address:
-        host, port = self.address
-        return Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)
+    def _first_listener(self) -> ListenerConfig:
+        return next(one for one in self.config.listeners.values() if one.is_for_clients)
 
     @property
     def connection_count(self) -> int:
         return len(self._connections)
 
     async def _start(self, stack: AsyncExitStack) -> None:
+        self._listeners = OpenListeners(
+            self.config, lambda: self._node.controller.image.scram_credentials, self._clock
+        )
+        self._initial_users = read_initial_users(self.config)
         self.config = await find_cluster(self.config, self._files)
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
         stack.callback(lambda: node.close(self._cluster.membership.epoch if self._cluster else -1))
@@ -153,9 +159,9 @@ class BrokerServer:
                 node.directory.finish_anew()
             else:
                 await self._coordinators.abort_hanging_transactions()
-            self._listener = await self._listen()
-            stack.push_async_callback(self._stop_serving)
-            await node.register(*self.address)
+            await node.controller.change(partial(decide_initial_users, self._initial_users))
+            await self._listen(stack)
+            await node.register(self._listeners.broker_endpoints())
         else:
             await self._join(node, node.quorum, stack)
             assert self._coordinators is not None
@@ -193,18 +199,18 @@ class BrokerServer:
             stamp=node.stamp,
             group_commit=node.group_commit,
             clock=self._clock,
+            dialer=dialer_for(config, config.client_listeners[0].security),
+            initial_users=self._initial_users,
         )
         node.producer_ids = ClusterProducerIds(cluster, node.clock)
         topics = ClusterTopics(cluster, config)
         self._services = self._services_for_nodes(node, topics, cluster)
-        self._listener = await self._listen()
-        stack.push_async_callback(self._stop_serving)
-        host, port = self.address
-        if (advertised := config.advertised) is not None:
-            host, port = advertised.host, advertised.port or port
-        cluster.membership.address = Address(host, port)
-        quorum.address = cluster.membership.address  # The port may be ephemeral.
-        quorum.local_address = self._local_address
+        await self._listen(stack)
+        listeners = self._listeners  # Their ports may be ephemeral.
+        cluster.membership.endpoints = listeners.broker_endpoints()
+        cluster.local_address = listeners.local_address(config.client_listeners[0], cluster.dialer)
+        quorum.endpoints = listeners.voter_endpoints()
+        quorum.local_address = listeners.local_address(config.quorum_listeners[0], quorum.dialer)
         self._tasks.start_soon(_run_forever, quorum.run, ImageFollower(node.controller))
         await quorum.wait_caught_up()
         node.open_partitions()
@@ -267,49 +273,24 @@ class BrokerServer:
             self._on_join()
         return not obstacle
 
-    def _connect(self, small_produces: SmallProduces) -> Connection:
+    async def _listen(self, stack: AsyncExitStack) -> None:
+        _name_the_event_loop()
+        connect = partial(self._connect, SmallProduces(self._spawn))
+        await self._listeners.open(self.config, connect, self._tasks)
+        stack.push_async_callback(self._stop_serving)
+
+    def _connect(
+        self, small_produces: SmallProduces, listener: ListenerConfig, login: Login | None
+    ) -> Connection:
         return Connection(
             self._services,
             small_produces,
             spawn=self._spawn,
             on_open=self._on_open,
             on_close=self._on_close,
+            listener=listener,
+            login=login,
         )
-
-    async def _listen(self) -> Listener:
-        endpoint = self.config.listener
-        _name_the_event_loop()
-        quota = ConnectionQuota(
-            self._connections_max(), self.config.integer("max.connections.per.ip")
-        )
-        listener = Listener(partial(self._connect, SmallProduces(self._spawn)), quota)
-        try:
-            backlog = self.config.integer("socket.listen.backlog.size")
-            await listener.open(endpoint.host, endpoint.port, backlog=backlog)
-        except OSError as error:
-            address = f"{endpoint.host}:{endpoint.port}"
-            if error.errno == errno.EADDRINUSE:
-                raise FlowlogError(
-                    f"{address} is in use by another program",
-                    code="ADDRESS_IN_USE",
-                    hint="stop it, or listen on another port (0 takes a free one)",
-                ) from None
-            raise FlowlogError(f"cannot listen on {address}: {error}", code="LISTEN") from None
-        return listener
-
-    def _connections_max(self) -> int:
-        """`max.connections`, capped by the descriptors left over after log files."""
-        wanted = self.config.integer("max.connections")
-        limit = descriptors.descriptor_limit()
-        possible = descriptors.plan(limit, len(self.config.data_dirs)).connections_max
-        if possible < (wanted if self.config.is_given("max.connections") else FEW_CONNECTIONS):
-            logger.warning(
-                "there is room for only %d connections, because this process may have only %d "
-                "open files: raise that limit (ulimit -n)",
-                possible,
-                limit,
-            )
-        return min(wanted, possible)
 
     def _spawn(self, function: Callable[[Any], Coroutine[Any, Any, None]], argument: Any) -> None:
         """Finish a waiting request in a plain task; a task group costs 15 microseconds more."""
@@ -323,7 +304,7 @@ class BrokerServer:
             logger.error("a request was left unanswered", exc_info=error)
 
     def _on_open(self, connection: Connection) -> bool:
-        self._listener.on_made(connection)
+        self._listeners[connection.client.listener.name].on_made(connection)
         if self._stopping:
             return False
         self._connections.add(connection)
@@ -331,7 +312,7 @@ class BrokerServer:
 
     def _on_close(self, connection: Connection) -> None:
         self._connections.discard(connection)
-        self._listener.on_lost(connection)
+        self._listeners[connection.client.listener.name].on_lost(connection)
         if self._coordinators is not None:
             self._coordinators.shares.connection_lost(connection.client)
         self._connection_closed.set()
@@ -358,7 +339,7 @@ class BrokerServer:
     async def _stop_serving(self) -> None:
         """Stop listening, finish the requests in progress, then close every connection."""
         self._stopping = True
-        self._listener.close()
+        self._listeners.close()
         if self._coordinators is not None:
             self._coordinators.shutdown()
         for partition in self._node.partitions:

@@ -54,7 +54,7 @@ def broker_properties(
     from flowlog.broker.config.translation import translate
 
     from_file = {} if file is None else read_file(file, environ, profile)
-    return translate(from_file, prefixed_variables(environ, _PREFIX) | dict(given)).logged()
+    return translate(from_file, [*prefixed_variables(environ, _PREFIX).items(), *given]).logged()
 
 
 def read_file(path: Path, environ: Mapping[str, str], profile: str = "") -> dict[str, str]:
@@ -258,9 +258,9 @@ def _flags(
     if node_id is not None:
         yield "node.id", str(node_id)
     if listen is not None:
-        yield "listeners", f"PLAINTEXT://{_address(listen)}"
+        yield "listeners", _address(listen)
     if advertise is not None:
-        yield "advertised.listeners", f"PLAINTEXT://{_address(advertise)}"
+        yield "advertised.listeners", _address(advertise)
     if data_dir is not None:
         yield "log.dirs", data_dir
     if voters is not None:
@@ -283,12 +283,14 @@ def refuse_open_listener(settings: Mapping[str, str]) -> None:
     Raises:
         ConfigError: a listener that other machines reach.
     """
-    for listener in settings.get("listeners", "").split(","):
-        host = listener.rpartition("://")[2].rpartition(":")[0].strip("[]")
-        if listener.strip() and not _is_loopback(host):
+    from flowlog.broker.config.listeners import read_listeners
+
+    for listener in read_listeners(settings).values():
+        if (weakness := listener.security.weakness) and not _is_loopback(listener.bound.host):
             raise ConfigError(
-                f"{listener.strip()} accepts remote connections without authentication",
-                hint="listen on 127.0.0.1, or add --insecure if the network is trusted",
+                f"{listener.bound} accepts remote connections {weakness}",
+                hint="listen on 127.0.0.1, use SASL_SSL or SSL with ssl.client.auth=required,"
+                " or add --insecure if the network is trusted",
             )
 
 

@@ -1,24 +1,31 @@
 """`WireClient`: sends the requests that librdkafka has no API for.
 
-One request at a time over a plaintext or TLS connection, in the Kafka protocol. SASL is not
-supported: librdkafka does not expose its implementation.
+One request at a time, in the Kafka protocol, with TLS and a login as librdkafka's settings ask.
 """
 
 from __future__ import annotations
 
 import itertools
-import os
+import math
 import socket
 import ssl
 import struct
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
+from flowlog.client.errors import (
+    AUTH_FAILED,
+    CANNOT_CONNECT,
+    TIMED_OUT,
+    ClientError,
+    NotServingError,
+)
 from flowlog.client.settings import Address, ClientSettings
-from flowlog.errors import ConfigError
+from flowlog.security.sasl import LoginError, SaslLogin, advance, client_login
+from flowlog.security.tls import client_tls, describe
 from flowlog.wire import codec, messages
 from flowlog.wire.schema import is_flexible
 
@@ -29,7 +36,6 @@ CLIENT_ID: Final = b"flowlog"
 API_VERSIONS: Final = 18
 PICK_S: Final = 2.0
 RESPONSE_BYTES_MAX: Final = 100 * 2**20
-_TLS_FILES: Final = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 
 RETRIABLE: Final = frozenset(
     {
@@ -58,27 +64,34 @@ class WireClient:
     """Connections to brokers by address, opened when they are first needed."""
 
     def __init__(self, settings: ClientSettings) -> None:
-        """Raises `ConfigError` for a security protocol other than plaintext or ssl."""
+        """Raises `ConfigError` if the settings for TLS or the login cannot be used."""
         self._settings = settings
-        self._tls = _tls_of(settings.properties)
+        self._tls = client_tls(settings.properties)
+        self._login = client_login(settings.properties)
         self._connections: dict[Address, _Connection] = {}
 
     def call(self, address: Address, api_key: int, versions: Range, request: Any) -> Any:
         """Send a request in the highest supported of `versions` (inclusive); return the response.
 
         Raises:
-            ClientError: CANNOT_CONNECT, TIMED_OUT, or UNSUPPORTED_VERSION.
+            ClientError: CANNOT_CONNECT, AUTH_FAILED, TIMED_OUT, or UNSUPPORTED_VERSION.
         """
         try:
             connection = self._connection(address, connect_s=self._settings.timeout_s)
+            if self._login is not None:
+                connection.log_in_if_due(self._login)
             return connection.call(api_key, connection.version(api_key, versions), request)
+        except LoginError as error:
+            self._drop(address)
+            raise ClientError(f"cannot log in to {address}: {error}", code=AUTH_FAILED) from None
         except TimeoutError:
             self._drop(address)  # A late response would be taken for that of the next request.
             raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
             if self._drop(address) and isinstance(error, EOFError | ConnectionError):
                 raise NotServingError(str(address)) from None
-            raise ClientError(f"cannot talk to {address}: {error}", code=CANNOT_CONNECT) from None
+            why = describe(error) if isinstance(error, ssl.SSLError) else error
+            raise ClientError(f"cannot talk to {address}: {why}", code=CANNOT_CONNECT) from None
 
     def pick(self, addresses: Sequence[Address]) -> Address:
         """An address that responds soon, or else the last one: a dead machine is silent."""
@@ -101,8 +114,9 @@ class WireClient:
 
     def _connection(self, address: Address, *, connect_s: float) -> _Connection:
         if address not in self._connections:
+            tls = self._tls.current() if self._tls else None
             self._connections[address] = _Connection(
-                address, self._tls, connect_s=connect_s, timeout_s=self._settings.timeout_s
+                address, tls, connect_s=connect_s, timeout_s=self._settings.timeout_s
             )
         return self._connections[address]
 
@@ -118,6 +132,7 @@ class _Connection:
         if tls is not None:
             self._socket = tls.wrap_socket(self._socket, server_hostname=address.host)
         self._numbers = itertools.count(1)
+        self._login_due_s = -math.inf
         try:
             response = self.call(API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest())
         except (OSError, EOFError):
@@ -127,6 +142,15 @@ class _Connection:
         self._served: Mapping[int, Range] = {
             row.api_key: (row.min_version, row.max_version) for row in response.api_keys
         }
+
+    def log_in_if_due(self, login: SaslLogin) -> None:
+        """Log in at first, and again before the session ends. Raises OSError or EOFError."""
+        if (started_s := time.monotonic()) < self._login_due_s:
+            return
+        requests, response = login.requests(), None
+        while isinstance(step := advance(requests, response), tuple):
+            response = self.call(*step)
+        self._login_due_s = started_s + step
 
     def version(self, api_key: int, versions: Range) -> int:
         """The highest version that both sides know. Raises `ClientError`."""
@@ -163,46 +187,3 @@ class _Connection:
                 raise EOFError("it closed the connection")
             taken += piece
         return bytes(taken)
-
-
-def _tls_of(properties: Mapping[str, str]) -> ssl.SSLContext | None:
-    protocol = properties.get("security.protocol", "plaintext").lower()
-    if protocol == "plaintext":
-        return None
-    if protocol != "ssl":
-        raise ConfigError(
-            f"this command does not support security.protocol={protocol}",
-            hint="use a listener with plaintext or ssl",
-        )
-    try:
-        return _tls_context(properties)
-    except OSError as error:
-        files = [f"{name}={properties[name]}" for name in _TLS_FILES if name in properties]
-        raise ConfigError(
-            f"cannot load {', '.join(files) or 'ssl.ca.pem'}: {error.strerror or error}",
-            hint="certificates and keys must be in PEM format",
-        ) from None
-
-
-def _tls_context(properties: Mapping[str, str]) -> ssl.SSLContext:
-    """Reads the properties as librdkafka does."""
-    location = properties.get("ssl.ca.location", "")
-    is_folder = os.path.isdir(location)
-    context = ssl.create_default_context(
-        cafile=None if is_folder or location in ("", "probe") else location,
-        capath=location if is_folder else None,
-        cadata=properties.get("ssl.ca.pem"),
-    )
-    certificate = properties.get("ssl.certificate.location")
-    if certificate is not None:
-        context.load_cert_chain(
-            certificate,
-            properties.get("ssl.key.location"),
-            properties.get("ssl.key.password", ""),  # With None, OpenSSL would prompt for it.
-        )
-    if properties.get("ssl.endpoint.identification.algorithm") == "none":
-        context.check_hostname = False
-    if str(properties.get("enable.ssl.certificate.verification")).lower() in ("false", "f", "0"):
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    return context

@@ -63,7 +63,9 @@ class Resource:
             headers["Content-Type"] = "application/x-www-form-urlencoded"
             headers["Authorization"] = authorization
         try:
-            connection.request("POST" if form else "GET", target, urlencode(form or {}) or None, headers)
+            connection.request(
+                "POST" if form else "GET", target, urlencode(form or {}) or None, headers
+            )
             response = connection.getresponse()
             if response.status != 200:
                 raise OSError(f"HTTP status {response.status}")

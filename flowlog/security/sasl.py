@@ -47,7 +47,7 @@ class SaslLogin:
     def requests(self) -> Requests:
         """Yield API key, version and request; return the seconds until the next login is due.
 
-        A step may block, to hash the password or to get a token. Raises OSError, such as LoginError.
+        A step may block, to hash the password or to get a token. Raises LoginError.
         """
         hello = messages.sasl_handshake.SaslHandshakeRequest(mechanism=self.mechanism)
         response = yield HANDSHAKE, VERSION, hello
@@ -78,7 +78,10 @@ class SaslLogin:
 
     def _bearer_exchange(self) -> Exchange:
         assert self.get_token is not None
-        token, extensions = self.get_token()
+        try:
+            token, extensions = self.get_token()
+        except OSError as error:
+            raise LoginError(str(error)) from error
         pairs = "".join(f"{key}={value}\x01" for key, value in extensions.items())
         if (yield f"n,,\x01auth=Bearer {token}\x01{pairs}\x01".encode()):
             yield b"\x01"  # Acknowledges the refusal; the server then sends its error.
@@ -96,6 +99,15 @@ class SaslLogin:
             client.set_server_final((yield client.get_client_final().encode()).decode())
         except (ScramException, UnicodeError) as error:
             raise LoginError(f"{self.mechanism} failed: {error}") from None
+
+
+def advance(requests: Requests, response: Any) -> tuple[int, int, Any] | float:
+    """The next request, or at the end the seconds until the next login. Start with None."""
+    try:
+        return requests.send(response)
+    except StopIteration as end:
+        due_s: float = end.value
+        return due_s
 
 
 def client_login(properties: Mapping[str, Any]) -> SaslLogin | None:
@@ -132,7 +144,9 @@ def _token_source(properties: Mapping[str, Any]) -> Callable[[], Token]:
     if text("method").lower() != "oidc":
         raise ConfigError("OAUTHBEARER needs oauth_cb, or sasl.oauthbearer.method=oidc")
     location = str(properties.get("https.ca.location", ""))
-    trusted = Store("" if location == "probe" else location, text=properties.get("https.ca.pem", ""))
+    trusted = Store(
+        "" if location == "probe" else location, text=properties.get("https.ca.pem", "")
+    )
     tokens = ClientTokens(
         Resource(text("token.endpoint.url"), trusted),
         client_id=text("client.id") or text("client.credentials.client.id"),

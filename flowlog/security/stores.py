@@ -40,7 +40,9 @@ class Store:
         except OSError as error:
             raise ConfigError(f"cannot load {error.filename}: {error.strerror}") from None
 
-    def parse(self, contents: tuple[bytes, ...]) -> tuple[PrivateKeyTypes | None, list[Certificate]]:
+    def parse(
+        self, contents: tuple[bytes, ...]
+    ) -> tuple[PrivateKeyTypes | None, list[Certificate]]:
         """The first key, and the certificates: at least one. Raises ConfigError."""
         from cryptography.exceptions import UnsupportedAlgorithm
 
@@ -86,7 +88,9 @@ class Store:
     ) -> None:
         from cryptography.hazmat.primitives.serialization import pkcs12
 
-        key, own, others = pkcs12.load_key_and_certificates(content, self._password.encode() or None)
+        key, own, others = pkcs12.load_key_and_certificates(
+            content, self._password.encode() or None
+        )
         keys += [key] if key else []
         certificates += [own, *others] if own else others
 

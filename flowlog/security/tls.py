@@ -154,7 +154,9 @@ def _server_context(settings: TlsSettings) -> ssl.SSLContext:
     if not settings.key_store:
         raise ConfigError("a TLS server needs a key and a certificate")
     if settings.client_auth != "none" and not settings.trust_store:
-        raise ConfigError("client certificates need a trust store with the authority that signs them")
+        raise ConfigError(
+            "client certificates need a trust store with the authority that signs them"
+        )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_ciphers(CIPHERS)
     context.verify_mode = CLIENT_AUTH[settings.client_auth]
@@ -230,7 +232,9 @@ def client_tls(properties: Mapping[str, Any]) -> Tls | None:
         return None
     if text("ssl.crl.location"):
         raise ConfigError("this command does not support ssl.crl.location")
-    key_store = Store(text("ssl.keystore.location"), password=text("ssl.keystore.password")) or Store(
+    key_store = Store(
+        text("ssl.keystore.location"), password=text("ssl.keystore.password")
+    ) or Store(
         text("ssl.certificate.location"),
         text("ssl.key.location"),
         text=text("ssl.certificate.pem") + text("ssl.key.pem"),

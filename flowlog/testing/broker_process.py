@@ -95,7 +95,9 @@ class BrokerProcess:
         """
         assert self._process is None, "it is already running"
         command = [*self._prefix, sys.executable, "-m", self._module, "broker"]
-        command += ["--listen", f"{self._host}:{self.port}", "--data-dir", str(self.data_dir)]
+        command += ["--data-dir", str(self.data_dir)]
+        if "," not in self.properties.get("listeners", ""):  # Several have their own ports.
+            command += ["--listen", f"{self._host}:{self.port}"]
         if self._host != LOOPBACK:
             command.append("--insecure")
         command += self._more

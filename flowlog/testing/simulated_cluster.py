@@ -19,7 +19,7 @@ from unittest.mock import patch
 import anyio.to_thread
 from anyio._backends._asyncio import CancelScope
 
-from flowlog.broker import connection, server
+from flowlog.broker import connection, open_listeners, server
 from flowlog.broker.cluster import active_controller, cluster
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.handlers.common import parked
@@ -145,7 +145,7 @@ def _replacements(world: World) -> Iterator[tuple[object, str, object]]:
     yield anyio.to_thread, "run_sync", _run_sync
     yield group_commit, "CLOSING_THREADS", 1
     yield reserve, "SIZE_BYTES", 1
-    yield server, "Listener", _Listener
+    yield open_listeners, "Listener", _Listener
 
 
 def _now_s() -> float:
@@ -158,7 +158,7 @@ async def _run_sync(function: Callable[..., Any], *arguments: Any, **_: Any) -> 
 
 
 class _Listener:
-    def __init__(self, make_protocol: Callable[[], asyncio.BaseProtocol], _quota: object) -> None:
+    def __init__(self, make_protocol: Callable[[], Any], _quota: object, **_: object) -> None:
         self._make_protocol = make_protocol
         self._process = cast(Process, asyncio.get_running_loop())
         self.address = self._process.host, PORT

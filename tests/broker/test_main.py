@@ -58,6 +58,8 @@ def test_the_ready_line_says_where_the_broker_really_listens(
 ) -> None:
     given = {"advertised.listeners": advertised} if advertised else {}
     assert (
-        describe_address(BrokerConfig.from_properties(given), host, 9092, here="127.0.0.1:9092")
+        describe_address(
+            BrokerConfig.from_properties(given).client_listeners[0], host, 9092, is_named=False
+        )
         == shown
     )

@@ -96,6 +96,7 @@ class Scene:
             spawn=self._server._spawn,
             on_open=lambda _: True,
             on_close=lambda _: None,
+            listener=self._server.config.client_listeners[0],
         )
         socket.connection.connection_made(socket)
         for piece in pieces:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Protocol
 
@@ -64,13 +64,19 @@ class ConfigEntry:
 
     @property
     def text(self) -> str | None:
-        return self.layers[0].text
+        return None if self.is_secret else self.layers[0].text
+
+    @property
+    def is_secret(self) -> bool:
+        return self.key.type is ConfigType.PASSWORD
 
     @property
     def synonyms(self) -> tuple[ConfigLayer, ...]:
         """The layers to show: those with a value; for some kinds Kafka leaves some out."""
         return tuple(
-            row for row in self.layers if row.text is not None and row.source not in self.hidden
+            replace(row, text=None) if self.is_secret else row
+            for row in self.layers
+            if row.text is not None and row.source not in self.hidden
         )
 
     @property
@@ -235,9 +241,13 @@ class BrokerConfigs:
         ]
 
     def check_change(self, key: str, text: str | None) -> None:
-        if text is not None and (unused := IGNORED_KEYS.get(key) or find_refused(key)):
-            raise ConfigError(f"{key} cannot be set", hint=unused.doc)
         known = self.keys.get(key)
+        if (
+            text is not None
+            and not known
+            and (unused := IGNORED_KEYS.get(key) or find_refused(key))
+        ):
+            raise ConfigError(f"{key} cannot be set", hint=unused.doc)
         if known is not None and not known.dynamic:
             raise invalid_request(f"{key} cannot be changed while the broker runs")
 

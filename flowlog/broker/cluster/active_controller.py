@@ -28,7 +28,7 @@ class ActiveController:
         """`resend_s`: how long to wait for a response while the controller stays the same."""
         self._quorum = quorum
         self._resend_s = resend_s
-        self._peers = Peers(f"broker-{quorum.node_id}-{purpose}")
+        self._peers = Peers(f"broker-{quorum.node_id}-{purpose}", quorum.dialer)
 
     def close(self) -> None:
         self._peers.close()

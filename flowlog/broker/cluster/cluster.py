@@ -33,13 +33,18 @@ from flowlog.broker.controller.leadership import (
     prefer_first_replicas,
 )
 from flowlog.broker.controller.producer_ids import first_producer_ids
-from flowlog.broker.controller.records import ConfigRecord, MetadataRecord
-from flowlog.broker.peers import Address, is_gone
+from flowlog.broker.controller.records import (
+    ConfigRecord,
+    MetadataRecord,
+    UserScramCredentialRecord,
+)
+from flowlog.broker.peers import Address, Dialer, is_gone
 from flowlog.broker.raft.quorum import Quorum
 from flowlog.broker.replication.fetcher import ReplicaFetcher
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.replication.throttle import Throttle
+from flowlog.broker.security.scram_users import decide_initial_users
 from flowlog.broker.storage.folder_stamp import RENEW_S, FolderStamp
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.clock import Clock
@@ -84,7 +89,15 @@ class Cluster:
         stamp: FolderStamp,
         group_commit: GroupCommit,
         clock: Clock,
+        dialer: Dialer,
+        initial_users: Sequence[UserScramCredentialRecord],
     ) -> None:
+        """`dialer` is for the inter-broker listener."""
+        self.dialer = dialer
+        self.local_address: Address | None = None
+        """Where this broker reaches its own inter-broker listener, once it listens."""
+        self._initial_users = initial_users
+        self._listener_names = [one.name for one in config.client_listeners]
         self.quorum = quorum
         self.controller = controller
         self._has_served = False
@@ -119,6 +132,7 @@ class Cluster:
             partitions,
             broker_epoch=lambda: self.membership.epoch,
             address_of=self.address_of,
+            dialer=dialer,
             group_commit=group_commit,
             clock=clock,
             throttle=Throttle("follower", controller.image, config, clock),
@@ -126,7 +140,7 @@ class Cluster:
             partition_bytes=config.integer("replica.fetch.max.bytes"),
         )
         self.voter_changes = VoterChanges(quorum, clock)
-        self._leader_search = LeaderSearch(quorum.node_id, controller, self.address_of)
+        self._leader_search = LeaderSearch(quorum.node_id, controller, self.address_of, dialer)
         self._isr_keeper = IsrKeeper(
             quorum.node_id,
             controller.image,
@@ -169,9 +183,11 @@ class Cluster:
     def address_of(self, node_id: int) -> Address | None:
         """Where this broker reaches one: itself locally, others as they have registered."""
         if node_id == self.quorum.node_id:
-            return self.quorum.local_address
+            return self.local_address
         broker = self.controller.image.brokers.get(node_id)
-        return None if broker is None else Address(broker.host, broker.port)
+        names = self._listener_names
+        endpoint = broker and broker.endpoint(names[0], or_only=len(names) == 1)
+        return Address(endpoint.host, endpoint.port) if endpoint else None
 
     async def run(self) -> None:
         """Be part of the cluster until cancelled."""
@@ -253,7 +269,7 @@ class Cluster:
                 records.append(first_producer_ids(image, self.quorum.node_id, now_ms))
             if MIN_ISR not in image.overrides(ResourceType.BROKER, ""):
                 records.append(ConfigRecord(ResourceType.BROKER, "", MIN_ISR, self._min_isr))
-            return records
+            return [*records, *decide_initial_users(self._initial_users, image)]
 
         await self.controller.change(decide)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Any, Final
 from uuid import NAMESPACE_URL, uuid5
@@ -17,10 +17,12 @@ from uuid import NAMESPACE_URL, uuid5
 import anyio.to_thread
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.config.broker_config import BrokerConfig, Endpoint
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.listeners import ADVERTISED, LISTENERS, Endpoint
 from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.peers import Address, Peer, PeerError, Peers
+from flowlog.broker.security.dialers import dialer_for
 from flowlog.broker.storage.directory_files import VOTERS, read_identity
 from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.broker.storage.files.os_file_system import OsFiles
@@ -31,7 +33,6 @@ from flowlog.wire import messages
 
 JOIN: Final = "controller.quorum.bootstrap.servers"
 CLUSTER_ID: Final = "cluster.id"
-ADVERTISED: Final = "advertised.listeners"
 FETCH, API_VERSIONS, DESCRIBE_CLUSTER, DESCRIBE_QUORUM, ADD_RAFT_VOTER = 1, 18, 60, 55, 80
 REPLICATED: Final[Mapping[str, str]] = {
     "default.replication.factor": "3",
@@ -89,12 +90,16 @@ def for_voters(config: BrokerConfig, voter_count: int) -> BrokerConfig:
     return replace(config, properties={**defaults, **config.properties})
 
 
-def as_only_voter(config: BrokerConfig, bound: Address) -> BrokerConfig:
-    """The settings of a standalone broker, for a cluster on the address that it listens on."""
-    node_id, told = config.integer("node.id"), config.advertised or config.listener
-    voter = f"{node_id}@{Address(told.host, told.port or bound.port)}"
-    listener = f"PLAINTEXT://{Address(config.listener.host, bound.port)}"
-    return replace(config, properties={**config.properties, VOTERS: voter, "listeners": listener})
+def as_only_voter(config: BrokerConfig, ports: Mapping[str, int]) -> BrokerConfig:
+    """The settings of a standalone broker, for a cluster on the ports of its listeners, by name."""
+    for name, listener in config.listeners.items():
+        config = config.with_endpoint(LISTENERS, replace(listener.bound, port=ports[name]))
+    return replace(config, properties={**config.properties, VOTERS: _own_voter(config)})
+
+
+def _own_voter(config: BrokerConfig) -> str:
+    listener = config.quorum_listeners[0]
+    return f"{config.integer('node.id')}@{listener.told(*listener.bound.address)}"
 
 
 def id_of_voters(voters: str) -> str:
@@ -114,24 +119,30 @@ def _identity(config: BrokerConfig, files: FileSystem) -> Mapping[str, str]:
 
 def _with_reachable_address(config: BrokerConfig, voters: str) -> BrokerConfig:
     """A voter that listens on every address advertises its own from `voters`. Raises ConfigError."""
-    told = config.advertised or config.listener
-    if not told.is_wildcard:
-        return config
     own = BrokerConfig({VOTERS: voters}).voters.get(config.integer("node.id"))
-    if own is None or Endpoint("", *own).is_wildcard:
-        raise ConfigError(
-            f"other brokers and clients cannot reach this broker at {Address(told.host, told.port)}",
-            hint="add --advertise HOST:PORT with an address of this machine that they can reach",
-        )
-    advertised = f"PLAINTEXT://{Address(*own)}"
-    return replace(config, properties={**config.properties, ADVERTISED: advertised})
+    first = config.quorum_listeners[0]
+    for listener in config.listeners.values():
+        told = listener.advertised or listener.bound
+        # A controller listener is better known by the name in the list, as its certificate is.
+        is_listed = own and listener is first and not (first.is_for_clients or first.advertised)
+        if not (told.is_wildcard or is_listed):
+            continue
+        if own is None or Endpoint("", *own).is_wildcard:
+            raise ConfigError(
+                f"other brokers and clients cannot reach this broker at {told.address}",
+                hint="add --advertise HOST:PORT with an address of this machine that they can reach"
+                if len(config.listeners) == 1
+                else f"add {told.name}://HOST:PORT to {ADVERTISED}, with an address that they can reach",
+            )
+        port = own[1] if listener is first else told.port
+        config = config.with_endpoint(ADVERTISED, Endpoint(told.name, own[0], port))
+    return config
 
 
 def _with_own_address(config: BrokerConfig, voters: str) -> str:
     """If this broker is the only voter, use its current address, which may be new."""
-    node_id, told = config.integer("node.id"), config.advertised or config.listener
-    if voters.partition("@")[0] == str(node_id) and "," not in voters:
-        return f"{node_id}@{Address(told.host, told.port or config.listener.port)}"
+    if voters.partition("@")[0] == str(config.integer("node.id")) and "," not in voters:
+        return _own_voter(config)
     return voters
 
 
@@ -141,7 +152,7 @@ async def _query_any_node(config: BrokerConfig, identity: Mapping[str, str]) -> 
         *config.strings(JOIN),
         *(one.partition("@")[2] for one in remembered.split(",") if one),
     ]
-    peers = Peers("joining")
+    peers = Peers("joining", dialer_for(config, config.quorum_security))
     try:
         while True:
             for text in addresses:
@@ -226,9 +237,10 @@ async def _check_shared_settings(peers: Peers, address: Address, config: BrokerC
         resource_name=str(broker.broker_id),
         configuration_keys=SHARED,
     )
-    response: Any = await peers.at(Address(broker.host, broker.port)).call(
-        DESCRIBE_CONFIGS, 4, m.DescribeConfigsRequest(resources=(resource,)), timeout_s=ANSWER_S
-    )
+    request = m.DescribeConfigsRequest(resources=(resource,))
+    dialer = dialer_for(config, config.client_listeners[0].security)
+    with closing(Peer(Address(broker.host, broker.port), "joining", dialer)) as peer:
+        response: Any = await peer.call(DESCRIBE_CONFIGS, 4, request, timeout_s=ANSWER_S)
     missing = " ".join(
         f"-X {row.name}={row.value}"
         for row in response.results[0].configs

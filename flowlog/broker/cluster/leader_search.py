@@ -26,7 +26,7 @@ from flowlog.broker.controller.leadership import (
     lead_with_longest,
 )
 from flowlog.broker.controller.records import PartitionChangeRecord
-from flowlog.broker.peers import ANY_REPLICA, Address, Peer, PeerError, Peers
+from flowlog.broker.peers import ANY_REPLICA, PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.wire import messages
 
 OFFSET_FOR_LEADER_EPOCH, VERSION = 23, 4
@@ -44,11 +44,15 @@ class LeaderSearch:
     """`elect_leaders` is called every so often while this node is the active controller."""
 
     def __init__(
-        self, node_id: int, controller: Controller, address_of: Callable[[int], Address | None]
+        self,
+        node_id: int,
+        controller: Controller,
+        address_of: Callable[[int], Address | None],
+        dialer: Dialer = PLAIN_DIALER,
     ) -> None:
         self._controller = controller
         self._address_of = address_of
-        self._peers = Peers(f"broker-{node_id}-leader-search")
+        self._peers = Peers(f"broker-{node_id}-leader-search", dialer)
         self._ready: Headless = []
         self._awaited: set[int] = set()
         self._seen_offset = -1

@@ -8,7 +8,7 @@ apache/kafka, core; KIP-631.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 from uuid import UUID, uuid4
 
@@ -16,7 +16,7 @@ import anyio
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import FEATURES
-from flowlog.broker.peers import Address
+from flowlog.broker.controller.records import BrokerEndpoint
 from flowlog.errors import KafkaError
 from flowlog.logs import RARELY
 from flowlog.wire import messages
@@ -57,7 +57,7 @@ class Membership:
         self.is_fenced = True
         self._node_id = node_id
         self._cluster_id = cluster_id
-        self.address = Address("", 0)
+        self.endpoints: Sequence[BrokerEndpoint] = ()
         """Where clients and other brokers reach this one; to be set before `run`."""
         self._controller = controller
         self._rack = rack
@@ -102,17 +102,11 @@ class Membership:
 
     async def _register(self) -> None:
         m = messages.broker_registration
-        listener = m.Listener(
-            name="PLAINTEXT",
-            host=self.address.host,
-            port=self.address.port,
-            security_protocol=0,
-        )
         request = m.BrokerRegistrationRequest(
             broker_id=self._node_id,
             cluster_id=self._cluster_id,
             incarnation_id=self.incarnation_id,
-            listeners=(listener,),
+            listeners=tuple(m.Listener(**one._asdict()) for one in self.endpoints),
             features=tuple(
                 m.Feature(
                     name=feature.name,

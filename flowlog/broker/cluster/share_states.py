@@ -136,7 +136,8 @@ class CoordinatorLookup:
             raise KafkaError(ErrorCode.coordinator_not_available)
         place = address, hash(key.group_id) % CONNECTIONS
         if place not in self._others:
-            self._others[place] = RemoteShareStates(Peer(address, f"broker-{me}-share-states"))
+            peer = Peer(address, f"broker-{me}-share-states", self._cluster.dialer)
+            self._others[place] = RemoteShareStates(peer)
         return self._others[place]
 
 

@@ -42,7 +42,7 @@ class ClusterMarkers:
     def __init__(self, cluster: Cluster, local: MarkerPort) -> None:
         self._cluster = cluster
         self._local = local
-        self._peers = Peers(f"broker-{cluster.quorum.node_id}-txn-markers")
+        self._peers = Peers(f"broker-{cluster.quorum.node_id}-txn-markers", cluster.dialer)
 
     def write(
         self, marker: Marker, partitions: Collection[TopicPartition]
@@ -114,7 +114,7 @@ class ClusterGate:
     def __init__(self, cluster: Cluster, local: TransactionCoordinator) -> None:
         self._cluster = cluster
         self._local = local
-        self._peers = Peers(f"broker-{cluster.quorum.node_id}-txn-verification")
+        self._peers = Peers(f"broker-{cluster.quorum.node_id}-txn-verification", cluster.dialer)
 
     async def admit(
         self,

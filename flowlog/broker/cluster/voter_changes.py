@@ -20,7 +20,6 @@ from flowlog.broker.controller.control_records import KRAFT_VERSION_MAX, Voter, 
 from flowlog.broker.peers import Address, PeerError, Peers
 from flowlog.broker.raft.machine import Key
 from flowlog.broker.raft.quorum import Quorum
-from flowlog.broker.raft.requests import LISTENER
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
 from flowlog.logs import RARELY
@@ -41,7 +40,7 @@ class VoterChanges:
     def __init__(self, quorum: Quorum, clock: Clock) -> None:
         self._quorum = quorum
         self._clock = clock
-        self._peers = Peers(f"broker-{quorum.node_id}-voters")
+        self._peers = Peers(f"broker-{quorum.node_id}-voters", quorum.dialer)
         self._leader = ActiveController(quorum, "update-voter")
 
     def close(self) -> None:
@@ -100,20 +99,22 @@ class VoterChanges:
         """The recorded `Voter` for each key; built from the address for a static voter."""
         written = {voter.node_id: voter for voter in self._quorum.voters}
         addresses = self._quorum.addresses
-        return [written.get(key.node_id) or _voter(key, addresses[key.node_id]) for key in keys]
+        return [
+            written.get(key.node_id) or self._voter(key, addresses[key.node_id]) for key in keys
+        ]
 
     async def _is_silent(self, node_id: int) -> bool:
         """Whether nothing responds at a voter's listed address."""
         try:
             if listed := self._quorum.addresses.get(node_id):
-                await self._check_reachable(_voter(Key(node_id), listed))
+                await self._check_reachable(self._voter(Key(node_id), listed))
         except KafkaError:
             return True
         return False
 
     async def _check_reachable(self, voter: Voter) -> None:
         """Check that the voter is reachable; otherwise it could neither vote nor be elected."""
-        address = Address(*voter.endpoints[0][1:]) if voter.endpoints else None
+        address = self._quorum.pick(voter.endpoints)
         if address is None:
             raise KafkaError(ErrorCode.invalid_request, "the node's listener address is required")
         request = messages.api_versions.ApiVersionsRequest()
@@ -132,7 +133,11 @@ class VoterChanges:
         while True:
             await anyio.sleep(POLL_INTERVAL_S)
             has_moved = has_moved and not quorum.voters and await self._is_silent(quorum.node_id)
-            voter = _voter(quorum.me, address) if has_moved and address else self._corrected_entry()
+            voter = (
+                self._voter(quorum.me, address)
+                if has_moved and address
+                else self._corrected_entry()
+            )
             if voter is None:
                 continue
             try:
@@ -147,10 +152,10 @@ class VoterChanges:
 
     def _corrected_entry(self) -> Voter | None:
         """This node's corrected entry, if the voter set has another address for it."""
-        address = self._quorum.own_address
+        endpoints = self._quorum.endpoints
         for voter in self._quorum.voters:
-            if Key(voter.node_id, voter.directory_id) == self._quorum.me and address is not None:
-                right = replace(voter, endpoints=(VoterEndpoint(LISTENER, *address),))
+            if Key(voter.node_id, voter.directory_id) == self._quorum.me and endpoints:
+                right = replace(voter, endpoints=endpoints)
                 return None if right == voter else right
         return None
 
@@ -170,6 +175,6 @@ class VoterChanges:
         if response.error_code:
             raise KafkaError(ErrorCode(response.error_code))
 
-
-def _voter(key: Key, address: Address) -> Voter:
-    return Voter(key.node_id, key.directory_id or UUID(int=0), (VoterEndpoint(LISTENER, *address),))
+    def _voter(self, key: Key, address: Address) -> Voter:
+        endpoint = VoterEndpoint(self._quorum.listener_name, *address)
+        return Voter(key.node_id, key.directory_id or UUID(int=0), (endpoint,))

@@ -3,52 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 
 from flowlog.errors import ConfigError
 
 from .broker_keys import BROKER_KEYS
 from .keys import ConfigValue
+from .listeners import (
+    Endpoint,
+    ListenerConfig,
+    ListenerSettings,
+    controller_names,
+    endpoints,
+    read_listeners,
+)
 from .translation import translate
-
-
-@dataclass(frozen=True, slots=True)
-class Endpoint:
-    """A listener's name and address; an IPv6 host is written without its brackets."""
-
-    name: str
-    host: str
-    port: int
-
-    @classmethod
-    def parse(cls, text: str) -> Endpoint:
-        """Read `NAME://host:port`; without `NAME://` the name is PLAINTEXT.
-
-        Raises:
-            ConfigError: no port, a port out of range, or a listener that is not PLAINTEXT.
-        """
-        name, found, address = text.partition("://")
-        if not found:
-            name, address = "PLAINTEXT", text
-        host, _, port_text = address.rpartition(":")
-        if not port_text.isdigit() or int(port_text) > 65535:
-            raise ConfigError(f"listeners: {text!r} needs a host and a port, as 127.0.0.1:9092")
-        if name != "PLAINTEXT":
-            raise ConfigError(f"listeners: {name} is not supported yet; use PLAINTEXT")
-        return cls(name, host.strip("[]") or "127.0.0.1", int(port_text))
-
-    @property
-    def is_wildcard(self) -> bool:
-        """Whether it means every address of the machine. Nobody can be told to connect to that."""
-        return self.host in ("0.0.0.0", "::")
 
 
 @dataclass(frozen=True)
 class BrokerConfig:
     """The settings given at start (`properties`) over the defaults; read with `integer` and so on."""
 
-    properties: Mapping[str, str] = field(default_factory=dict)
+    properties: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     @classmethod
     def from_properties(cls, properties: Mapping[str, str]) -> BrokerConfig:
@@ -58,9 +36,7 @@ class BrokerConfig:
             ConfigError: an unknown key (with a suggestion), or an invalid or unsupported value.
         """
         config = cls(translate(properties).logged())
-        config.listener  # noqa: B018 - an address that cannot be read must fail here
-        config.advertised  # noqa: B018
-        config.voters  # noqa: B018
+        config.voters  # noqa: B018 - an address that cannot be read must fail here
         folders = [folder.absolute() for folder in config.data_dirs]
         if not folders or len(set(folders)) < len(folders):
             raise ConfigError("log.dirs: give at least one folder, and no folder twice")
@@ -123,23 +99,48 @@ class BrokerConfig:
         assert isinstance(value, tuple), name
         return value
 
+    @cached_property
+    def listeners(self) -> Mapping[str, ListenerConfig]:
+        """By name, in the order given."""
+        return read_listeners(self.properties)
+
+    @cached_property
+    def client_listeners(self) -> list[ListenerConfig]:
+        """All but the controller listeners; the inter-broker listener comes first."""
+        found = (one for one in self.listeners.values() if one.is_for_clients)
+        return sorted(found, key=lambda one: not one.is_for_brokers)
+
+    @property
+    def controller_names(self) -> list[str]:
+        return controller_names(self.properties)
+
+    @property
+    def quorum_listeners(self) -> list[ListenerConfig]:
+        """Where other nodes reach this one as a voter; the first is its address in `voters`."""
+        own = [self.listeners[name] for name in self.controller_names if name in self.listeners]
+        return own or self.client_listeners
+
+    @property
+    def quorum_security(self) -> ListenerSettings:
+        """Of the listener by which this node reaches the voters."""
+        name = next(iter(self.controller_names), self.client_listeners[0].name)
+        return ListenerSettings.of(name, self.properties)
+
     @property
     def listener(self) -> Endpoint:
-        """Where the broker listens."""
-        return self._endpoint("listeners")
+        """Where the inter-broker listener listens."""
+        return self.client_listeners[0].bound
 
     @property
     def advertised(self) -> Endpoint | None:
-        """The advertised address, or None to use the address that the client connected to."""
-        if not self.text("advertised.listeners"):
-            return None
-        return self._endpoint("advertised.listeners")
+        """The inter-broker listener's advertised address, if it has one."""
+        return self.client_listeners[0].advertised
 
-    def _endpoint(self, name: str) -> Endpoint:
-        listeners = self.strings(name)
-        if len(listeners) != 1:
-            raise ConfigError(f"{name}: exactly one listener is supported")
-        return Endpoint.parse(listeners[0])
+    def with_endpoint(self, key: str, endpoint: Endpoint) -> BrokerConfig:
+        """The settings with this entry in `listeners` or `advertised.listeners`."""
+        entries = endpoints(self.properties, key) | {endpoint.name: endpoint}
+        text = ",".join(map(str, entries.values()))
+        return replace(self, properties={**self.properties, key: text})
 
     @property
     def voters(self) -> dict[int, tuple[str, int]]:

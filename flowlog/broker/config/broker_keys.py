@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from .keys import INT_MAX, LONG_MAX, ConfigKey, ConfigType, table
+from .security_keys import SECURITY_KEYS
 from .topic_keys import TOPIC_KEYS
 
 
@@ -247,32 +248,35 @@ _OWN = [
         "controller.listener.names",
         ConfigType.LIST,
         None,
-        "Listeners that are not opened, because controller traffic uses the client listener.",
+        "Listeners for the metadata quorum only; this node connects to others by the first. Without"
+        " any, the quorum uses the inter-broker listener.",
     ),
     ConfigKey(
         "listener.security.protocol.map",
         ConfigType.LIST,
         None,
-        "The protocol of each listener name, as NAME:PROTOCOL; those in use must be PLAINTEXT.",
+        "The protocol of each listener name, as NAME:PROTOCOL: PLAINTEXT, SSL, SASL_PLAINTEXT or"
+        " SASL_SSL. A listener that is named after its protocol needs no entry.",
         pattern=r"[^:]+:[^:]+",
     ),
     ConfigKey(
         "inter.broker.listener.name",
         ConfigType.STRING,
         None,
-        "The listener for traffic between brokers; its protocol must be PLAINTEXT.",
+        "The listener for traffic between brokers; by default PLAINTEXT, or else the first one.",
     ),
     ConfigKey(
         "listeners",
         ConfigType.LIST,
         "PLAINTEXT://127.0.0.1:9092",
-        "Where the broker listens: PLAINTEXT://host:port; no host is 127.0.0.1, and port 0 takes a free one.",
+        "Where the broker listens, as NAME://host:port. No host means every address if clients must"
+        " authenticate, else 127.0.0.1. Port 0 takes a free one.",
     ),
     ConfigKey(
         "advertised.listeners",
         ConfigType.LIST,
         None,
-        "The address advertised to clients; by default, the one they connected to.",
+        "The address that each listener's clients are told; by default, the one they connected to.",
     ),
     ConfigKey(
         "controller.quorum.voters",
@@ -494,7 +498,7 @@ _OWN = [
         ConfigType.INT,
         str(INT_MAX),
         "Maximum number of connections; capped by the open file limit (ulimit -n) minus the files"
-        " reserved for logs.",
+        " reserved for logs. listener.name.NAME.max.connections limits one listener.",
         low=1,
     ),
     ConfigKey(
@@ -504,6 +508,13 @@ _OWN = [
         "Maximum connections from one address; capped at 90% of the total, so that others can "
         "connect.",
         low=1,
+    ),
+    ConfigKey(
+        "max.connections.per.ip.overrides",
+        ConfigType.LIST,
+        "",
+        "Other limits for some IP addresses, as ADDRESS:COUNT; 0 refuses the address.",
+        pattern=r"\[?[0-9a-fA-F.:]+\]?:\d+",
     ),
     ConfigKey(
         "fetch.max.bytes",
@@ -681,5 +692,5 @@ _OWN = [
 ]
 
 BROKER_KEYS: Final[Mapping[str, ConfigKey]] = table(
-    [*_OWN, *TRANSACTION_KEYS, *SHARE_KEYS, *_topic_defaults()]
+    [*_OWN, *SECURITY_KEYS, *TRANSACTION_KEYS, *SHARE_KEYS, *_topic_defaults()]
 )

@@ -195,10 +195,9 @@ def _unused_security(settings: Settings) -> Notes:
         if not is_used and (key := next((one for one in given if one.startswith(start)), "")):
             yield f"{key} has no effect: no listener in {LISTENERS} has that protocol"
     for one in in_use:
-        if one.has_tls and one.text(CLIENT_AUTH) == "none" != settings.get(CLIENT_AUTH, "none"):
-            if CLIENT_AUTH not in one.settings:
-                own_key = f"{PREFIX}{one.name.lower()}.{CLIENT_AUTH}"
-                yield f"{CLIENT_AUTH} does not apply to {one.name}, which uses SASL: set {own_key}"
+        if settings.get(CLIENT_AUTH, "none") != "none" and CLIENT_AUTH not in one.settings:
+            own_key = f"{PREFIX}{one.name.lower()}.{CLIENT_AUTH}"
+            yield f"{CLIENT_AUTH} does not apply to {one.name}, which uses SASL: set {own_key}"
 
 
 def _store(settings: Settings, key: str, found: list[Endpoint]) -> None:

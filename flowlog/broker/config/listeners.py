@@ -101,7 +101,7 @@ class ListenerSettings:
             return "" if is_checked else "without authentication"
         if self.has_tls or all(one.startswith("SCRAM") for one in self.mechanisms):
             return ""
-        return "and lets them send passwords or tokens unencrypted"
+        return "with unencrypted passwords or tokens"
 
     def text(self, key: str) -> str:
         return self.settings.get(key, BROKER_KEYS[key].default or "").strip()
@@ -178,7 +178,9 @@ def _inter_broker_name(settings: Mapping[str, str], clients: list[str]) -> str:
     return name or (PLAINTEXT if PLAINTEXT in clients else clients[0])
 
 
-def endpoints(settings: Mapping[str, str], key: str, *, host: str = LOOPBACK) -> dict[str, Endpoint]:
+def endpoints(
+    settings: Mapping[str, str], key: str, *, host: str = LOOPBACK
+) -> dict[str, Endpoint]:
     """A list of listeners, by name. Raises ConfigError."""
     found: dict[str, Endpoint] = {}
     for text in words(settings.get(key, BROKER_KEYS[key].default or "")):

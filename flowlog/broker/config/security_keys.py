@@ -38,7 +38,9 @@ TLS_KEYS: Final = (
     _secret("ssl.truststore.password", "The password of a PKCS12 trust store."),
     _secret("ssl.truststore.certificates", "The authorities as PEM text, in place of a file."),
     *(
-        _text(f"ssl.{store}.type", "Any value: the file's content tells whether it is PEM or PKCS12.")
+        _text(
+            f"ssl.{store}.type", "Any value: the file's content tells whether it is PEM or PKCS12."
+        )
         for store in ("keystore", "truststore")
     ),
     ConfigKey(
@@ -183,7 +185,10 @@ NODE_KEYS: Final = (
             " listener offers.",
             choices=MECHANISMS,
         )
-        for name, others in (("inter.broker", "other brokers"), ("controller", "controller listeners"))
+        for name, others in (
+            ("inter.broker", "other brokers"),
+            ("controller", "controller listeners"),
+        )
     ),
     _text(
         INITIAL_USERS,

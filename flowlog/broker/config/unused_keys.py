@@ -52,8 +52,19 @@ _IGNORED_BECAUSE: Final = {
         kafka.metrics.polling.interval.secs kafka.metrics.reporters metric.reporters
         metrics.num.samples metrics.recording.level metrics.sample.window.ms telemetry.max.bytes
     """,
-    "flowlog has no logins": """
-        connection.failed.authentication.delay.ms connections.max.reauth.ms
+    "OpenSSL takes the place of Java's TLS": """
+        ssl.keymanager.algorithm ssl.protocol ssl.secure.random.implementation
+        ssl.trustmanager.algorithm
+    """,
+    "flowlog times its own requests to the OAuth provider": """
+        sasl.login.connect.timeout.ms sasl.login.read.timeout.ms sasl.login.refresh.buffer.seconds
+        sasl.login.refresh.min.period.seconds sasl.login.refresh.window.factor
+        sasl.login.refresh.window.jitter sasl.login.retry.backoff.max.ms sasl.login.retry.backoff.ms
+        sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms
+        sasl.oauthbearer.jwks.endpoint.retry.backoff.ms
+    """,
+    "ACLs grant rights, scopes do not": """
+        sasl.oauthbearer.scope.claim.name
     """,
     "flowlog does not measure rates in windows": """
         alter.log.dirs.replication.quota.window.num
@@ -131,24 +142,28 @@ def _refused(reason: str, *names: str, unless: str = "") -> list[ConfigKey]:
 
 REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
     [
-        *_refused("flowlog has no TLS", "ssl.*", "security.providers"),
         *_refused(
-            "flowlog has no logins", "sasl.*", "delegation.token.*", "principal.builder.class"
+            "flowlog offers only ciphers with forward secrecy and authenticated encryption",
+            "ssl.cipher.suites",
         ),
-        *_refused(
-            "brokers talk in plain text", "security.inter.broker.protocol", unless="PLAINTEXT"
-        ),
+        *_refused("flowlog has no Kerberos", "sasl.kerberos.*"),
+        *_refused("flowlog has no delegation tokens", "delegation.token.*"),
+        *_refused("flowlog's TLS and logins have no such setting", "ssl.*", "sasl.*"),
         *_refused("flowlog has no ACLs", "authorizer.class.name", "super.users"),
         *_refused("flowlog has no ACLs", "allow.everyone.if.no.acl.found", unless="true"),
-        *_refused("listeners have no settings of their own", "listener.name.*"),
+        *_refused(
+            "a listener can have its own TLS and SASL settings and max.connections only",
+            "listener.name.*",
+        ),
         *_refused(
             "flowlog cannot run Java plugins",
             "alter.config.policy.class.name",
             "create.topic.policy.class.name",
             "client.quota.callback.class",
             "config.providers*",
+            "principal.builder.class",
+            "security.providers",
         ),
-        *_refused("all addresses have the same limit", "max.connections.per.ip.overrides"),
         *_refused("every data folder takes new partitions", "cordoned.log.dirs"),
         *_refused(
             "flowlog has no tiered storage", "remote.log.storage.system.enable", unless="false"

@@ -97,18 +97,11 @@ class BrokerRegistration:
         """Where a new replica on this broker will be, as far as that is known."""
         return self.directories[0] if len(self.directories) == 1 else UNASSIGNED_DIRECTORY
 
-    @property
-    def client_endpoint(self) -> BrokerEndpoint:
-        """The endpoint of the first listener, which is the one for clients."""
-        return next(iter(self.endpoints.values()))
-
-    @property
-    def host(self) -> str:
-        return self.client_endpoint.host
-
-    @property
-    def port(self) -> int:
-        return self.client_endpoint.port
+    def endpoint(self, listener: str, *, or_only: bool) -> BrokerEndpoint | None:
+        """The listener of that name. Brokers that have one listener each may name it differently."""
+        if or_only and len(self.endpoints) == 1:
+            return next(iter(self.endpoints.values()))
+        return self.endpoints.get(listener)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.image import FEATURES, level
 from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.listener_apis import is_served_on
 from flowlog.wire import codec, messages
 from flowlog.wire.framing import API_VERSIONS_KEY
 
@@ -39,7 +40,8 @@ def handle(request: Any, context: RequestContext) -> Any:
         api_keys=tuple(
             m.ApiVersion(api_key=api.key, min_version=api.min_version, max_version=api.max_version)
             for api in context.services.apis.values()
-            if not api.is_for_nodes or context.services.cluster is not None
+            if (not api.is_for_nodes or context.services.cluster is not None)
+            and is_served_on(context.listener, api.key)
         ),
         supported_features=tuple(
             m.SupportedFeatureKey(

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.quorum import answer_quorum
-from flowlog.broker.peers import Address
 from flowlog.broker.raft.machine import BeginEpoch
 from flowlog.wire import messages
 
@@ -21,13 +20,11 @@ IS_FOR_NODES: Final = True
 def handle(request: Any, context: RequestContext) -> Any:
     m = messages.begin_quorum_epoch.response
     endpoints = request.leader_endpoints or ()  # Version 0 has none.
-    leader = next((Address(one.host, one.port) for one in endpoints), None)
 
     def begin(row: Any) -> Any:
-        assert context.services.cluster is not None
-        answer = context.services.cluster.quorum.on_begin_epoch(
-            BeginEpoch(row.leader_id, row.leader_epoch), leader
-        )
+        quorum = context.cluster.quorum
+        begin = BeginEpoch(row.leader_id, row.leader_epoch)
+        answer = quorum.on_begin_epoch(begin, quorum.pick(endpoints))
         return m.PartitionData(
             partition_index=row.partition_index,
             error_code=answer.error,

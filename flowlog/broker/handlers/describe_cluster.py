@@ -52,11 +52,11 @@ def _brokers(context: RequestContext, *, with_fenced: bool) -> Iterator[Any]:
         yield row(broker_id=node_id, host=host, port=port, rack=rack)
     if with_fenced:
         for _, broker in sorted(context.services.metadata.brokers.items()):
-            if broker.is_fenced:
+            if broker.is_fenced and (address := context.registered_address(broker)):
                 yield row(
                     broker_id=broker.node_id,
-                    host=broker.host,
-                    port=broker.port,
+                    host=address[0],
+                    port=address[1],
                     rack=broker.rack,
                     is_fenced=True,
                 )

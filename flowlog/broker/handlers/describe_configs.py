@@ -46,6 +46,7 @@ def _config_row(entry: ConfigEntry, request: Any) -> Any:
     return m.DescribeConfigsResourceResult(
         name=entry.key.name,
         value=entry.text,
+        is_sensitive=entry.is_secret,
         read_only=entry.is_read_only,
         config_source=int(entry.source),
         config_type=int(entry.key.type),

@@ -46,13 +46,12 @@ def handle(request: Any, context: RequestContext) -> Any:
 def _voters(context: RequestContext) -> tuple[Any, ...]:
     m = messages.describe_quorum.response
     cluster = context.services.cluster
-    addresses = (
-        {context.services.node_id: context.broker_address()}
-        if cluster is None
-        else cluster.quorum.addresses
-    )
+    name = context.listener.name
+    addresses = {context.services.node_id: context.broker_address()}
+    if cluster is not None:
+        name, addresses = context.services.config.quorum_security.name, {**cluster.quorum.addresses}
     return tuple(
-        m.Node(node_id=node_id, listeners=(m.Listener(name="PLAINTEXT", host=host, port=port),))
+        m.Node(node_id=node_id, listeners=(m.Listener(name=name, host=host, port=port),))
         for node_id, (host, port) in sorted(addresses.items())
     )
 

@@ -1,7 +1,6 @@
 """DescribeUserScramCredentials (API key 50): which users have passwords, never the passwords.
 
-Version 0. There are no credentials yet: the full list is empty, and a named user is not found.
-kafka-configs sends this request whenever it describes users.
+Version 0. A request that names no user asks for all.
 Source: DescribeUserScramCredentialsRequest.json in apache/kafka; KIP-554.
 """
 
@@ -21,12 +20,20 @@ VERSIONS: Final = (0, 0)
 
 def handle(request: Any, context: RequestContext) -> Any:
     m = messages.describe_user_scram_credentials
+    infos: dict[str, list[Any]] = {}
+    for (user, mechanism), record in sorted(context.services.metadata.scram_credentials.items()):
+        info = m.CredentialInfo(mechanism=mechanism, iterations=record.iterations)
+        infos.setdefault(user, []).append(info)
     rows = []
-    for user, times in Counter(row.name for row in request.users or ()).items():
-        error, message = ErrorCode.resource_not_found, f"user {user!r} has no SCRAM credentials"
+    for user, times in Counter([row.name for row in request.users or ()] or list(infos)).items():
+        row = m.DescribeUserScramCredentialsResult(user=user)
         if times > 1:
-            error, message = ErrorCode.duplicate_resource, f"user {user!r} appears twice"
-        rows.append(
-            m.DescribeUserScramCredentialsResult(user=user, error_code=error, error_message=message)
-        )
+            row.error_code = ErrorCode.duplicate_resource
+            row.error_message = f"user {user!r} appears twice"
+        elif user not in infos:
+            row.error_code = ErrorCode.resource_not_found
+            row.error_message = f"user {user!r} has no SCRAM credentials"
+        else:
+            row.credential_infos = tuple(infos[user])
+        rows.append(row)
     return m.DescribeUserScramCredentialsResponse(results=tuple(rows))

@@ -112,7 +112,7 @@ def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitabl
 async def _metadata_for_node(request: FetchRequest, context: RequestContext) -> Fetched:
     try:
         topics = await fetch_metadata(request, context)
-        return Fetched(topics=topics, endpoints=leader_endpoint(context.cluster))
+        return Fetched(topics=topics, endpoints=leader_endpoint(context))
     except KafkaError as error:
         return Fetched(error_code=error.error_code)
 

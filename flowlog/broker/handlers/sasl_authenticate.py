@@ -1,7 +1,7 @@
-"""SaslAuthenticate (API key 36): refused, as by a PLAINTEXT listener of Apache Kafka.
+"""SaslAuthenticate (API key 36): one message of the mechanism that SaslHandshake has chosen.
 
-Versions 0-2, in clusters only; `sasl_handshake` says why.
-Source: SaslAuthenticateRequest.json in apache/kafka.
+Versions 0-2. v1 adds the session's lifetime. The connection is closed after a failure.
+Source: SaslAuthenticateRequest.json in apache/kafka; KIP-152, KIP-368.
 """
 
 from __future__ import annotations
@@ -11,13 +11,19 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
 API_KEY: Final = 36
 VERSIONS: Final = (0, 2)
 
 
-def handle(request: Any, context: RequestContext) -> Any:
-    return messages.sasl_authenticate.SaslAuthenticateResponse(
-        error_code=ErrorCode.illegal_sasl_state, error_message="this listener does not use SASL"
-    )
+async def handle(request: Any, context: RequestContext) -> Any:
+    m, login = messages.sasl_authenticate, context.client.login
+    try:
+        if login is None or not login.policy.exchanges:
+            raise KafkaError(ErrorCode.illegal_sasl_state, "this listener does not use SASL")
+        reply, session_ms = await login.authenticate(bytes(request.auth_bytes))
+    except KafkaError as error:
+        return m.SaslAuthenticateResponse(error_code=error.error_code, error_message=error.message)
+    return m.SaslAuthenticateResponse(auth_bytes=reply, session_lifetime_ms=session_ms)

@@ -20,12 +20,14 @@ import anyio.to_thread
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.config.listeners import CONTROLLER
 from flowlog.broker.controller.control_records import (
     ControlRecord,
     KRaftVersion,
     KRaftVoters,
     LeaderChange,
     Voter,
+    VoterEndpoint,
     control_batch,
     read_control_batch,
 )
@@ -38,7 +40,15 @@ from flowlog.broker.controller.snapshot import (
     encode_snapshot,
     read_voters,
 )
-from flowlog.broker.peers import Address, Peer, PeerError, PeerGoneError, Peers
+from flowlog.broker.peers import (
+    PLAIN_DIALER,
+    Address,
+    Dialer,
+    Peer,
+    PeerError,
+    PeerGoneError,
+    Peers,
+)
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.clock import Clock
@@ -158,18 +168,23 @@ class Quorum:
         bootstrap: Sequence[Address] = (),
         is_copy: bool = False,
         may_begin_cluster: bool = True,
+        dialer: Dialer = PLAIN_DIALER,
+        listener_name: str = CONTROLLER,
     ) -> None:
         """`voters` is the static list, used until the log has a voters record.
 
         After `snapshot_bytes` of new records, a snapshot replaces older ones. `remember_voters` is
         called with the committed voters, formatted as a static list. `bootstrap`: more nodes to
         ask for the leader, in case the voters have moved. `is_copy`: see `State`.
+        `dialer` and `listener_name` are for the listener by which this node reaches the voters.
         """
         self.node_id = node_id = me.node_id
-        self.address: Address | None = None
+        self.dialer = dialer
+        self.listener_name = listener_name
+        self.endpoints: tuple[VoterEndpoint, ...] = ()
         """Where this node is reached, once it listens."""
         self.local_address: Address | None = None
-        """Where it reaches itself: behind NAT that is not `address`."""
+        """Where it reaches itself: behind NAT that is none of `endpoints`."""
         self._fixed = dict(voters)
         self._bootstrap = bootstrap
         self._named: dict[int, Address] = {}
@@ -202,8 +217,8 @@ class Quorum:
             self._stored = self._stored._replace(is_copy=True)
         self._group_commit = group_commit
         self._clock = clock
-        self._peers = Peers(f"raft-client-{node_id}")
-        self._fetching = Peers(f"raft-client-{node_id}")
+        self._peers = Peers(f"raft-client-{node_id}", dialer)
+        self._fetching = Peers(f"raft-client-{node_id}", dialer)
         self._changed = asyncio.Event()
         self._seen: object = None
         self._timer_ms = 0.0
@@ -270,9 +285,7 @@ class Quorum:
         if not self.voters:
             found = dict(self._fixed)
         else:
-            found = {
-                one.node_id: Address(*one.endpoints[0][1:]) for one in self.voters if one.endpoints
-            }
+            found = {one.node_id: at for one in self.voters if (at := self.pick(one.endpoints))}
         if self.node_id in found and (self.voters or len(found) == 1):
             found[self.node_id] = self.own_address or found[self.node_id]
         return found
@@ -280,7 +293,20 @@ class Quorum:
     @property
     def own_address(self) -> Address | None:
         """Where others reach this node; None if it does not know that."""
-        return self.address or self._fixed.get(self.node_id)
+        return self.pick(self.endpoints) or self._fixed.get(self.node_id)
+
+    def pick(self, endpoints: Sequence[Any]) -> Address | None:
+        """Of a node's listeners, the one that this node connects to: by name, or else the first."""
+        named = [one for one in endpoints if one.name == self.listener_name] or endpoints
+        return Address(named[0].host, named[0].port) if named else None
+
+    def leader_address_on(self, listener_name: str) -> Address | None:
+        """For a node that came by this listener; they differ while a cluster changes listeners."""
+        if listener_name == self.listener_name:
+            return self.leader_address
+        listed = (one.endpoints for one in self.voters if one.node_id == self.leader_id)
+        endpoints = self.endpoints if self.leader_id == self.node_id else next(listed, ())
+        return next((Address(*one[1:]) for one in endpoints if one.name == listener_name), None)
 
     @property
     def leader_address(self) -> Address | None:
@@ -482,7 +508,7 @@ class Quorum:
         self._settle()
 
     async def _call(self, peer: Peer, node_id: int, message: Message) -> Answer:
-        here = self.leader_address if self.machine.is_leader else None
+        here = self.endpoints if self.machine.is_leader else ()
         api_key, version, request = request_for(self.cluster_id, node_id, message, here)
         timeout_s = REQUEST_S + self.machine.extra_wait_ms / 1000
         response = await peer.call(api_key, version, request, timeout_s=timeout_s)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
+from flowlog.broker.controller.control_records import VoterEndpoint
 from flowlog.broker.controller.metadata_log import TOPIC, TOPIC_ID
 from flowlog.broker.controller.snapshot import SnapshotId
-from flowlog.broker.peers import Address
 from flowlog.wire import messages
 
 from .machine import BeginEpoch, EndEpoch, Key, Message, Position, Vote
@@ -15,7 +16,6 @@ FETCH, VOTE, BEGIN, END, FETCH_SNAPSHOT = 1, 52, 53, 54, 59
 FETCH_VERSION: Final = 18
 FETCH_BYTES: Final = 1024 * 1024
 FETCH_WAIT_MS: Final = 500
-LISTENER: Final = "CONTROLLER"
 """Apache Kafka's brokers look for the voters' listener by this name."""
 
 
@@ -65,7 +65,7 @@ def snapshot_request(
 
 
 def request_for(
-    cluster_id: str, node_id: int, message: Message, here: Address | None
+    cluster_id: str, node_id: int, message: Message, here: Sequence[VoterEndpoint]
 ) -> tuple[int, int, Any]:
     """API key, version and request that carry `message` to the node `node_id`."""
     match message:
@@ -93,7 +93,9 @@ def _vote_request(cluster_id: str, node_id: int, vote: Vote) -> Any:
     return m.VoteRequest(cluster_id=cluster_id, voter_id=node_id, topics=(topic,))
 
 
-def _begin_request(cluster_id: str, node_id: int, begin: BeginEpoch, here: Address | None) -> Any:
+def _begin_request(
+    cluster_id: str, node_id: int, begin: BeginEpoch, here: Sequence[VoterEndpoint]
+) -> Any:
     m = messages.begin_quorum_epoch.request
     row = m.PartitionData(partition_index=0, leader_id=begin.leader_id, leader_epoch=begin.epoch)
     topic = m.TopicData(topic_name=TOPIC, partitions=(row,))
@@ -101,9 +103,7 @@ def _begin_request(cluster_id: str, node_id: int, begin: BeginEpoch, here: Addre
         cluster_id=cluster_id,
         voter_id=node_id,
         topics=(topic,),
-        leader_endpoints=()
-        if here is None
-        else (m.LeaderEndpoint(name=LISTENER, host=here.host, port=here.port),),
+        leader_endpoints=tuple(m.LeaderEndpoint(name=n, host=h, port=p) for n, h, p in here),
     )
 
 

@@ -26,7 +26,7 @@ import anyio
 from anyio.abc import TaskGroup
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.peers import Address, Peer, PeerError, Peers
+from flowlog.broker.peers import PLAIN_DIALER, Address, Dialer, Peer, PeerError, Peers
 from flowlog.broker.storage.files.environment import NO_SPACE
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import PartitionLog
@@ -94,6 +94,7 @@ class ReplicaFetcher:
         *,
         broker_epoch: Callable[[], int],
         address_of: Callable[[int], Address | None],
+        dialer: Dialer = PLAIN_DIALER,
         group_commit: GroupCommit,
         clock: Clock,
         throttle: Throttle | None = None,
@@ -109,7 +110,7 @@ class ReplicaFetcher:
         self._group_commit = group_commit
         self._clock = clock
         self._throttle = throttle
-        self._peers = Peers(f"broker-{node_id}-fetcher-0")
+        self._peers = Peers(f"broker-{node_id}-fetcher-0", dialer)
         self._running: set[int] = set()
         self._epochs: dict[tuple[UUID, int], int] = {}
         """The leader epochs that `follow` saw last."""

@@ -21,8 +21,8 @@ from flowlog.clock import Clock
 from flowlog.errors import ConfigError
 from flowlog.security.oauth import Resource
 
+from .credentials import provider_resource
 from .mechanisms import RefusedError, Step
-from .outgoing import provider_resource
 
 PREFIX: Final = "sasl.oauthbearer."
 RETRY_MS: Final = 2_000
@@ -137,7 +137,9 @@ class TokenCheck:
         if not isinstance(user, str) or not user.strip():
             raise RefusedError(f"the token has no claim {self._user_claim!r}")
         # A token that only the allowed skew keeps valid has that much left.
-        return Step(b"", user, lifetime_ms if lifetime_ms > 0 else lifetime_ms + 1000 * self._skew_s)
+        return Step(
+            b"", user, lifetime_ms if lifetime_ms > 0 else lifetime_ms + 1000 * self._skew_s
+        )
 
     async def _verified_claims(self, token: bytes) -> dict[str, Any]:
         try:

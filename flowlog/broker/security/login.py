@@ -17,6 +17,7 @@ from flowlog.errors import KafkaError
 
 from .mechanisms import Exchange, RefusedError, Step
 from .policy import LoginPolicy
+from .tls_transport import TlsTransport
 
 SESSION_MS_MAX: Final = 2**40
 
@@ -38,31 +39,52 @@ class Guarded(Protocol):
 class Login:
     """Lives as long as its connection, which begins locked."""
 
-    def __init__(self, policy: LoginPolicy, connection: Guarded, peer: str) -> None:
+    def __init__(self, policy: LoginPolicy) -> None:
         self.policy = policy
         self.takes_bare_messages = False
         """After version 0 of SaslHandshake, the mechanism's messages come without Kafka's header."""
-        self._connection = connection
-        self._peer = peer
         self._loop = asyncio.get_running_loop()
         self._mechanism = ""
         self._exchange: Exchange | None = None
         self._user: str | None = None
         self._is_closed = False
+
+    def wrap(self, protocol: asyncio.BufferedProtocol) -> asyncio.BaseProtocol:
+        """The protocol inside TLS, if the listener has that."""
+        if self.policy.tls is None:
+            return protocol
+        return TlsTransport(
+            self.policy.tls.current(),
+            protocol,
+            read_buffer=self.policy.read_buffer,
+            on_secured=self._on_secured,
+            on_failure=self._log_failure,
+        )
+
+    def start(self, connection: Guarded, peer: str) -> None:
+        """The client has connected; `peer` is its address."""
+        self._connection = connection
+        self._peer = peer
         self._timer = self._start_login_timer()
+
+    @property
+    def why_locked(self) -> str:
+        if self._user is not None:
+            return f"the session of {self._user!r} has ended"
+        return f"the listener {self.policy.settings.name} uses {self.policy.settings.protocol}"
 
     def close(self) -> None:
         self._is_closed = True
         self._timer.cancel()
 
-    def on_secured(self, certificate: bytes | None) -> None:
+    def _on_secured(self, certificate: bytes | None) -> None:
         """The TLS handshake is complete; `certificate` is the client's, verified, in DER."""
         if self.policy.exchanges:
             return  # SASL names the user.
         try:
             principal = None if certificate is None else f"User:{self._user_of(certificate)}"
         except RefusedError as error:
-            self.log_failure(error)
+            self._log_failure(error)
             self._connection.abort()
             return
         self._timer.cancel()
@@ -127,20 +149,24 @@ class Login:
         """Delay the response, which slows guessing. The client is never told the reason."""
         self._connection.lock()
         self._connection.drain()
-        self.log_failure(reason)
+        self._log_failure(reason)
         delay_ms = self.policy.settings.integer("connection.failed.authentication.delay.ms")
         await asyncio.sleep(delay_ms / 1000)
         if error_code is not ErrorCode.sasl_authentication_failed:
             return KafkaError(error_code, reason)
-        return KafkaError(error_code, f"Authentication failed: invalid {self._mechanism} credentials")
+        return KafkaError(
+            error_code, f"Authentication failed: invalid {self._mechanism} credentials"
+        )
 
-    def log_failure(self, reason: object) -> None:
-        logger.warning("login from %s on %s failed: %s", self._peer, self.policy.settings.name, reason)
+    def _log_failure(self, reason: object) -> None:
+        logger.warning(
+            "login from %s on %s failed: %s", self._peer, self.policy.settings.name, reason
+        )
 
     def _start_login_timer(self) -> asyncio.TimerHandle:
         limit_ms = self.policy.settings.integer("connections.max.login.ms")
         return self._loop.call_later(limit_ms / 1000, self._on_too_slow, limit_ms)
 
     def _on_too_slow(self, limit_ms: int) -> None:
-        self.log_failure(f"not complete after {limit_ms} ms (connections.max.login.ms)")
+        self._log_failure(f"not complete after {limit_ms} ms (connections.max.login.ms)")
         self._connection.abort()

@@ -17,11 +17,12 @@ from flowlog.security.sasl import OAUTHBEARER, PLAIN
 from flowlog.security.scram import SCRAMS
 from flowlog.security.tls import CHECK_S, Tls
 
+from .credentials import own_mechanism, tls_settings
 from .jaas import jaas_key, jaas_options
 from .mechanisms import Exchange, PlainExchange, ScramExchange, ScramUsers
-from .outgoing import own_mechanism, tls_settings
 from .principal_rules import PrincipalRules
 from .scram_users import credential_of_password
+from .tls_transport import RECEIVE_BYTES
 
 if TYPE_CHECKING:
     from .bearer_tokens import SigningKeys
@@ -39,6 +40,9 @@ class LoginPolicy:
         self.settings = settings = listener.security
         self.tls = self._load_tls() if settings.has_tls else None
         self.rules = PrincipalRules(settings.text("ssl.principal.mapping.rules"))
+        self.request_bytes_max = settings.integer("sasl.server.max.receive.size")
+        self.read_buffer = memoryview(bytearray(RECEIVE_BYTES))
+        """For the encrypted bytes of all its connections."""
         self._users = users
         self._clock = clock
         self._signing_keys: SigningKeys | None = None
@@ -71,7 +75,10 @@ class LoginPolicy:
         settings, name = tls_settings(self.settings), self.settings.name
         for key, is_missing in (
             ("ssl.keystore.location", not settings.key_store),
-            ("ssl.truststore.location", settings.client_auth != "none" and not settings.trust_store),
+            (
+                "ssl.truststore.location",
+                settings.client_auth != "none" and not settings.trust_store,
+            ),
         ):
             if is_missing:
                 raise ConfigError(

@@ -27,7 +27,9 @@ class PrincipalRules:
                     hint="a rule is RULE:pattern/replacement/ with an optional L or U, or DEFAULT",
                 )
             position = found.end()
-            pattern, replacement, case = found.groups() if found[1] is not None else ("(.+)", "$1", "")
+            pattern, replacement, case = (
+                found.groups() if found[1] is not None else ("(.+)", "$1", "")
+            )
             self._rules.append((_compile(pattern), replacement, case))
 
     def user_of(self, subject: str) -> str | None:

@@ -34,7 +34,9 @@ _FIELD: Final = re.compile(r'\s*(\w+)=(?:"([^"]*)"|([^,]*))\s*(?:,|$)')
 logger = logging.getLogger(__name__)
 
 
-def credential(name: str, scram: Scram, *, salt: bytes, salted: bytes, iterations: int) -> Credential:
+def credential(
+    name: str, scram: Scram, *, salt: bytes, salted: bytes, iterations: int
+) -> Credential:
     """The record for a salted password. `scramp` derives these keys only from a plain one."""
     client_key = hmac.digest(salted, b"Client Key", scram.digest)
     stored_key = hashlib.new(scram.digest, client_key).digest()

@@ -103,7 +103,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
                     count = read(size - filled, buffer[filled:])
                     filled += count
                     is_at_eof = not count
-                    has_more = count and (incoming.pending or pending())
+                    has_more = count > 0 and incoming.pending + pending() > 0
             except ssl.SSLWantReadError:
                 has_more = False
             if filled:
@@ -117,31 +117,30 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         if len(data) > ENCRYPT_BYTES:
             self.writelines((data,))
         elif self._is_secured:
-            self._tls.write(data)
-            self._socket.write(self._outgoing.read())
+            self._socket.write(self._encrypt(data))
 
     def writelines(self, list_of_data: Iterable[Buffer]) -> None:
         if not self._is_secured:
             return
-        encrypt, take = self._tls.write, self._outgoing.read
         encrypted, small = [], bytearray()
         for data in list_of_data:
             is_small = len(data) < RECORD_BYTES
             if is_small:  # Each write makes a record, with a header and a tag.
                 small += data
             if small and (not is_small or len(small) >= RECORD_BYTES):
-                encrypt(small)
-                encrypted.append(take())
+                encrypted.append(self._encrypt(small))
                 small.clear()
             if not is_small:
-                view = memoryview(data)
-                for start in range(0, len(view), ENCRYPT_BYTES):
-                    encrypt(view[start : start + ENCRYPT_BYTES])
-                    encrypted.append(take())
+                view, starts = memoryview(data), range(0, len(data), ENCRYPT_BYTES)
+                encrypted += [self._encrypt(view[at : at + ENCRYPT_BYTES]) for at in starts]
         if small:
-            encrypt(small)
-            encrypted.append(take())
+            encrypted.append(self._encrypt(small))
         self._socket.writelines(encrypted)
+
+    def _encrypt(self, data: Buffer) -> bytes:
+        count = self._tls.write(data)
+        assert count == len(data), "a write to memory is never partial"
+        return self._outgoing.read()
 
     def close(self) -> None:
         if self._socket.is_closing():

@@ -68,6 +68,11 @@ def run_several(
 
 def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:
     """Each broker's own arguments; the first broker's last argument is the voter list."""
+    if "," in settings.get("listeners", ""):
+        raise ConfigError(
+            "--processes works with one listener only",
+            hint="start each broker with its own listeners and --node-id",
+        )
     first = int(settings.get("node.id", "1"))
     host, port = _split(settings.get("listeners") or "127.0.0.1:9092")
     port = port or free_range(count)

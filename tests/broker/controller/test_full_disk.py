@@ -22,7 +22,7 @@ from flowlog.broker.admin.topics import NewTopic, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import MetadataImage, ResourceType
 from flowlog.broker.controller.metadata_log import UnknownOutcomeError
-from flowlog.broker.controller.records import ConfigRecord
+from flowlog.broker.controller.records import BrokerEndpoint, ConfigRecord
 from flowlog.broker.node import Node
 from flowlog.clock import SystemClock
 from flowlog.errors import KafkaError, StorageError
@@ -75,7 +75,7 @@ class World:
         if not registers:
             return
         try:
-            await self.node.register("127.0.0.1", port)
+            await self.node.register((BrokerEndpoint("PLAINTEXT", "127.0.0.1", port),))
         except OSError:
             self.node.directory.close(clean=False)
             raise

@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from flowlog.broker.admin.topics import TopicAdmin
     from flowlog.broker.cluster.cluster import Cluster
     from flowlog.broker.config.broker_config import BrokerConfig
+    from flowlog.broker.config.listeners import ListenerConfig
     from flowlog.broker.controller.controller import Controller
-    from flowlog.broker.controller.image import MetadataImage
+    from flowlog.broker.controller.image import BrokerRegistration, MetadataImage
     from flowlog.broker.controller.producer_ids import ProducerIds
     from flowlog.broker.groups.coordinator import GroupCoordinator
     from flowlog.broker.replication.fetch_sessions import FetchSessions
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from flowlog.broker.replication.partition import FetchWaiter, Partition, Watcher
     from flowlog.broker.replication.partitions import Partitions
     from flowlog.broker.request_memory import RequestMemory
+    from flowlog.broker.security.login import Login
     from flowlog.broker.share_partitions.partitions import SharePartitions
     from flowlog.broker.share_partitions.state.coordinator import ShareStateCoordinator
     from flowlog.broker.transactions.coordinator import TransactionCoordinator
@@ -153,6 +155,8 @@ class Client:
     listener: ClientListener = field(default_factory=ClientListener)
     principal: str = ANONYMOUS
     """In Kafka's form, `User:alice`. It must not change once a request was authorized."""
+    login: Login | None = None
+    """None on a PLAINTEXT listener."""
     software: str = "unknown"
     fetched: dict[Partition, int] = field(default_factory=dict)
     """The last fetch offset in each partition; its complement once that batch was checked."""
@@ -204,12 +208,29 @@ class RequestContext:
         finally:
             self.client.waiter = None
 
+    @property
+    def listener(self) -> ListenerConfig:
+        """The listener that the client came by."""
+        return self.services.config.listeners[self.client.listener.name]
+
+    def registered_address(self, broker: BrokerRegistration) -> tuple[str, int] | None:
+        """A broker's address on the client's listener; None if it lacks that listener."""
+        is_only = len(self.services.config.client_listeners) == 1
+        endpoint = broker.endpoint(self._told_listener.name, or_only=is_only)
+        return endpoint and (endpoint.host, endpoint.port)
+
+    @property
+    def _told_listener(self) -> ListenerConfig:
+        """A node that came by a controller listener is told the inter-broker addresses."""
+        listener = self.listener
+        return listener if listener.is_for_clients else self.services.config.client_listeners[0]
+
     def address_of(self, node_id: int) -> tuple[str, int] | None:
-        """A broker's host and port for clients; None if it is unknown or fenced."""
+        """A broker's host and port for clients; None if it is unknown, fenced or not there."""
         if node_id == self.services.node_id:
             return self.broker_address()
         broker = self.services.metadata.brokers.get(node_id)
-        return None if broker is None or broker.is_fenced else (broker.host, broker.port)
+        return None if broker is None or broker.is_fenced else self.registered_address(broker)
 
     def broker_addresses(self) -> list[tuple[int, str, int, str | None]]:
         """Node id, host, port and rack of every live broker, or else of this broker.
@@ -245,7 +266,6 @@ class RequestContext:
         The advertised listener if set. Otherwise the address that the client connected to, which is
         correct on any interface and with port 0.
         """
-        advertised = self.services.config.advertised
-        if advertised is not None:
-            return advertised.host, advertised.port or self.client.local_port
-        return self.client.local_host, self.client.local_port
+        listener, client = self._told_listener, self.client
+        port = client.local_port if listener is self.listener else listener.bound.port
+        return listener.told(client.local_host, port)

@@ -32,7 +32,7 @@ from flowlog.wire.fetch import (
 )
 
 if TYPE_CHECKING:
-    from flowlog.broker.cluster.cluster import Cluster
+    pass
 
 METADATA_TOPIC_ID: Final = UUID(int=1)
 SMALL_BYTES: Final = 16 * 1024
@@ -66,10 +66,10 @@ async def fetch_metadata(request: FetchRequest, context: RequestContext) -> list
     return [FetchTopicResult(None, topic.topic_id, [row])]
 
 
-def leader_endpoint(cluster: Cluster) -> list[NodeEndpoint]:
+def leader_endpoint(context: RequestContext) -> list[NodeEndpoint]:
     """The endpoint of the quorum leader, if there is one."""
-    quorum = cluster.quorum
-    address = quorum.leader_address
+    quorum = context.cluster.quorum
+    address = quorum.leader_address_on(context.listener.quorum_name)
     return [] if address is None else [NodeEndpoint(quorum.leader_id, address.host, address.port)]
 
 

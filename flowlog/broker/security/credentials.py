@@ -52,8 +52,8 @@ def own_mechanism(config: BrokerConfig, listener: ListenerSettings) -> str:
     return given or next(iter(listener.mechanisms), "")
 
 
-def dialer(config: BrokerConfig, listener: ListenerSettings) -> Dialer:
-    """How this node connects to other nodes' listeners of this name. Raises ConfigError."""
+def secure_dialer(config: BrokerConfig, listener: ListenerSettings) -> Dialer:
+    """Raises ConfigError."""
     return Dialer(
         Tls(tls_settings(listener), is_server=False) if listener.has_tls else None,
         _login(listener, own_mechanism(config, listener)) if listener.has_sasl else None,

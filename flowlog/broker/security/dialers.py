@@ -1,0 +1,16 @@
+"""How this node connects to others. Without security, the code for it is not imported."""
+
+from __future__ import annotations
+
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.listeners import PLAINTEXT, ListenerSettings
+from flowlog.broker.peers import Dialer
+
+
+def dialer_for(config: BrokerConfig, listener: ListenerSettings) -> Dialer:
+    """For other nodes' listeners of this name. Raises ConfigError."""
+    if listener.protocol == PLAINTEXT:
+        return Dialer()
+    from .credentials import secure_dialer
+
+    return secure_dialer(config, listener)

@@ -1,0 +1,56 @@
+"""Three brokers that log in to each other, with listeners for clients, brokers and controllers."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from flowlog.testing.cluster_process import ClusterProcess
+from tests.broker.security.secured import secured_cluster
+
+pytestmark = pytest.mark.thorough
+
+
+def commit_and_read(settings: dict, topic: str, values: list[bytes]) -> list[bytes]:
+    """One transaction over three partitions: it needs fetchers, verification and markers."""
+    producer = Producer(settings | {"transactional.id": topic})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    for number, value in enumerate(values):
+        producer.produce(topic, value, partition=number % 3)
+    producer.commit_transaction(60)
+    with closing(Consumer(settings | {"group.id": topic})) as consumer:
+        consumer.assign([TopicPartition(topic, index, 0) for index in range(3)])
+        return sorted(message.value() for message in consumer.consume(len(values), 60))
+
+
+def create(admin: AdminClient, topic: str) -> None:
+    admin.create_topics([NewTopic(topic, 3, 3)], request_timeout=60)[topic].result()
+
+
+def test_a_secured_cluster_serves_through_a_crash_and_a_full_restart(tmp_path, keys) -> None:
+    values = sorted(bytes([number]) * 200_000 for number in range(9))
+    with secured_cluster(tmp_path, keys, {"connections.max.reauth.ms": "3000"}) as cluster:
+        settings = {"bootstrap.servers": cluster.bootstrap, **keys.client()}
+        admin = AdminClient(settings)
+        for topic in "first", "second":
+            create(admin, topic)
+        told = {one.id: one.port for one in admin.list_topics(timeout=60).brokers.values()}
+        assert told == {node: broker.port for node, broker in cluster.brokers.items()}
+        assert commit_and_read(settings, "first", values) == values
+        for broker in cluster.brokers.values():
+            assert not [line for line in broker.lines if "login" in line or "TLS" in line]
+        cluster.kill()
+        cluster.start()
+        cluster.brokers[2].kill()
+        assert commit_and_read(settings, "second", values) == values
+
+
+def test_one_secured_port_can_carry_everything(tmp_path, keys) -> None:
+    with ClusterProcess(tmp_path, keys.broker()) as cluster:
+        settings = {"bootstrap.servers": cluster.bootstrap, **keys.client("PLAIN")}
+        create(AdminClient(settings), "orders")
+        assert commit_and_read(settings, "orders", [b"a", b"b", b"c"]) == [b"a", b"b", b"c"]
