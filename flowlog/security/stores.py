@@ -21,7 +21,11 @@ _PEM_BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1--
 class Store:
     """Files, folders of files and PEM text that together hold certificates, and perhaps a key."""
 
-    def __init__(self, *paths: str | Path, text: str = "", password: str = "") -> None:
+    def __init__(
+        self, *paths: str | Path, text: str = "", password: str = "", setting: str = ""
+    ) -> None:
+        """`setting` names where the path came from, for errors."""
+        self._setting = setting
         self.paths = tuple(Path(path).expanduser() for path in paths if path)
         self._text = text
         self._password = password
@@ -30,7 +34,9 @@ class Store:
         return bool(self.paths or self._text)
 
     def __str__(self) -> str:
-        return ", ".join(map(str, self.paths)) or "the PEM text in the settings"
+        if not self.paths:
+            return "the PEM text in the settings"
+        return f"{self._setting}=".lstrip("=") + ", ".join(map(str, self.paths))
 
     def read(self) -> tuple[bytes, ...]:
         """The content of each file, then the text. Raises ConfigError."""
@@ -38,7 +44,7 @@ class Store:
             files = (file for path in self.paths for file in _files(path))
             return (*(file.read_bytes() for file in files), self._text.encode())
         except OSError as error:
-            raise ConfigError(f"cannot load {error.filename}: {error.strerror}") from None
+            raise ConfigError(f"cannot load {self}: {error.strerror}") from None
 
     def parse(
         self, contents: tuple[bytes, ...]

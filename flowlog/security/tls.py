@@ -244,7 +244,11 @@ def client_tls(properties: Mapping[str, Any]) -> Tls | None:
     verification = text("enable.ssl.certificate.verification").lower()
     settings = TlsSettings(
         key_store=key_store,
-        trust_store=Store("" if authority == "probe" else authority, text=text("ssl.ca.pem")),
+        trust_store=Store(
+            "" if authority == "probe" else authority,
+            text=text("ssl.ca.pem"),
+            setting="ssl.ca.location",
+        ),
         checks_host_name=text("ssl.endpoint.identification.algorithm").lower() != "none",
         checks_certificate=verification not in ("false", "f", "0"),
     )

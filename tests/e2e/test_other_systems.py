@@ -279,7 +279,7 @@ def test_the_ca_location_is_a_directory_or_a_file(over_tls, flowlog_broker, loca
 @pytest.mark.parametrize(
     ("location", "code", "said"),
     [
-        ("empty", "CANNOT_CONNECT", "certificate verify failed"),
+        ("empty", "CONFIG", "ssl.ca.location=.*has no certificate"),
         ("missing.pem", "CONFIG", "ssl.ca.location=.*missing.pem"),
         ("key.pem", "CONFIG", "ssl.ca.location=.*key.pem"),
     ],

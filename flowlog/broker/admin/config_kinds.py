@@ -241,13 +241,9 @@ class BrokerConfigs:
         ]
 
     def check_change(self, key: str, text: str | None) -> None:
-        known = self.keys.get(key)
-        if (
-            text is not None
-            and not known
-            and (unused := IGNORED_KEYS.get(key) or find_refused(key))
-        ):
+        if text is not None and (unused := IGNORED_KEYS.get(key) or find_refused(key)):
             raise ConfigError(f"{key} cannot be set", hint=unused.doc)
+        known = self.keys.get(key)
         if known is not None and not known.dynamic:
             raise invalid_request(f"{key} cannot be changed while the broker runs")
 

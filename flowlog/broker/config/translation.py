@@ -79,7 +79,7 @@ def _check_keys(result: Translation) -> None:
         if general in BROKER_KEYS:
             BROKER_KEYS[general].validate(text)
             continue
-        if general in IGNORED_KEYS or (key := find_refused(general)) is None:
+        if (key := find_refused(general)) is None:
             result.notes.append(f"{name} is ignored. {find_key(known, general).doc}")
         elif text.strip().lower() not in ("", str(key.default).lower()):
             # The value is not shown: it may be a password.

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import Final
 
+from .broker_keys import BROKER_KEYS
 from .keys import ConfigKey, ConfigType, table
 
 _IGNORED_BECAUSE: Final = {
@@ -176,8 +177,10 @@ REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
         ),
     ]
 )
-"""A `*` in a name stands for any text. The default, which asks for nothing, is accepted."""
+"""A `*` in a name stands for any text that makes no known name. The default, which asks for nothing, is accepted."""
 
 
 def find_refused(name: str) -> ConfigKey | None:
+    if name in BROKER_KEYS or name in IGNORED_KEYS:
+        return None
     return next((key for key in REFUSED_KEYS.values() if fnmatchcase(name, key.name)), None)

@@ -33,7 +33,7 @@ def test_an_unknown_setting_is_an_error_that_names_the_closest_one() -> None:
         ("auto.create.topics.enable", "maybe"),
         ("log.cleanup.policy", "delete,burn"),
         ("durability", "hope"),
-        ("listeners", "SSL://127.0.0.1:9092"),
+        ("listeners", "TLS://127.0.0.1:9092"),
         ("listeners", "127.0.0.1"),
         ("listeners", "PLAINTEXT://127.0.0.1:70000"),
     ],

@@ -88,7 +88,7 @@ class Node:
             clock=network.clock,
             remember_voters=self.remembered.append,
         )
-        self.quorum.address = address(node_id)
+        self.quorum.endpoints = (VoterEndpoint("CONTROLLER", *address(node_id)),)
         peers: Any = SimpleNamespace(
             at=lambda to: SimpleNamespace(address=to, call=partial(network.call, node_id, to.port)),
             close=lambda: None,

@@ -15,6 +15,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.controller.control_records import (
     KRaftVersion,
     KRaftVoters,
+    VoterEndpoint,
     control_batch,
     read_control_batch,
 )
@@ -350,7 +351,7 @@ async def test_advertised_addresses_replace_configured_ones(network: Network) ->
         assert quorum.own_address == own
     assert quorum.addresses[1] == address(1), "the other static voters know only this one"
     alone = network.start(4, voters=[4]).quorum
-    alone.address = moved
+    alone.endpoints = (VoterEndpoint("CONTROLLER", *moved),)
     assert alone.addresses == {4: moved}
 
 

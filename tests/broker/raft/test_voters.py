@@ -70,7 +70,7 @@ async def quorum_of_one(folder: Path, *, port: int = 9, **settings: str) -> Asyn
     node = await Node.open(BrokerConfig.from_properties(properties), SystemClock())
     quorum = node.quorum
     assert quorum is not None
-    quorum.address = Address("127.0.0.1", port)
+    quorum.endpoints = (VoterEndpoint("CONTROLLER", "127.0.0.1", port),)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(quorum.run, ImageFollower(node.controller))
         while not quorum.is_active:
