@@ -134,6 +134,18 @@ class BrokerServer:
     def connection_count(self) -> int:
         return len(self._connections)
 
+    @property
+    def node(self) -> Node:
+        return self._node
+
+    @property
+    def services(self) -> Services:
+        return self._services
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping
+
     async def _start(self, stack: AsyncExitStack) -> None:
         self._listeners = OpenListeners(
             self.config, lambda: self._node.controller.image.scram_credentials, self._clock
