@@ -7,6 +7,8 @@ from typing import Final
 from .keys import ConfigKey, ConfigType
 
 MECHANISMS: Final = ("SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER")
+KERBEROS: Final = "GSSAPI"
+"""Kafka's default, so it may be named; a listener that would use it is refused."""
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 """In the order of Kafka's numbers for them."""
 INITIAL_USERS: Final = "sasl.scram.initial.users.file"
@@ -78,8 +80,8 @@ SASL_KEYS: Final = (
         "sasl.enabled.mechanisms",
         ConfigType.LIST,
         "SCRAM-SHA-512,SCRAM-SHA-256",
-        "The mechanisms that a SASL listener offers.",
-        choices=MECHANISMS,
+        "The mechanisms that a SASL listener offers. GSSAPI is refused.",
+        choices=(*MECHANISMS, KERBEROS),
     ),
     _secret(
         "sasl.jaas.config",
@@ -183,7 +185,7 @@ NODE_KEYS: Final = (
             None,
             f"The mechanism with which this node logs in to {others}; by default the first that the"
             " listener offers.",
-            choices=MECHANISMS,
+            choices=(*MECHANISMS, KERBEROS),
         )
         for name, others in (
             ("inter.broker", "other brokers"),

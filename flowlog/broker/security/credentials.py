@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import CLIENT_AUTH, ListenerSettings, words
+from flowlog.broker.config.security_keys import KERBEROS, MECHANISMS
 from flowlog.broker.peers import Dialer
 from flowlog.errors import ConfigError
 from flowlog.security.oauth import ClientTokens, Resource
@@ -46,9 +47,14 @@ def provider_resource(listener: ListenerSettings, key: str) -> Resource:
 
 
 def own_mechanism(config: BrokerConfig, listener: ListenerSettings) -> str:
-    """The mechanism with which this node logs in to such a listener."""
+    """The mechanism with which this node logs in to such a listener. Raises ConfigError."""
     kind = "controller" if listener.name in config.controller_names else "inter.broker"
     given = listener.text(f"sasl.mechanism.{kind}.protocol")
+    if listener.has_sasl and KERBEROS in (given, *listener.mechanisms):
+        raise ConfigError(
+            f"the listener {listener.name} uses {KERBEROS}, but flowlog has no Kerberos",
+            hint=f"use some of {', '.join(MECHANISMS)}",
+        )
     return given or next(iter(listener.mechanisms), "")
 
 

@@ -45,7 +45,7 @@ def test_kafkas_defaults_are_accepted_and_each_ignored_one_is_logged(caplog) -> 
         "authorizer.class.name",
         "ssl.cipher.suites",
         "sasl.kerberos.service.name",
-        "delegation.token.secret.key",
+        "delegation.token.max.lifetime.ms",
         "listener.name.a.log.dirs",
         "principal.builder.class",
         "create.topic.policy.class.name",

@@ -347,7 +347,7 @@ async def test_advertised_addresses_replace_configured_ones(network: Network) ->
     for epoch, advertised in (5, moved), (4, Address("stale", 2)), (5, None):
         quorum.on_begin_epoch(BeginEpoch(2, epoch), advertised)
         assert quorum.leader_address == moved
-    for quorum.address, own in (None, address(1)), (moved, moved):
+    for quorum.endpoints, own in ((), address(1)), ((VoterEndpoint("CONTROLLER", *moved),), moved):
         assert quorum.own_address == own
     assert quorum.addresses[1] == address(1), "the other static voters know only this one"
     alone = network.start(4, voters=[4]).quorum
