@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any
 
 import pytest
@@ -9,9 +10,20 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from flowlog.wire.codec import read_message, write_message
-from flowlog.wire.schema import Direction, kio_class
+from flowlog.wire.schema import OWN_FIELDS, Direction, kio_class
 from tests.wire.kio_peer import kio_read, kio_write, to_kio
 from tests.wire.samples import MESSAGES, as_read, drawn, examples, filled, schemas
+
+
+def _without_own_fields(value: Any) -> Any:
+    """kio does not know flowlog's own tagged fields. At their defaults they are not written."""
+    if isinstance(value, tuple):
+        return tuple(map(_without_own_fields, value))
+    if not dataclasses.is_dataclass(value):
+        return value
+    names = {field.name for field in dataclasses.fields(value)}
+    names -= {field.name for field in OWN_FIELDS.get(type(value).__name__, ())}
+    return type(value)(**{name: _without_own_fields(getattr(value, name)) for name in names})
 
 
 def _check(name: str, direction: Direction, message: Any) -> None:
@@ -20,8 +32,10 @@ def _check(name: str, direction: Direction, message: Any) -> None:
         expected = as_read(message, schema)
         kio_message = to_kio(expected, kio_class(name, version, direction))
         data = write_message(name, version, direction, message)
-        assert data == kio_write(kio_message), f"v{version}"
         assert read_message(name, version, direction, memoryview(data)) == expected, f"v{version}"
+        if name == "list_offsets":
+            data = write_message(name, version, direction, _without_own_fields(message))
+        assert data == kio_write(kio_message), f"v{version}"
         assert kio_read(name, version, direction, data) == kio_message, f"v{version}"
 
 
