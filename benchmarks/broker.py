@@ -18,6 +18,7 @@ from benchmarks import report
 from benchmarks.loads import LOADS
 from benchmarks.loads.load import FULL, QUICK, Load, Part, Size
 from benchmarks.results import Results
+from benchmarks.secure import SecuredServer
 from benchmarks.servers import (
     KAFKA_PORT,
     BaselineServer,
@@ -30,6 +31,8 @@ from benchmarks.servers import (
 )
 from flowlog.ports import free_port
 
+KAFKA_CONTROLLER_OFFSET = 10_001
+"""The script's controller listens on its PORT plus this."""
 PROCESS = "the process"
 IDLE_CORES = 0.1
 IDLE_WAIT_S = 10.0
@@ -118,6 +121,18 @@ def _add(results: Results, area: str, name: str, server: Server, part: Part, cpu
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure, print progress and the tables."""
     options = _options(arguments)
+    servers = _secured_servers(options) if options.secure else _servers(options)
+    loads = [load for load in LOADS if options.only in f"{load.area}, {load.name}"]
+    size = QUICK if options.quick else FULL
+    print(report.machine(), flush=True)
+    rounds = 1 if options.quick else options.rounds
+    results = measure(servers, loads, size, rounds, warm_up=options.warm_up)
+    for area, table in results.tables():
+        print(f"\n### {area[0].upper()}{area[1:]}\n\n{table}")
+    return 0
+
+
+def _servers(options: argparse.Namespace) -> list[Server]:
     count = options.brokers
     servers: list[Server] = [
         FlowlogCluster(count) if count > 1 else FlowlogServer(processes=options.processes)
@@ -127,14 +142,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
         servers.append(KafkaServer(Path(options.kafka_script), port, nodes=count))
     if options.baseline:
         servers.append(BaselineServer(options.baseline))
-    loads = [load for load in LOADS if options.only in f"{load.area}, {load.name}"]
-    size = QUICK if options.quick else FULL
-    print(report.machine(), flush=True)
-    rounds = 1 if options.quick else options.rounds
-    results = measure(servers, loads, size, rounds, warm_up=options.warm_up)
-    for area, table in results.tables():
-        print(f"\n### {area[0].upper()}{area[1:]}\n\n{table}")
-    return 0
+    return servers
+
+
+def _secured_servers(options: argparse.Namespace) -> list[Server]:
+    servers: list[Server] = [
+        SecuredServer(lambda more: FlowlogServer(properties=more), free_port())
+    ]
+    if options.kafka_script:
+        script, port = Path(options.kafka_script), options.kafka_port or free_port(KAFKA_PORT)
+        controller = f"CONTROLLER://127.0.0.1:{port + KAFKA_CONTROLLER_OFFSET}"
+        servers.append(
+            SecuredServer(lambda more: KafkaServer(script, port, properties=more), port, controller)
+        )
+    return servers
 
 
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -147,6 +168,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     shape.add_argument("--brokers", type=int, default=1, help="3: clusters with three copies")
     shape.add_argument("--baseline", type=Path, help="a checkout of another version to compare")
+    shape.add_argument("--secure", action="store_true", help="one broker with TLS, SASL and ACLs")
     parser.add_argument("--rounds", type=int, default=3, help="medians are printed")
     parser.add_argument("--warm-up", type=int, default=0, help="unmeasured rounds before those")
     parser.add_argument("--only", default="", help="loads whose area and name contain this")

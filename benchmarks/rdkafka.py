@@ -15,6 +15,7 @@ from typing import Any
 import confluent_kafka
 
 from benchmarks.measured import Measured
+from benchmarks.secure import client_settings
 
 _PRODUCER, _CONSUMER = 0, 1
 _CHUNK = 10_000
@@ -87,7 +88,7 @@ class _Handle:
         self.library = _load()
         conf = self.library.rd_kafka_conf_new()
         error = ctypes.create_string_buffer(512)
-        common = {"bootstrap.servers": f"127.0.0.1:{port}", "log_level": "3"}
+        common = {**client_settings(port), "log_level": "3"}
         for name, value in {**common, **settings}.items():
             if self.library.rd_kafka_conf_set(conf, name.encode(), value.encode(), error, 512):
                 raise ValueError(error.value.decode())

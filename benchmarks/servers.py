@@ -8,7 +8,7 @@ import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -49,7 +49,12 @@ class FlowlogServer:
     """`flowlog broker` in a process of its own, data in a temporary folder."""
 
     def __init__(
-        self, name: str = "flowlog", *, module: str = "flowlog", processes: int = 1
+        self,
+        name: str = "flowlog",
+        *,
+        module: str = "flowlog",
+        processes: int = 1,
+        properties: Mapping[str, str] | None = None,
     ) -> None:
         """`module`: what to run in place of `python -m flowlog`."""
         self.name = name
@@ -57,7 +62,9 @@ class FlowlogServer:
         _compile_as_installers_do()
         self._processes = processes
         more = ("--processes", str(processes)) if processes > 1 else ()
-        self._broker = BrokerProcess(self.data_dir, _PROPERTIES, module=module, arguments=more)
+        self._broker = BrokerProcess(
+            self.data_dir, {**_PROPERTIES, **(properties or {})}, module=module, arguments=more
+        )
 
     @property
     def data_dir(self) -> Path:
@@ -144,10 +151,21 @@ class KafkaServer:
 
     name = "Apache Kafka"
 
-    def __init__(self, script: Path, port: int, profile: str = "stock", *, nodes: int = 1) -> None:
+    def __init__(
+        self,
+        script: Path,
+        port: int,
+        profile: str = "stock",
+        *,
+        nodes: int = 1,
+        properties: Mapping[str, str] | None = None,
+    ) -> None:
         self._script = script
         self.port = port
         wanted = {"PORT": str(port), "PROFILE": profile, "NODES": str(nodes)}
+        if properties:  # Commas separate the settings; Java reads the escaped ones back.
+            lines = (f"{name}={text}".replace(",", r"\u002c") for name, text in properties.items())
+            wanted["EXTRA_PROPS"] = ",".join(lines)
         self._environment = {**os.environ, **wanted}
         self.pids: Sequence[int] = []
 

@@ -16,10 +16,14 @@ from collections.abc import Iterator
 
 import crc32c
 
+from benchmarks.secure import PASSWORD, USER, client_settings
+from flowlog.security.tls import client_tls
+
 BATCH_BYTES_MAX = 1_000_000  # below the default max.message.bytes, 1,048,588
 
 _PRODUCE, _PRODUCE_VERSION = 0, 8
 _FETCH, _FETCH_VERSION = 1, 11
+_HANDSHAKE, _AUTHENTICATE = 17, 36
 
 # base offset, length, leader epoch, magic, CRC | what the CRC covers: attributes, last offset
 # delta, base and max timestamp, producer id, its epoch, base sequence, record count
@@ -108,6 +112,16 @@ def whole_batches(records: memoryview) -> Iterator[tuple[int, int]]:
 def connect(port: int) -> socket.socket:
     sock = socket.create_connection(("127.0.0.1", port), 30)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if (tls := client_tls(client_settings(port))) is not None:
+        sock = tls.current().wrap_socket(sock, server_hostname="127.0.0.1")
+        credentials = f"\0{USER}\0{PASSWORD}".encode()
+        for request in (
+            _framed(_HANDSHAKE, 1, _string("PLAIN")),
+            _framed(_AUTHENTICATE, 1, _SIZE.pack(len(credentials)) + credentials),
+        ):
+            sock.sendall(request)
+            if bytes(read_response(sock)[4:6]) != b"\0\0":
+                raise RuntimeError("the login was refused")
     return sock
 
 

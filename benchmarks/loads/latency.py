@@ -9,6 +9,7 @@ from typing import Any
 import confluent_kafka as ck
 
 from benchmarks.measured import Measured
+from benchmarks.secure import client_settings
 
 
 def end_to_end(port: int, topic: str, *, rate: int, seconds: float) -> Measured:
@@ -18,9 +19,7 @@ def end_to_end(port: int, topic: str, *, rate: int, seconds: float) -> Measured:
     """
     count = int(rate * (seconds + 1))
     consumer = _consumer(port, topic)
-    producer = ck.Producer(
-        {"bootstrap.servers": f"127.0.0.1:{port}", "linger.ms": 0, "acks": 1, "log_level": 3}
-    )
+    producer = ck.Producer({**client_settings(port), "linger.ms": 0, "acks": 1, "log_level": 3})
     sender = threading.Thread(target=_send_at_rate, args=(producer, topic, rate, count))
     waits_ns: list[int] = []
     try:
@@ -37,9 +36,7 @@ def end_to_end(port: int, topic: str, *, rate: int, seconds: float) -> Measured:
 
 
 def _consumer(port: int, topic: str) -> Any:
-    consumer = ck.Consumer(
-        {"bootstrap.servers": f"127.0.0.1:{port}", "group.id": "latency", "log_level": 3}
-    )
+    consumer = ck.Consumer({**client_settings(port), "group.id": "latency", "log_level": 3})
     consumer.assign([ck.TopicPartition(topic, 0, 0)])
     consumer.poll(0.5)  # The first fetch is under way before the first record is sent.
     return consumer

@@ -18,6 +18,7 @@ from benchmarks.loads.topics import (
     wait_led,
 )
 from benchmarks.measured import Measured
+from benchmarks.secure import client_settings
 from benchmarks.servers import Server
 
 AREA = "many topics, new groups"
@@ -50,7 +51,7 @@ def spread() -> Load:
 
 def _produce(server: Server, topics: Sequence[str], records_each: int) -> Measured:
     """Round the topics and partitions, one record at a time; librdkafka's own batching, acks=all."""
-    producer = ck.Producer({"bootstrap.servers": f"127.0.0.1:{server.port}", "log_level": 0})
+    producer = ck.Producer({**client_settings(server.port), "log_level": 0})
     producer.list_topics(timeout=_POLL_S)
     value = b"x" * 100
     started = time.perf_counter()
@@ -70,7 +71,7 @@ def first_record() -> Load:
 
     def run(server: Server, size: Size) -> Iterator[Part]:
         with fresh_topic(server) as topic:
-            producer = ck.Producer({"bootstrap.servers": f"127.0.0.1:{server.port}"})
+            producer = ck.Producer(client_settings(server.port))
             producer.produce(topic, b"value")
             producer.flush(_POLL_S)
             _read_first(server, topic, "classic")  # Makes the offsets topic where there is none.
@@ -86,7 +87,7 @@ def _read_first(server: Server, topic: str, protocol: str) -> float:
     started = time.perf_counter()
     consumer = ck.Consumer(
         {
-            "bootstrap.servers": f"127.0.0.1:{server.port}",
+            **client_settings(server.port),
             "group.id": f"group-{uuid4().hex[:8]}",
             "group.protocol": protocol,
             "auto.offset.reset": "earliest",

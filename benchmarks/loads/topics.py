@@ -11,6 +11,7 @@ from uuid import uuid4
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
+from benchmarks.secure import client_settings
 from benchmarks.servers import Server
 
 _WAIT_S = 30.0
@@ -96,4 +97,4 @@ def expect_records(server: Server, topics: Sequence[str], wanted: int) -> None:
 
 
 def _admin(server: Server) -> AdminClient:
-    return AdminClient({"bootstrap.servers": f"127.0.0.1:{server.port}", "log_level": 0})
+    return AdminClient({**client_settings(server.port), "log_level": 0})

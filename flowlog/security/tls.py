@@ -219,6 +219,8 @@ def _as_pem(certificates: Sequence[Certificate]) -> bytes:
 def describe(error: OSError) -> str:
     """An error of OpenSSL in its own words, without its codes and source lines."""
     reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
+    if reason == "WRONG_VERSION_NUMBER":
+        return "the other side does not speak TLS"
     return str(reason).replace("_", " ").lower() if reason else str(error)
 
 

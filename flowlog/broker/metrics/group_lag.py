@@ -10,7 +10,7 @@ from typing import Final
 
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.handlers.list_offsets import API_KEY, unread_from
-from flowlog.broker.peers import PeerError, Peers
+from flowlog.broker.peers import PLAIN_DIALER, PeerError, Peers
 from flowlog.errors import KafkaError
 from flowlog.wire.unread import VERSIONS, Position, Unread, unread_request, unread_rows
 
@@ -27,7 +27,8 @@ class GroupLags:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._peers = Peers(f"broker-{services.node_id}-metrics")
+        dialer = PLAIN_DIALER if services.cluster is None else services.cluster.dialer
+        self._peers = Peers(f"broker-{services.node_id}-metrics", dialer)
 
     def close(self) -> None:
         """Hang up."""
