@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final
 
 LOOPBACK: Final = "127.0.0.1"
@@ -43,3 +44,12 @@ def _reserve(port: int) -> int:
         with socket.create_connection((LOOPBACK, port)):
             listener.accept()[0].close()  # The side that closes first goes into TIME_WAIT.
     return port
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine reaches the address, or the name `localhost`."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback

@@ -34,6 +34,8 @@ _BY_CODE: Final[dict[str, ExitCode]] = {
     "USAGE": ExitCode.USAGE,
     "APP_NOT_FOUND": ExitCode.USAGE,
     "CANNOT_CONNECT": ExitCode.CANNOT_CONNECT,
+    "PROTOCOL_MISMATCH": ExitCode.CANNOT_CONNECT,
+    "TLS_FAILED": ExitCode.CANNOT_CONNECT,
     "AUTH_FAILED": ExitCode.AUTH,
     "TIMED_OUT": ExitCode.TIMED_OUT,
     "UNHEALTHY": ExitCode.UNHEALTHY,

@@ -25,6 +25,7 @@ from flowlog.text_values import parse_duration
 
 if TYPE_CHECKING:
     from flowlog.config.file import ConfigFile
+    from flowlog.config.sections import HttpSettings
 
 log: Final = logging.getLogger("flowlog.cli")
 
@@ -46,6 +47,8 @@ class Options:
     """Properties from a prompt, or from the parent process."""
     defaults: list[str] = field(default_factory=list)
     """The command's own properties, which all of the user's override."""
+    user: str = ""
+    """Who the last `settings` log in as."""
     config_file: str = ""
     profile: str = ""
     timeout_s: float = 0.0
@@ -80,8 +83,15 @@ class Options:
             file=self.config(),
             ask_password=self._ask_password if sys.stderr.isatty() else None,
         )
+        self.user = settings.user
         defaults, _ = split_secrets(self.defaults)
         return replace(settings, properties={**defaults, **settings.properties})
+
+    def http(self) -> HttpSettings:
+        """The token and TLS of HTTP ports."""
+        from flowlog.config.sections import http_settings
+
+        return http_settings(self.config())
 
     def state_dir(self, given: str | None) -> str:
         """Where the workers of this machine keep their tables."""
@@ -112,6 +122,11 @@ class Options:
         if words[:1] != ["flowlog"] or not _CONNECTING.intersection(words[1:2]):
             return command
         flags = {"-b": self.bootstrap, "--config": self.config_file, "--profile": self.profile}
+        if words[1] == "acl":  # It is for an administrator, who has another profile.
+            from flowlog.client.permissions import for_user
+
+            command = for_user(command, self.user)
+            del flags["--profile"]
         if "--bootstrap" in words:
             del flags["-b"]
         if words[1:3] == ["topics", "create"]:  # Its own --config is a topic's setting.

@@ -6,15 +6,15 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from http.client import HTTPException
 from typing import Any, Final
-from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode
-from urllib.request import ProxyHandler, build_opener
 
 import click
 
 from flowlog.errors import FlowlogError
 from flowlog.text_values import parse_duration, parse_time
+from flowlog.web.client import open_request, with_scheme
 
 from . import options
 from .commands import Group, LocalCommand
@@ -22,6 +22,7 @@ from .output import Column, emit
 from .text import to_json
 
 _RESPONSE_LIMIT_BYTES = 256 * 1024 * 1024
+DEFAULT_WORKER: Final = "127.0.0.1:6066"
 PAGE_ROWS: Final = 1000
 RESPONSE_MARGIN_S: Final = 5.0
 COLUMNS: Final = (
@@ -32,18 +33,23 @@ _WITH_COLUMNS: Final = ("table", "wide", "csv")
 
 http_option = click.option(
     "--http",
-    default="127.0.0.1:6066",
-    show_default=True,
+    default="",
     envvar="FLOWLOG_HTTP",
     metavar="HOST:PORT",
-    help="A worker of the app.",
+    help=f"A worker of the app (default {DEFAULT_WORKER}).",
 )
+
+
+class StateCommand(LocalCommand):
+    """It takes the worker's address, the token and TLS from `[http]`."""
+
+    reads_config = True
 
 
 class StateGroup(Group):
     """Its commands query a worker, not a broker."""
 
-    command_class = LocalCommand
+    command_class = StateCommand
     connects = False
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -232,23 +238,28 @@ def query_worker(
     Raises:
         FlowlogError: CANNOT_CONNECT, TIMED_OUT, NOT_FOUND, or the worker's error.
     """
-    address = http.removeprefix("http://").rstrip("/")
-    url = f"http://{address}{path}{'?' + urlencode(query) if query else ''}"
-    opener = build_opener(ProxyHandler({}))  # bypass any proxy
+    access = options.current().http()
+    address = with_scheme(access, http or access.worker or DEFAULT_WORKER)
+    address = address.removeprefix("http://").rstrip("/")
+    target = f"{path}?{urlencode(query)}" if query else path
     try:
-        with opener.open(url, timeout=timeout_s) as response:
-            return json.loads(response.read(_RESPONSE_LIMIT_BYTES))
-    except HTTPError as error:
-        raise _refused(error, address) from None
+        with open_request(access, address, "GET", target, timeout_s=timeout_s) as response:
+            body = response.read(_RESPONSE_LIMIT_BYTES)
+        if response.status != 200:
+            raise _refused(response.status, body, address)
+        return json.loads(body)
     except TimeoutError:
         raise FlowlogError(f"no response from {address}", code="TIMED_OUT") from None
-    except URLError as error:
-        reason = getattr(error.reason, "strerror", None) or str(error.reason)
+    except (OSError, HTTPException) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        is_cut_off = isinstance(error, ConnectionResetError) and "://" not in address
         raise FlowlogError(
             f"cannot connect to {address}: {reason.lower()}",
             code="CANNOT_CONNECT",
-            hint="is a worker running there? its --http option sets the address",
-            try_command="flowlog worker APP",
+            hint="does the worker use TLS? set ca in [http], or begin the address with https://"
+            if is_cut_off
+            else "is a worker running there? its --http option sets the address",
+            try_command="" if is_cut_off else "flowlog worker APP",
         ) from None
     except ValueError:
         raise FlowlogError(
@@ -256,24 +267,22 @@ def query_worker(
         ) from None
 
 
-def _refused(error: HTTPError, address: str) -> FlowlogError:
-    with error:
-        body = error.read(65536)
+def _refused(status: int, body: bytes, address: str) -> FlowlogError:
     try:
         fields = json.loads(body)
     except ValueError:
         fields = {}
-    text = _first(fields, ("message", "error", "detail")) or f"{address} returned HTTP {error.code}"
-    if error.code == 404:
+    text = _first(fields, ("message", "error", "detail")) or f"{address} returned HTTP {status}"
+    if status == 404:
         return FlowlogError(text, code="NOT_FOUND", try_command="flowlog state stores")
     hint = _first(fields, ("hint",))
-    if error.code == 410:
+    if status == 410:
         return FlowlogError(text, code="WINDOWS_EXPIRED", hint=hint)
-    if error.code == 503:
+    if status == 503:
         return FlowlogError(
             text, code="NOT_READY", hint="try again in a moment, or with --stale-ok"
         )
-    return FlowlogError(text, code=f"HTTP_{error.code}", hint=hint)
+    return FlowlogError(text, code=f"HTTP_{status}", hint=hint)
 
 
 def _first(fields: Any, names: Iterable[str]) -> str:

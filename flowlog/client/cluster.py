@@ -11,7 +11,7 @@ import dataclasses
 import socket
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -20,12 +20,16 @@ from .errors import (
     AUTH_FAILED,
     CANNOT_CONNECT,
     NO_COORDINATOR,
+    NOT_ALLOWED,
     TIMED_OUT,
+    TLS_FAILED,
     ClientError,
     client_error,
     code_of,
     topic_not_found,
 )
+from .mismatch import find_mismatch
+from .permissions import Permission, for_user
 from .settings import Address, ClientSettings, new_client
 
 if TYPE_CHECKING:
@@ -39,6 +43,8 @@ _SECOND_REQUEST_S: Final = 1.0
 _LOOK_S: Final = 0.25
 _RETRY_PAUSE_S: Final = 0.05
 _REPORT_AFTER_S: Final = 2.0
+_TLS_REFUSALS: Final = ("certificate verify failed", " alert ")
+"""In librdkafka's text. Other TLS errors may come from a broker that is going down."""
 
 
 class Cluster:
@@ -69,6 +75,8 @@ class Cluster:
         self._metadata_s = inf
         """The shortest time that metadata has taken. Some hosted clusters need seconds."""
         self._reported: list[KafkaError] = []
+        self._unprobed: Address | None = None
+        """A broker that accepts connections, until its protocol is known."""
 
     @property
     def timeout_s(self) -> float:
@@ -136,15 +144,31 @@ class Cluster:
         """The topic's partitions, from 0.
 
         Raises:
-            ClientError: TOPIC_NOT_FOUND, with the closest name as hint.
+            ClientError: TOPIC_NOT_FOUND, with the closest name as hint, or NOT_ALLOWED.
         """
         topics: Mapping[str, Any] = self.metadata().topics
         if topic not in topics:
-            raise topic_not_found(topic, topics)
+            raise self.missing(topic, topics)
         return tuple(sorted(topics[topic].partitions))
 
-    def wait(self, future: Future[T], action: str, *, margin_s: float = 5.0) -> T:
-        """The future's result; `action` completes "cannot ..." in the error.
+    def missing(self, topic: str, known: Iterable[str]) -> ClientError:
+        """The error for a topic that the metadata lacks: it also lacks those that ACLs hide."""
+        from confluent_kafka import TopicCollection
+
+        try:
+            asked = self.admin.describe_topics(
+                TopicCollection([topic]), request_timeout=self.timeout_s
+            )
+            self.wait(asked[topic], f"use topic {topic!r}", Permission("Describe", "topic", topic))
+        except ClientError as error:
+            if error.code == NOT_ALLOWED:
+                return error
+        except ValueError:  # an empty name
+            pass
+        return topic_not_found(topic, known)
+
+    def wait(self, future: Future[T], action: str, *needs: Permission, margin_s: float = 5.0) -> T:
+        """The future's result; `action` completes "cannot ..." in the error, and a denial names `needs`.
 
         librdkafka times a request out; the margin only guards against a lost response.
 
@@ -156,7 +180,8 @@ class Cluster:
         try:
             return future.result(self.timeout_s + margin_s)
         except KafkaException as error:
-            failure = client_error(error.args[0], action)
+            failure = client_error(error.args[0], action, needs=needs)
+            failure.try_command = for_user(failure.try_command, self.settings.user)
         except TimeoutError:
             failure = ClientError(f"cannot {action}: no response", code=TIMED_OUT)
         if failure.code == TIMED_OUT:
@@ -210,10 +235,11 @@ class Cluster:
         return leaders
 
     def _connect(self) -> None:
-        probe(self.settings.addresses(), self.timeout_s)
+        self._unprobed = probe(self.settings.addresses(), self.timeout_s)
+        self._reported.clear()
         admin = self.new_admin()
         self._fetch_metadata(admin)
-        self._admin = admin
+        self._admin, self._unprobed = admin, None
 
     def _fetch_metadata(self, admin: Any) -> Any:
         """Each request may take all the time that is left, since a broker can be slow.
@@ -228,6 +254,7 @@ class Cluster:
             reason = "no response"
             for request in done:
                 if (error := request.exception()) is None:
+                    self._reported.clear()
                     self._metadata_s = min(self._metadata_s, waited_s)
                     found = request.result()
                     self._brokers = [str(Address(b.host, b.port)) for b in found.brokers.values()]
@@ -248,9 +275,17 @@ class Cluster:
             self._on_wait = None
 
     def _raise_reported(self, reason: str, *, final: bool) -> None:
-        for reported in self._reported:
-            if code_of(reported) == AUTH_FAILED:
-                raise client_error(reported, f"log in to {self.settings.bootstrap}")
+        is_all_down = final or any(one.name() == "_ALL_BROKERS_DOWN" for one in self._reported)
+        refused = next((one for one in self._reported if code_of(one) == AUTH_FAILED), None)
+        if self._reported and (is_all_down or refused) and (address := self._unprobed):
+            self._unprobed = None
+            if mismatch := find_mismatch(self.settings, address):
+                raise mismatch
+        if refused is not None:
+            raise client_error(refused, f"log in to {self.settings.bootstrap}")
+        for reported in self._reported if is_all_down else ():
+            if any(sign in reported.str() for sign in _TLS_REFUSALS):
+                raise ClientError(f"TLS failed: {reported.str()}", code=TLS_FAILED)
         if final:
             reason = self._reported[0].str() if self._reported else reason
             raise ClientError(
@@ -281,8 +316,8 @@ def _request_metadata(admin: Any, timeout_s: float) -> Future[Any]:
     return outcome
 
 
-def probe(addresses: tuple[Address, ...], timeout_s: float) -> None:
-    """Return once one address accepts a TCP connection.
+def probe(addresses: tuple[Address, ...], timeout_s: float) -> Address:
+    """The first address that accepts a TCP connection.
 
     Raises:
         ClientError: CANNOT_CONNECT; none does. Refused ones and unknown hosts fail at once.
@@ -293,7 +328,7 @@ def probe(addresses: tuple[Address, ...], timeout_s: float) -> None:
         left_s = (deadline - time.monotonic()) / (len(addresses) - number)
         try:
             socket.create_connection((address.host, address.port), max(0.1, left_s)).close()
-            return
+            return address
         except OSError as error:
             reasons.append(f"{address} ({_reason(error)})")
     raise ClientError(f"cannot connect to {', '.join(reasons)}", code=CANNOT_CONNECT)

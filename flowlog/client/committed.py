@@ -13,6 +13,7 @@ from typing import Any
 
 from .cluster import Cluster
 from .errors import client_error
+from .permissions import Permission
 from .settings import new_client
 
 
@@ -59,12 +60,17 @@ class OffsetReader:
         from confluent_kafka import KafkaException, TopicPartition
 
         action = f"read the offsets of group {self._group_id!r}"
+        needs = [Permission("Describe", "group", self._group_id)]
         wanted = [TopicPartition(*partition) for partition in partitions]
         try:
             found: list[Any] = self._consumer.committed(wanted, timeout=self._cluster.timeout_s)
         except KafkaException as error:
-            raise client_error(error.args[0], action) from None
+            raise client_error(error.args[0], action, needs=needs) from None
         for entry in found:
             if entry.error is not None:
-                raise client_error(entry.error, action)
+                raise client_error(
+                    entry.error,
+                    action,
+                    needs=[*needs, Permission("Describe", "topic", entry.topic)],
+                )
         return found

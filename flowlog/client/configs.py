@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from .cluster import Cluster
 from .errors import ClientError, is_transient
+from .permissions import Permission
 
 _SOURCES: Final[Mapping[int, str]] = {
     0: "unknown",
@@ -50,7 +51,8 @@ def describe_settings(cluster: Cluster, kind: ResourceKind, name: str) -> tuple[
 
     def fetch() -> Any:
         futures = cluster.admin.describe_configs([resource], request_timeout=cluster.timeout_s)
-        return cluster.wait(futures[resource], f"read the settings of {kind.value} {name!r}")
+        action = f"read the settings of {kind.value} {name!r}"
+        return cluster.wait(futures[resource], action, _permission("DescribeConfigs", kind, name))
 
     settings = [_setting(entry) for entry in cluster.retry(fetch).values()]
     return tuple(sorted(settings, key=lambda setting: (setting.is_default, setting.name)))
@@ -99,7 +101,8 @@ def alter_settings(
         [resource], request_timeout=cluster.timeout_s, validate_only=validate_only
     )
     try:
-        cluster.wait(futures[resource], f"change the settings of {kind.value} {name!r}")
+        action = f"change the settings of {kind.value} {name!r}"
+        cluster.wait(futures[resource], action, _permission("AlterConfigs", kind, name))
     except ClientError as error:
         if error.code == "INVALID_CONFIG":
             error.hint = _closest_setting(cluster, kind, name, [*to_set, *to_reset]) or error.hint
@@ -113,6 +116,12 @@ def _closest_setting(cluster: Cluster, kind: ResourceKind, name: str, keys: list
             close = get_close_matches(key, known, n=1)
             return f"did you mean {close[0]!r}?" if close else f"{key!r} is not a setting"
     return ""
+
+
+def _permission(operation: str, kind: ResourceKind, name: str) -> Permission:
+    if kind is ResourceKind.BROKER:
+        return Permission(operation, "cluster")
+    return Permission(operation, "topic" if kind is ResourceKind.TOPIC else "group", name)
 
 
 def _resource(kind: ResourceKind, name: str, changes: Sequence[Any] | None = None) -> Any:

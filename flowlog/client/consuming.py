@@ -129,7 +129,7 @@ class RecordReader:
             elif error.fatal() or not (
                 error.name() in _TRANSIENT or self._is_spurious_error(message)
             ):
-                raise reading_error(error)
+                raise reading_error(error, message.topic(), self._group)
 
     def _is_spurious_error(self, message: Any) -> bool:
         """Whether this is a spurious MSG_SIZE_TOO_LARGE, caused by many empty batches.

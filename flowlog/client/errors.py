@@ -11,14 +11,18 @@ from typing import TYPE_CHECKING, Final
 
 from flowlog.errors import FlowlogError
 
+from .permissions import Permission
+
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from confluent_kafka import KafkaError
 
 CANNOT_CONNECT: Final = "CANNOT_CONNECT"
 AUTH_FAILED: Final = "AUTH_FAILED"
 NOT_ALLOWED: Final = "NOT_ALLOWED"
+PROTOCOL_MISMATCH: Final = "PROTOCOL_MISMATCH"
+TLS_FAILED: Final = "TLS_FAILED"
 TIMED_OUT: Final = "TIMED_OUT"
 TOPIC_NOT_FOUND: Final = "TOPIC_NOT_FOUND"
 GROUP_NOT_FOUND: Final = "GROUP_NOT_FOUND"
@@ -72,8 +76,10 @@ without marking them retriable."""
 
 _HINTS: Final[Mapping[str, str]] = {
     CANNOT_CONNECT: "is a broker running there, and does it advertise an address you can reach?",
-    AUTH_FAILED: "check the credentials: -X sasl.mechanism, sasl.username, sasl.password",
+    AUTH_FAILED: "check sasl.mechanism, sasl.username and the password or token",
     NOT_ALLOWED: "this principal lacks the permission; ask whoever manages the ACLs",
+    TLS_FAILED: "ssl.ca.location must name the authority of the broker's certificate, and that must"
+    " have the broker's host name; a client's own is ssl.certificate.location",
     TIMED_OUT: "the broker was reached but did not finish in time; raise --timeout",
     TOPIC_NOT_FOUND: "topic names are case-sensitive",
     GROUP_NOT_EMPTY: "the group still has members; stop them first",
@@ -136,7 +142,9 @@ def code_of(error: KafkaError) -> str:
     return _CODES.get(name, name.lstrip("_"))
 
 
-def reading_error(error: KafkaError) -> ClientError:
+def reading_error(
+    error: KafkaError, topic: str | None = None, group: str | None = None
+) -> ClientError:
     """The error for a failed read; replaces the default hints that are about writing."""
     if error.name() == "MSG_SIZE_TOO_LARGE":
         return client_error(
@@ -144,14 +152,25 @@ def reading_error(error: KafkaError) -> ClientError:
             "read records",
             hint="raise receive.message.max.bytes of this client (-X), or skip that offset",
         )
-    return client_error(error, "read records")
+    needs = [Permission("Read", "topic", topic)] if topic else []
+    needs += [Permission("Read", "group", group)] if group else []
+    return client_error(error, "read records", needs=needs)
 
 
-def client_error(error: KafkaError, action: str, *, hint: str = "") -> ClientError:
+def writing_error(error: KafkaError, topic: str) -> ClientError:
+    """The error for a record that was not written."""
+    return client_error(error, f"write to {topic!r}", needs=[Permission("Write", "topic", topic)])
+
+
+def client_error(
+    error: KafkaError, action: str, *, hint: str = "", needs: Sequence[Permission] = ()
+) -> ClientError:
     """The error to raise; `action` completes "cannot ...", as in "create topic 'orders'".
 
-    `hint` replaces the usual one.
+    `hint` replaces the usual one. `needs`: the permissions of the request, of which a denial names one.
     """
+    if denied := denial(error.name(), action, needs):
+        return denied
     reason = str(error.str()).removeprefix("Broker: ").removeprefix("Local: ")
     return ClientError(
         f"cannot {action}: {_one_line(reason)}",
@@ -159,6 +178,19 @@ def client_error(error: KafkaError, action: str, *, hint: str = "") -> ClientErr
         hint=hint,
         retriable=error.retriable() or error.name() in _WHILE_MOVING,
     )
+
+
+def denial(name: str, action: str, needs: Sequence[Permission]) -> ClientError | None:
+    """The error that names the missing permission; None if the protocol's error `name` is another."""
+    for needed in needs:
+        if name == f"{needed.kind.upper().replace('-', '_')}_AUTHORIZATION_FAILED":
+            return ClientError(
+                f"cannot {action}: the ACLs do not allow {needed}",
+                code=NOT_ALLOWED,
+                hint="an administrator can allow it",
+                try_command=needed.command,
+            )
+    return None
 
 
 def topic_not_found(topic: str, known: Iterable[str]) -> ClientError:

@@ -10,6 +10,7 @@ from .cluster import Cluster
 from .committed import committed_entries
 from .errors import ClientError, client_error, group_not_found
 from .offsets import Partition
+from .permissions import Permission
 
 _NEVER_S: Final = 3600
 """librdkafka aborts the process if a coordinator comes back after it has timed out a request for it
@@ -73,7 +74,12 @@ def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
 
     def fetch() -> Any:
         futures = cluster.admin.describe_consumer_groups([group_id], request_timeout=_NEVER_S)
-        return cluster.wait(futures[group_id], f"describe group {group_id!r}", margin_s=0)
+        return cluster.wait(
+            futures[group_id],
+            f"describe group {group_id!r}",
+            Permission("Describe", "group", group_id),
+            margin_s=0,
+        )
 
     try:
         found = cluster.retry(fetch)
@@ -128,19 +134,27 @@ def alter_offsets(
         [ConsumerGroupTopicPartitions(group_id, entries)], request_timeout=_NEVER_S
     )
     try:
-        response = cluster.wait(futures[group_id], action, margin_s=0)
+        response = cluster.wait(
+            futures[group_id], action, Permission("Read", "group", group_id), margin_s=0
+        )
     except ClientError as error:
         raise _as_group_not_empty(error, group_id) from None
     for entry in response.topic_partitions:
         if entry.error is not None:
-            raise _as_group_not_empty(client_error(entry.error, action), group_id)
+            needs = Permission("Read", "group", group_id), Permission("Read", "topic", entry.topic)
+            raise _as_group_not_empty(client_error(entry.error, action, needs=needs), group_id)
 
 
 def delete_group(cluster: Cluster, group_id: str) -> None:
     """Delete the group and its committed offsets; it must have no members."""
     futures = cluster.admin.delete_consumer_groups([group_id], request_timeout=_NEVER_S)
     try:
-        cluster.wait(futures[group_id], f"delete group {group_id!r}", margin_s=0)
+        cluster.wait(
+            futures[group_id],
+            f"delete group {group_id!r}",
+            Permission("Delete", "group", group_id),
+            margin_s=0,
+        )
     except ClientError as error:
         if error.code == "GROUP_NOT_FOUND":
             raise _unknown(cluster, group_id) from None

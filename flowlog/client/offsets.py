@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from .cluster import Cluster
 from .errors import TIMED_OUT, ClientError
+from .permissions import Permission
 
 NO_RESPONSE: Final = -1001
 """The offset that librdkafka returns, without an error, if a request times out or its connection fails."""
@@ -133,7 +134,9 @@ def _ask_leaders(
     for key, future in futures.items():
         partition = Partition(key.topic, key.partition)
         action = f"find offsets of {partition}"
-        found[partition] = int(cluster.wait(future, action).offset)
+        found[partition] = int(
+            cluster.wait(future, action, Permission("Describe", "topic", partition.topic)).offset
+        )
         if found[partition] == NO_RESPONSE:
             cluster.reconnect()
             message = f"cannot {action}: no response from its leader"

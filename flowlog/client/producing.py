@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import ClientError, client_error
+from .errors import ClientError, writing_error
 from .records import OutgoingRecord
 from .settings import new_client
 
@@ -75,7 +75,7 @@ class RecordWriter:
                 self._producer.poll(_QUEUE_POLL_S)
                 continue
             except KafkaException as error:
-                self._failed(client_error(error.args[0], f"write to {self._topic!r}"), record)
+                self._failed(writing_error(error.args[0], self._topic), record)
             break
         self._producer.poll(0)
 
@@ -92,7 +92,7 @@ class RecordWriter:
 
     def _delivered(self, error: Any, message: Any) -> None:
         if error is not None:
-            failure = client_error(error, f"write to {self._topic!r}")
+            failure = writing_error(error, self._topic)
             self._note(Delivery(self._topic, message.partition(), -1, failure))
         else:
             self._note(Delivery(self._topic, message.partition(), message.offset()))

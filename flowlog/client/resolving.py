@@ -6,15 +6,18 @@ import logging
 import math
 import os
 from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Any, Final
 
 from flowlog.config.file import ConfigFile, load_config, prefixed_variables
 from flowlog.config.secrets import read_secret
+from flowlog.config.sections import http_settings
 from flowlog.errors import ConfigError
+from flowlog.ports import is_loopback
 from flowlog.text_values import parse_duration
 
 from .properties import COMMON, SECRET_FILES, exists
-from .settings import DEFAULT_BOOTSTRAP, DEFAULT_TIMEOUT_S, ClientSettings
+from .settings import DEFAULT_BOOTSTRAP, DEFAULT_TIMEOUT_S, Address, ClientSettings
 from .tokens import TOKEN_COMMAND, TOKEN_FILE, TokenCommand, TokenFile
 
 log: Final = logging.getLogger("flowlog.client")
@@ -22,6 +25,7 @@ log: Final = logging.getLogger("flowlog.client")
 VARIABLE_PREFIX: Final = "FLOWLOG_CLIENT__"
 _VARIABLES: Final = {"bootstrap": "FLOWLOG_BOOTSTRAP", "timeout": "FLOWLOG_TIMEOUT"}
 _ALIASES: Final = {"sasl.mechanisms": "sasl.mechanism"}
+_SENT_AS_THEY_ARE: Final = ("PLAIN", "OAUTHBEARER")
 _ALTERNATIVES: Final = (*SECRET_FILES.items(), ("oauth_cb", TOKEN_FILE, TOKEN_COMMAND))
 """Ways to give one secret. Any of them overrides all of them."""
 
@@ -52,7 +56,10 @@ def resolve_settings(
     shared = {name: value for name, value in configured.items() if name not in _VARIABLES}
     merged = _with_secrets(_overridden(shared, client_properties(properties)))
     _complete_login(merged, ask_password)
-    return ClientSettings(bootstrap, merged, timeout_s)
+    settings = ClientSettings(bootstrap, merged, timeout_s, http=http_settings(file))
+    if settings.protocol == "sasl_plaintext" and merged.get("sasl.mechanism") in _SENT_AS_THEY_ARE:
+        _warn_of_clear_text(settings.addresses())
+    return settings
 
 
 def client_properties(settings: Mapping[str, Any] | None) -> dict[str, Any]:
@@ -165,6 +172,12 @@ def _seconds(text: str | None) -> float:
     if not 0 < seconds < math.inf:
         raise ConfigError(f"timeout {text!r} is not a time above zero", hint='as in "30s"')
     return seconds
+
+
+@cache
+def _warn_of_clear_text(addresses: tuple[Address, ...]) -> None:
+    if remote := [str(one) for one in addresses if not is_loopback(one.host)]:
+        log.warning("the login goes to %s in clear text; use sasl_ssl", ", ".join(remote))
 
 
 def _warn_if_redirected(file: ConfigFile, bootstrap: str) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from flowlog.config.file import suggestion
 from flowlog.config.secrets import without_secrets
+from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError
 
 from .properties import COMMON, UNKNOWN
@@ -99,6 +100,8 @@ class ClientSettings:
     """The group that readers name without joining it. A worker names its own, which ACLs allow."""
     replication_factor: int | None = None
     """Of the topics that a worker creates; None for the broker's default."""
+    http: HttpSettings = field(default_factory=HttpSettings)
+    """For the HTTP ports of the cluster's workers."""
 
     def __repr__(self) -> str:
         return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"
@@ -107,6 +110,18 @@ class ClientSettings:
     def option(self) -> str:
         """The command-line option for this cluster, as in " -b kafka:9092"; "" for the default."""
         return "" if self.bootstrap == DEFAULT_BOOTSTRAP else f" -b {self.bootstrap}"
+
+    @property
+    def protocol(self) -> str:
+        """plaintext, ssl, sasl_plaintext or sasl_ssl."""
+        return str(self.properties.get("security.protocol", "plaintext")).lower()
+
+    @property
+    def user(self) -> str:
+        """The name that ACLs know this client by; "" if a token or a certificate has it."""
+        if self.protocol.startswith("sasl"):
+            return self.properties.get("sasl.username", "")
+        return "ANONYMOUS" if self.protocol == "plaintext" else ""
 
     @property
     def reads_from_start(self) -> bool:

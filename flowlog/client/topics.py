@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from .cluster import Cluster
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from .offsets import OffsetRange, Partition, offset_ranges
+from .permissions import Permission
 
 T = TypeVar("T")
 
@@ -118,7 +119,9 @@ def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
         found = {}
         for name, future in request_descriptions(cluster, names).items():
             try:
-                found[name] = cluster.wait(future, f"describe topic {name!r}")
+                found[name] = cluster.wait(
+                    future, f"describe topic {name!r}", Permission("Describe", "topic", name)
+                )
             except ClientError as error:
                 if error.code != TOPIC_NOT_FOUND:
                     raise
@@ -169,7 +172,11 @@ def create_topic(cluster: Cluster, topic: NewTopic, *, validate_only: bool = Fal
         request_timeout=cluster.timeout_s,
         validate_only=validate_only,
     )
-    cluster.wait(futures[topic.name], f"create topic {topic.name!r}")
+    cluster.wait(
+        futures[topic.name],
+        f"create topic {topic.name!r}",
+        Permission("Create", "topic", topic.name),
+    )
 
 
 def with_new_topic(cluster: Cluster, call: Callable[[], T]) -> T:
@@ -198,7 +205,9 @@ def add_partitions(
         request_timeout=cluster.timeout_s,
         validate_only=validate_only,
     )
-    cluster.wait(futures[name], f"add partitions to topic {name!r}")
+    cluster.wait(
+        futures[name], f"add partitions to topic {name!r}", Permission("Alter", "topic", name)
+    )
 
 
 def describe_deletable(cluster: Cluster, name: str) -> TopicDetail:
@@ -219,7 +228,7 @@ def delete_topic(cluster: Cluster, name: str) -> None:
     futures = cluster.admin.delete_topics(
         [name], operation_timeout=cluster.timeout_s, request_timeout=cluster.timeout_s
     )
-    cluster.wait(futures[name], f"delete topic {name!r}")
+    cluster.wait(futures[name], f"delete topic {name!r}", Permission("Delete", "topic", name))
 
 
 def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Partition, int]:
@@ -228,7 +237,11 @@ def delete_records(cluster: Cluster, before: Mapping[Partition, int]) -> dict[Pa
     An offset of -1 means all records up to the high watermark.
     """
     return {
-        partition: int(cluster.wait(future, f"trim {partition}").low_watermark)
+        partition: int(
+            cluster.wait(
+                future, f"trim {partition}", Permission("Delete", "topic", partition.topic)
+            ).low_watermark
+        )
         for partition, future in request_deletion(cluster, before).items()
     }
 

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError, topic_not_found
+from flowlog.client.errors import ClientError
 from flowlog.client.settings import Address
 from flowlog.wire import messages
 
@@ -151,7 +151,7 @@ class TransactionAdmin:
     def partitions_of(self, topic: str) -> tuple[TopicPartition, ...]:
         topics = self._metadata.topics
         if topic not in topics:
-            raise topic_not_found(topic, topics)
+            raise self._cluster.missing(topic, topics)
         return tuple((topic, index) for index in sorted(topics[topic].partitions))
 
     def topics(self) -> tuple[str, ...]:

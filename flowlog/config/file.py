@@ -22,7 +22,7 @@ FILE_NAME: Final = "flowlog.toml"
 FILE_MAX_BYTES: Final = 4 * 2**20
 FILE_VARIABLE: Final = "FLOWLOG_CONFIG"
 PROFILE_VARIABLE: Final = "FLOWLOG_PROFILE"
-SECTIONS: Final = ("client", "worker", "broker")
+SECTIONS: Final = ("client", "worker", "http", "broker")
 _PROFILES: Final = "profile"
 _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
 

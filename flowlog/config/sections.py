@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.errors import ConfigError
 
 from .file import ConfigFile
+from .secrets import read_secret
 
 WORKER_VARIABLES: Final = {
     "state_dir": "FLOWLOG_STATE_DIR",
@@ -16,6 +17,18 @@ WORKER_VARIABLES: Final = {
     "http": "FLOWLOG_WORKER_HTTP",
     "standbys": "FLOWLOG_STANDBYS",
 }
+HTTP_VARIABLES: Final = {
+    "token": "FLOWLOG_HTTP_TOKEN",
+    "token_file": "FLOWLOG_HTTP_TOKEN_FILE",
+    "certificate": "FLOWLOG_HTTP_CERTIFICATE",
+    "key": "FLOWLOG_HTTP_KEY",
+    "ca": "FLOWLOG_HTTP_CA",
+    "server_name": "FLOWLOG_HTTP_SERVER_NAME",
+    "allow_hosts": "FLOWLOG_HTTP_ALLOW_HOSTS",
+    "worker": "FLOWLOG_HTTP",
+}
+TOKEN_LENGTH_MIN: Final = 16
+_TOKENS: Final = {"token", "token_file"}
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 
 
@@ -60,15 +73,78 @@ def worker_settings(file: ConfigFile, given: WorkerSettings) -> WorkerSettings:
     )
 
 
+@dataclass(frozen=True, slots=True)
+class HttpSettings:
+    """How HTTP ports are protected, and how they are reached. Empty values are not set."""
+
+    token: str = field(default="", repr=False)
+    token_file: str = ""
+    certificate: str = ""
+    key: str = ""
+    """Needed unless the certificate's file has the key too."""
+    ca: str = ""
+    server_name: str = ""
+    """The name to expect in a worker's certificate, in place of its address."""
+    allow_hosts: str = ""
+    worker: str = ""
+    """The worker that `flowlog state` asks."""
+
+    @property
+    def has_token(self) -> bool:
+        return bool(self.token or self.token_file)
+
+    @property
+    def uses_tls(self) -> bool:
+        return bool(self.certificate or self.ca)
+
+    def tokens(self) -> list[str]:
+        """One from each line, read anew. Servers accept all of them; clients send the first.
+
+        Raises:
+            ConfigError: the file cannot be read, or a token is too weak.
+        """
+        text = read_secret("token_file", self.token_file) if self.token_file else self.token
+        tokens = [line.strip() for line in text.splitlines() if line.strip()]
+        if not tokens or not all(map(_is_token, tokens)):
+            raise ConfigError(
+                f"an HTTP token needs {TOKEN_LENGTH_MIN} or more ASCII characters, and no spaces",
+                hint="openssl rand -hex 24 makes one",
+            )
+        return tokens
+
+
+def _is_token(text: str) -> bool:
+    return len(text) >= TOKEN_LENGTH_MIN and all("!" <= letter <= "~" for letter in text)
+
+
+def http_settings(file: ConfigFile) -> HttpSettings:
+    """The environment over `[http]`. No file is read yet.
+
+    Raises:
+        ConfigError: an unknown key, or keys that do not fit together.
+    """
+    paths = ("token_file", "certificate", "key", "ca")
+    found = HttpSettings(**_values(file, "http", HTTP_VARIABLES, paths=paths))
+    if found.token and found.token_file:
+        raise ConfigError("token and token_file are both set", hint="keep one of them")
+    if found.key and not found.certificate:
+        raise ConfigError("[http] has a key, but no certificate")
+    return found
+
+
 def _values(
     file: ConfigFile, section: str, variables: Mapping[str, str], *, paths: Collection[str]
 ) -> dict[str, str]:
     """The environment over the profile over the table. An empty value in the file unsets a key."""
-    values: dict[str, str] = {}
-    for layer in file.layers(section):
+    layers = file.layers(section)
+    for layer in layers:
         for key, text in layer.items():
             if key not in variables:
                 raise file.unknown_key(section, key, variables)
-            values[key] = file.located(text) if key in paths else text
-    values |= file.variables(variables)
+            layer[key] = file.located(text) if key in paths else text
+    values: dict[str, str] = {}
+    for layer in [*layers, file.variables(variables)]:
+        if _TOKENS & layer.keys():  # Either way to give a token overrides both.
+            values = {key: text for key, text in values.items() if key not in _TOKENS}
+        values |= layer
     return {key: text for key, text in values.items() if text}

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import socket
 import threading
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.config.file import load_config
+from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
 from flowlog.errors import ConfigError
+from flowlog.ports import is_loopback
 
 if TYPE_CHECKING:
+    import ssl
+
     from starlette.types import ASGIApp
 
 log: Final = logging.getLogger("flowlog.web")
@@ -20,25 +24,36 @@ STOP_WAIT_S: Final = 5.0
 _THREAD: Final = "flowlog-http"
 PORTS_TRIED: Final = 100
 ANY_ADDRESS: Final = ("0.0.0.0", "::")
-ALLOW_HOSTS: Final = "FLOWLOG_HTTP_ALLOW_HOSTS"
+ALLOW_HOSTS: Final = HTTP_VARIABLES["allow_hosts"]
 """The environment variable with more names to answer to, separated by commas; see `guard`."""
 HEAD_BYTES_MAX: Final = 1 << 20
 """Request line and headers. Above the limit for URLs, so that a long one gets the clearer error."""
 
 
 class WebServer:
-    """Listens at once, and serves an ASGI app behind the guard between `start` and `stop`."""
+    """Listens at once, and serves an ASGI app behind the guard and the login between `start` and `stop`."""
 
-    def __init__(self, address: str, *, listener: socket.socket | None = None) -> None:
+    def __init__(
+        self,
+        address: str,
+        *,
+        listener: socket.socket | None = None,
+        access: HttpSettings | None = None,
+    ) -> None:
         """Listen.
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
             listener: a socket that already listens at that address.
+            access: the token and the certificate; from the environment and `flowlog.toml` if None.
 
         Raises:
-            ConfigError: the address cannot be read or is taken.
+            ConfigError: the address cannot be read or is taken, or `access` cannot be used.
         """
+        self.access = access or http_settings(load_config())
+        if self.access.has_token:
+            self.access.tokens()
+        self._tls = _server_context(self.access) if self.access.certificate else None
         self._own_name = parse_http(address)[0]
         self._socket = listener or listen(address)
         self.host: str = self._socket.getsockname()[0]
@@ -47,20 +62,28 @@ class WebServer:
         self._thread: threading.Thread | None = None
 
     @property
+    def scheme(self) -> str:
+        return "http" if self._tls is None else "https"
+
+    @property
     def url(self) -> str:
         """Where a browser on this machine finds the server."""
         host = "localhost" if self.host in ANY_ADDRESS else self.host
-        return f"http://{join_address(host, self.port)}"
+        return f"{self.scheme}://{join_address(host, self.port)}"
 
     def start(self, app: ASGIApp) -> None:
         """Serve. The app gets no lifespan events."""
         import uvicorn
 
         from .guard import Guard
+        from .login import Login
 
         for name in ("uvicorn.error", "uvicorn.access"):
             logging.getLogger(name).addFilter(_is_worth_logging)
-        allowed = os.environ.get(ALLOW_HOSTS, "").replace(",", " ").split()
+        self._warn_if_exposed()
+        if self.access.has_token:
+            app = Login(app, self.access)
+        allowed = self.access.allow_hosts.replace(",", " ").split()
         config = uvicorn.Config(
             Guard(app, own_name=self._own_name, allowed=allowed),
             h11_max_incomplete_event_size=HEAD_BYTES_MAX,
@@ -68,11 +91,23 @@ class WebServer:
             lifespan="off",
             loop="asyncio",
         )
+        if self._tls is not None:
+            config.load()
+            config.ssl = self._tls
         self._server = uvicorn.Server(config)
         self._thread = threading.Thread(
             target=self._server.run, args=([self._socket],), name=_THREAD, daemon=True
         )
         self._thread.start()
+
+    def _warn_if_exposed(self) -> None:
+        if is_loopback(self.host):
+            return
+        address = join_address(self.host, self.port)
+        if not self.access.has_token:
+            log.warning("anyone who reaches %s may use it; set token_file in [http]", address)
+        elif self._tls is None:
+            log.warning("%s gets its token in clear text; set certificate in [http]", address)
 
     def stop(self) -> None:
         """Finish in-flight requests, then close. End endless responses first."""
@@ -87,6 +122,15 @@ class WebServer:
     def close_socket(self) -> None:
         """Close this process's listening socket."""
         self._socket.close()
+
+
+def _server_context(access: HttpSettings) -> ssl.SSLContext:
+    """It follows the files when they are replaced."""
+    from flowlog.security.stores import Store
+    from flowlog.security.tls import Tls, TlsSettings
+
+    settings = TlsSettings(key_store=Store(access.certificate, access.key))
+    return Tls(settings, is_server=True).fixed_context()
 
 
 def _is_worth_logging(record: logging.LogRecord) -> bool:

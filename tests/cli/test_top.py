@@ -97,7 +97,9 @@ def test_metrics_and_errors_reach_their_readers(ask, flowlog_broker, tmp_path, r
         with build_opener(ProxyHandler({})).open(url, timeout=20) as answer:
             families = list(text_string_to_metric_families(answer.read().decode()))
         table = ask("app", "top", app.name, "--once", "--interval", "0.1")
-        assert "another app" in read_worker("other", worker.worker.own_address)
+        assert "another app" in read_worker(
+            worker.worker.access, "other", worker.worker.own_address
+        )
     samples = {(s.name, *s.labels.values()): s.value for one in families for s in one.samples}
     assert samples["shop_orders_total",] == 3
     assert samples["flowlog_stream_records_total", app.name, "skipped", "third"] == 1

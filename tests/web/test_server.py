@@ -7,8 +7,9 @@ from starlette.applications import Starlette
 from starlette.responses import Response
 from starlette.routing import Route
 
+from flowlog.config.sections import HttpSettings
 from flowlog.web.metrics import metrics_route
-from flowlog.web.server import ALLOW_HOSTS, WebServer
+from flowlog.web.server import WebServer
 
 
 @pytest.fixture(scope="module")
@@ -16,10 +17,8 @@ def client():
     registry = CollectorRegistry()
     Counter("orders", "Orders taken.", registry=registry).inc(3)
     change = Route("/change", lambda _: Response(), methods=["GET", "POST"])
-    server = WebServer("127.0.0.1:0")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(ALLOW_HOSTS, "proxy.example,localhost,*")
-        server.start(Starlette(routes=[metrics_route(registry), change]))
+    server = WebServer("127.0.0.1:0", access=HttpSettings(allow_hosts="proxy.example,localhost,*"))
+    server.start(Starlette(routes=[metrics_route(registry), change]))
     with httpx.Client(base_url=server.url, trust_env=False, timeout=60) as client:
         yield client
     server.stop()

@@ -13,7 +13,7 @@ from itertools import count, cycle, islice
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.errors import ClientError, client_error, reading_error
+from flowlog.client.errors import ClientError, reading_error, writing_error
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import new_client
 from flowlog.errors import ConfigError, FlowlogError
@@ -176,14 +176,14 @@ class ProduceLoad:
                 self._producer.poll(_FULL_S)
                 self._maybe_report()
             except KafkaException as error:  # Such as a record that is too large.
-                raise client_error(error.args[0], f"write to {self._topic!r}") from None
+                raise writing_error(error.args[0], self._topic) from None
 
     def _delivered(self, error: Any, message: Any) -> None:
         self._answered += 1
         if error is not None:
             self.failed_count += 1
             if self.first_error is None:
-                self.first_error = client_error(error, f"write to {self._topic!r}")
+                self.first_error = writing_error(error, self._topic)
             return
         latency_s = message.latency() or 0.0
         self._window.add(latency_s)
@@ -311,7 +311,7 @@ def latency_load(
 
     def delivered(error: Any, _message: Any) -> None:
         if error is not None:
-            failures.append(client_error(error, f"write to {topic!r}"))
+            failures.append(writing_error(error, topic))
 
     own = {} if "acks" in cluster.settings.properties else {"acks": acks}
     producer = bench_producer(cluster, delivered, **{"linger.ms": 0, **own})

@@ -187,7 +187,7 @@ class KafkaCursor:
             part = Partition(event.topic(), event.partition())
             return overtaken_error(part, ends.get((part.topic, part.number), self._next[part]))
         if error.fatal() or error.name() in _REFUSALS:
-            return reading_error(error)
+            return reading_error(error, event.topic())
         if error.name() != "GROUP_AUTHORIZATION_FAILED":  # It reads without its coordinator.
             log.warning("%s", error.str(), extra=RARELY)
         return None

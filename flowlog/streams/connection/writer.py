@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from flowlog.client.errors import TIMED_OUT, ClientError, client_error
+from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
 
@@ -137,7 +137,7 @@ class Writer:
 
     def _error_of(self, error: Any, topic: str) -> ClientError:
         self._is_broken |= error.fatal() or error.name() == "_FATAL"
-        failure = client_error(error, f"write to {topic!r}")
+        failure = writing_error(error, topic)
         if failure.code != TIMED_OUT:
             return failure
         return ClientError(

@@ -15,11 +15,13 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
+from flowlog.client.permissions import grant_app_command
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
-from flowlog.config.sections import WorkerSettings, worker_settings
+from flowlog.config.sections import HttpSettings, WorkerSettings, http_settings, worker_settings
+from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.activity.report import WorkerReport
 from flowlog.streams.runtime.activity.reporter import Reporter
@@ -74,6 +76,7 @@ class Worker:
         standbys: bool = False,
         open_store: OpenStore | None = None,
         state_memory: str | None = None,
+        access: HttpSettings | None = None,
     ) -> None:
         """Nothing connects yet.
 
@@ -88,6 +91,7 @@ class Worker:
             open_store: opens stores; RocksDB under `state_dir` if None.
             state_memory: the memory budget for all tables, such as "2GB"; `FLOWLOG_STATE_MEMORY` or
                 512MB if None.
+            access: the token and TLS of the workers' HTTP ports; as configured if None.
 
         Raises:
             ConfigError: `state_memory` is not a valid size.
@@ -99,7 +103,9 @@ class Worker:
             properties=dict(client_config or {}),
             reader_group=self._name,
             replication_factor=app.replication_factor,
+            http=access or http_settings(load_config()),
         )
+        self.access = settings.http
         self._transport = KafkaTransport(settings)
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
@@ -116,7 +122,7 @@ class Worker:
         """The current one, or between two the last."""
         self.owners: Owners
         self.own_address = ""
-        """HOST:PORT of this worker's HTTP server; "" without one."""
+        """HOST:PORT or https://HOST:PORT of this worker's HTTP server; "" without one."""
 
     def run(self, stop: threading.Event, *, owns_process: bool = True) -> None:
         """Work until `stop` is set, then commit and leave the group.
@@ -133,6 +139,11 @@ class Worker:
             try:
                 self._transport.cluster.metadata()  # A wrong address fails at once.
                 self._keep_running(stop)
+            except FlowlogError as error:
+                if error.code == NOT_ALLOWED:
+                    error.hint = "an administrator can grant all that the app needs"
+                    error.try_command = grant_app_command(self._transport.settings.user)
+                raise
             finally:
                 self._stop_queries()
                 self._reporter.close()
@@ -190,10 +201,11 @@ class Worker:
         tables = self._tables = RoutedTables(self)
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
-            brokers = self._transport.settings.addresses()
-            server = self._server = HttpServer(self, tables, self._http_address, brokers)
+            server = self._server = HttpServer(
+                self, tables, self._http_address, self._transport.settings
+            )
             self.own_address = server.start()
-            log.info("%s: serving queries at http://%s", self._name, server.address)
+            log.info("%s: serving queries at %s", self._name, server.url)
         session.committer.address = self.own_address
 
     def _stop_queries(self) -> None:
@@ -311,6 +323,7 @@ def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) 
         http=own.http,
         standbys=own.standbys,
         state_memory=own.state_memory,
+        access=settings.http,
     )
 
 

@@ -22,7 +22,7 @@ import msgspec
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.config.sections import WorkerSettings
+from flowlog.config.sections import HttpSettings, WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.logs import configure_logging
 from flowlog.streams.runtime.queries.client import QueryClient
@@ -45,6 +45,7 @@ class ChildSettings(msgspec.Struct, frozen=True):
 
     bootstrap: str
     own: WorkerSettings
+    access: HttpSettings
 
 
 class Workers:
@@ -66,7 +67,7 @@ class Workers:
         try:
             for number in range(processes):
                 here = replace(own, state_dir=str(folder / f"worker-{number}"))
-                order = ChildSettings(settings.bootstrap, here)
+                order = ChildSettings(settings.bootstrap, here, settings.http)
                 self._children.append(_Child(f"worker-{number}", order, packed))
             for child in self._children:
                 child.wait_until_ready()
@@ -170,7 +171,9 @@ def work() -> None:
     os.dup2(2, 1)  # Keep the app's output out of the readiness pipe.
     try:
         app, properties = unpack_with_properties(_read_part())
-        worker = new_worker(app, ClientSettings(order.bootstrap, properties), order.own)
+        worker = new_worker(
+            app, ClientSettings(order.bootstrap, properties, http=order.access), order.own
+        )
         threading.Thread(target=_stop_at_end, args=(stop,), daemon=True).start()
         threading.Thread(target=_report_ready, args=(worker, stop, ready), daemon=True).start()
         worker.run(stop)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPException
 from typing import Final
 
 import msgspec
@@ -16,8 +16,10 @@ import msgspec
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.groups import GroupMember, list_groups
+from flowlog.config.sections import HttpSettings
 from flowlog.streams.runtime.admin.inventory import members_of
 from flowlog.streams.runtime.kafka.positions import TaskPosition, committed_positions
+from flowlog.web.client import AccessError, open_request
 
 from .report import PATH, WorkerReport
 from .summary import AppActivity, WorkerActivity, summarize
@@ -56,7 +58,7 @@ def read_app(cluster: Cluster, app: str, before: AppActivity | None = None) -> A
     """
     members = members_of(cluster, app)
     positions = committed_positions(cluster, app).values() if members else ()
-    return activity_of(app, members, positions, before)
+    return activity_of(app, members, positions, before, access=cluster.settings.http)
 
 
 def activity_of(
@@ -65,25 +67,25 @@ def activity_of(
     positions: Collection[TaskPosition],
     before: AppActivity | None = None,
     addresses: Iterable[str] = (),
+    *,
+    access: HttpSettings,
 ) -> AppActivity:
     """Like `read_app`, given the group's members and commits. `addresses`: more workers to ask."""
     addresses = sorted({*addresses, *(one.owner for one in positions)} - {""})
     with ThreadPoolExecutor(THREADS, "flowlog-activity") as pool:
-        answers = dict(zip(addresses, pool.map(partial(read_worker, app), addresses), strict=True))
+        answers = dict(
+            zip(addresses, pool.map(partial(read_worker, access, app), addresses), strict=True)
+        )
     return summarize(app, [_worker(member, positions, answers) for member in members], before)
 
 
-def read_worker(app: str, address: str) -> WorkerReport | str:
+def read_worker(access: HttpSettings, app: str, address: str) -> WorkerReport | str:
     """The report of the worker at HOST:PORT, or why there is none."""
-    host, _, port = address.rpartition(":")
     try:
-        connection = HTTPConnection(host.strip("[]"), int(port), timeout=TIMEOUT_S)
-        try:
-            connection.request("GET", PATH)
-            response = connection.getresponse()
+        with open_request(access, address, "GET", PATH, timeout_s=TIMEOUT_S) as response:
             status, body = response.status, response.read(REPORT_BYTES_MAX)
-        finally:
-            connection.close()
+    except AccessError as error:
+        return str(error)
     except (OSError, HTTPException, ValueError, OverflowError) as error:
         return f"{address} does not respond: {error}"
     if status != 200:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
-from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.client.errors import NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
@@ -29,7 +29,6 @@ log: Final = logging.getLogger("flowlog.streams.group")
 ASSIGNOR: Final = "flowlog"
 _UPGRADING: Final = ("upgrade", "bidirectional")
 _REFUSALS: Final = (
-    NOT_ALLOWED,
     "UNSUPPORTED_FEATURE",
     "UNSUPPORTED_VERSION",
     "INVALID_REQUEST",
@@ -42,6 +41,7 @@ _CLASSIC: Final = {
     "session.timeout.ms": 6_000,
     "heartbeat.interval.ms": 250,  # how far apart workers may learn of a rebalance
 }
+_TOGETHER: Final = "consumer.topics.together"
 _TIMES: Final = {"session.timeout.ms": 4_000, "heartbeat.interval.ms": 500}
 
 
@@ -83,8 +83,7 @@ def prepare_group(cluster: Cluster, topology: Topology) -> GroupProtocol:
     if requested == GroupProtocol.CLASSIC.value:
         return GroupProtocol.CLASSIC
     broker = _broker_settings(cluster)
-    assignors = broker.get("group.consumer.assignors", "").split(",")
-    if ASSIGNOR in assignors and broker.get("group.consumer.migration.policy") in _UPGRADING:
+    if _has_group_setting(cluster, topology.app) if broker is None else _has_assignor(broker):
         _set_up(cluster, topology, broker)
         return GroupProtocol.CONSUMER
     if requested:
@@ -105,17 +104,38 @@ def is_waiting_for(cluster: Cluster, group: str, member_id: str) -> bool:
     return found.state != "stable" or all(one.member_id != member_id for one in found.members)
 
 
-def _broker_settings(cluster: Cluster) -> dict[str, str]:
-    """The settings of the first broker that responds; empty if it does not show them.
+def _has_assignor(broker: Mapping[str, str]) -> bool:
+    assignors = broker.get("group.consumer.assignors", "").split(",")
+    return ASSIGNOR in assignors and broker.get("group.consumer.migration.policy") in _UPGRADING
 
-    A broker that denies access, or lacks the request, is not a flowlog broker.
-    """
+
+def _has_group_setting(cluster: Cluster, group: str) -> bool:
+    """Whether the assignor's setting exists. That takes no permission beyond the app's own group."""
+    try:
+        found = describe_settings(cluster, ResourceKind.GROUP, group)
+    except ClientError as error:
+        if error.code == NOT_ALLOWED:
+            log.warning(
+                "%s. The worker uses the classic group protocol; to let it choose: %s",
+                error,
+                error.try_command,
+            )
+        elif is_transient(error):
+            raise
+        return False
+    return any(setting.name == _TOGETHER for setting in found)
+
+
+def _broker_settings(cluster: Cluster) -> dict[str, str] | None:
+    """The settings of the first broker that responds; empty if it has none to show, None if ACLs deny it."""
     numbers = sorted(cluster.metadata().brokers)
     for number in numbers:
         try:
             found = describe_settings(cluster, ResourceKind.BROKER, str(number))
             return {setting.name: setting.value or "" for setting in found}
         except ClientError as error:
+            if error.code == NOT_ALLOWED:
+                return None
             if error.code in _REFUSALS:
                 break
             if number == numbers[-1]:
@@ -123,24 +143,33 @@ def _broker_settings(cluster: Cluster) -> dict[str, str]:
     return {}
 
 
-def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str]) -> None:
+def _set_up(cluster: Cluster, topology: Topology, broker: Mapping[str, str] | None) -> None:
     """Set the group's co-partitioned topics, session timeout and heartbeat interval."""
-    wanted = {
-        f"consumer.{name}": str(_within_bounds(name, cluster.settings, broker)) for name in _TIMES
-    }
-    wanted["consumer.topics.together"] = ";".join(
-        ",".join(sorted(names)) for names in topology.topic_sets()
-    )
     known = describe_settings(cluster, ResourceKind.GROUP, topology.app)
     current = {setting.name: setting.value for setting in known}
-    changes = {name: value for name, value in wanted.items() if current.get(name) != value}
-    if changes:
-        alter_settings(cluster, ResourceKind.GROUP, topology.app, to_set=changes)
+
+    def change(wanted: Mapping[str, str]) -> None:
+        if changes := {name: text for name, text in wanted.items() if current.get(name) != text}:
+            alter_settings(cluster, ResourceKind.GROUP, topology.app, to_set=changes)
+
+    together = {_TOGETHER: ";".join(",".join(sorted(names)) for names in topology.topic_sets())}
+    times = {
+        f"consumer.{name}": str(_within_bounds(name, cluster.settings, broker)) for name in _TIMES
+    }
+    try:
+        change(times | together)
+    except ClientError as error:
+        if broker is not None or error.code != "INVALID_CONFIG":
+            raise
+        log.warning("%s; the group keeps its timeouts", error)
+        change(together)
 
 
-def _within_bounds(name: str, settings: ClientSettings, broker: Mapping[str, str]) -> int:
-    """The configured time, or flowlog's default, clamped to the broker's bounds."""
+def _within_bounds(name: str, settings: ClientSettings, broker: Mapping[str, str] | None) -> int:
+    """The configured time, or flowlog's default, clamped to the broker's bounds if they are known."""
     wanted = settings.number(name, _TIMES[name])
+    if broker is None:
+        return wanted
     low, high = (int(broker[f"group.consumer.{end}.{name}"]) for end in ("min", "max"))
     allowed = min(max(wanted, low), high)
     if allowed != wanted:

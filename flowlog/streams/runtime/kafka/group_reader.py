@@ -16,7 +16,14 @@ from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.consuming import ConsumerLog
-from flowlog.client.errors import ClientError, client_error, is_transient
+from flowlog.client.errors import (
+    NOT_ALLOWED,
+    ClientError,
+    client_error,
+    code_of,
+    is_transient,
+    reading_error,
+)
 from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.ports import (
@@ -280,6 +287,8 @@ class GroupReader:
                 hint="flowlog log verify shows what can be recovered; the broker's log shows"
                 " where to resume",
             )
+        elif code_of(error) == NOT_ALLOWED:
+            raise reading_error(error, message.topic(), self._group)
         elif error.fatal():
             raise client_error(error, "read")
         else:

@@ -7,7 +7,8 @@ from collections.abc import Collection, Mapping
 from itertools import groupby
 from typing import Any, Final
 
-from flowlog.client.errors import client_error
+from flowlog.client.errors import NOT_ALLOWED, client_error, code_of
+from flowlog.client.permissions import Permission
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.logs import RARELY
 from flowlog.streams.runtime.ports import Polled, TopicPart
@@ -70,7 +71,10 @@ class KafkaPartitionReader:
         error, part = event.error(), (event.topic(), event.partition())
         if error.name() == "_PARTITION_EOF":
             polled.ends[part] = event.offset()
-        elif self._is_strict or error.fatal():
-            raise client_error(error, f"read {part[0]}-{part[1]}")
+        elif error.name() == "GROUP_AUTHORIZATION_FAILED":
+            pass  # librdkafka insists on a group, but reads without its coordinator.
+        elif self._is_strict or error.fatal() or code_of(error) == NOT_ALLOWED:
+            needs = [Permission("Read", "topic", part[0])]
+            raise client_error(error, f"read {part[0]}-{part[1]}", needs=needs)
         else:
             log.warning("%s", error.str(), extra=RARELY)

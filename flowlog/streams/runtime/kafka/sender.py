@@ -112,8 +112,10 @@ _TRANSIENT: Final = {
 class SendError(FlowlogError):
     """A record was permanently rejected: not authorized, or no such topic."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(message, code="SEND_FAILED")
+    def __init__(self, message: str, problem: Any = None) -> None:
+        """`problem`: librdkafka's error."""
+        is_denial = problem is not None and code_of(problem) == NOT_ALLOWED
+        super().__init__(message, code=NOT_ALLOWED if is_denial else "SEND_FAILED")
 
 
 class KafkaSender:
@@ -370,6 +372,8 @@ class KafkaSender:
         name = getattr(problem, "name", str)()
         if name == "MSG_SIZE_TOO_LARGE":
             return RecordTooLargeError(topic, len(row[1] or b""), row[0])
+        if name == "TOPIC_AUTHORIZATION_FAILED":
+            raise SendError(f"record for {topic} refused: {error.args[0].str()}", problem) from None
         if name in _TRANSIENT:
             self._serve(self._producer.poll, 0)
             self._raise_error()
@@ -399,7 +403,7 @@ class KafkaSender:
         if error.name() in _TRANSIENT or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
-        raise SendError(text)
+        raise SendError(text, error)
 
     def _forget_errors(self) -> None:
         """Clear the errors, and record the limits of topics that rejected records."""
@@ -621,7 +625,7 @@ def _transactional_producer(
             problem = error.args[0]
         if not problem.retriable():
             raise SendError(
-                f"cannot initialize transactions for {transactional_id}: {problem.str()}"
+                f"cannot initialize transactions for {transactional_id}: {problem.str()}", problem
             )
         if time.monotonic() > deadline_s or should_give_up():
             raise CommitRefusedError(f"no response for {transactional_id}: {problem.str()}")

@@ -26,6 +26,7 @@ class QueryClient:
         """The app's topics must already exist."""
         self.topology = topology
         self.owners = Owners(cluster, topology.app, topology)
+        self.access = cluster.settings.http
         self._cluster = cluster
 
     @property

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flowlog.client.settings import Address
+from flowlog.client.settings import Address, ClientSettings
 from flowlog.web.server import ANY_ADDRESS, WebServer
 
 if TYPE_CHECKING:
@@ -21,35 +21,35 @@ class HttpServer:
     """Listens at once, serves between `start` and `stop`."""
 
     def __init__(
-        self, worker: Worker, tables: RoutedTables, address: str, brokers: Sequence[Address]
+        self, worker: Worker, tables: RoutedTables, address: str, settings: ClientSettings
     ) -> None:
         """Listen.
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
-            brokers: used to find a local address that other workers can reach.
+            settings: the way to its brokers gives a local address that other workers can reach.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
         """
-        self._server = WebServer(address)
+        self._server = WebServer(address, access=settings.http)
         host, port = self._server.host, self._server.port
         if host in ANY_ADDRESS:
-            host = _own_host(brokers) or host
-        self.address = str(Address(host, port))
+            host = _own_host(settings.addresses()) or host
+        self.url = f"{self._server.scheme}://{Address(host, port)}"
         self._worker = worker
         self._tables = tables
         self._events: ChangeEvents | None = None
 
     def start(self) -> str:
-        """Serve; return HOST:PORT."""
+        """Serve; return HOST:PORT, after `https://` with TLS."""
         from flowlog.streams.connection.events import ChangeEvents
 
         from .http_routes import build_asgi
 
         self._events = ChangeEvents(lambda: self._worker.connect())
         self._server.start(build_asgi(self._worker, self._tables, self._events))
-        return self.address
+        return self.url.removeprefix("http://")
 
     def stop(self) -> None:
         """Finish in-flight requests, then close."""

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPException
 from typing import Final, Protocol
 
 import msgspec
 
 from flowlog.client.topics import ids_differ
+from flowlog.config.sections import HttpSettings
 from flowlog.streams.errors import NotHereError, StoreClosedError, TableMovingError
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.topology import SubTopology, TaskId
+from flowlog.web.client import open_request
 
 from .local import LocalTables, ReadOptions, TaskHost, position_of_store
 from .owners import Owners
@@ -50,6 +52,11 @@ class QueryHost(TaskHost, Protocol):
     @property
     def own_address(self) -> str:
         """The address where this process serves queries; "" if it does not."""
+        ...
+
+    @property
+    def access(self) -> HttpSettings:
+        """The token and TLS for requests to workers."""
         ...
 
     @property
@@ -105,7 +112,7 @@ class RoutedTables(LocalTables):
         return self._find(query, partial(self._read_own, stale_ok=False, may_ask=False))
 
     def _read(self, options: ReadOptions, query: Query, partition: int) -> Page:
-        """Raises `TableMovingError` if no worker responds in time."""
+        """Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses."""
         deadline_s = time.monotonic() + options.wait_s
         while True:
             try:
@@ -183,10 +190,12 @@ class RoutedTables(LocalTables):
             found = owners.problem or "it is being read, restored or backfilled here"
         else:
             # An unresponsive owner may have lost the task: leave time for another lookup.
-            found = query_worker(owner, request, max(ATTEMPT_MIN_S, left_s / 2))
+            found = query_worker(
+                self._worker.access, owner, request, max(ATTEMPT_MIN_S, left_s / 2)
+            )
         if isinstance(found, str) and options.stale_ok:
             for other in owners.addresses() - {owner, self._worker.own_address}:
-                standby_page = query_worker(other, request, STANDBY_WAIT_S)
+                standby_page = query_worker(self._worker.access, other, request, STANDBY_WAIT_S)
                 if isinstance(standby_page, Page):
                     return standby_page
         return found
@@ -213,14 +222,15 @@ _decode_page = msgspec.msgpack.Decoder(Page).decode
 decode_forwarded = msgspec.msgpack.Decoder(Forwarded).decode
 
 
-def query_worker(address: str, request: Forwarded, timeout_s: float) -> Page | str:
+def query_worker(
+    access: HttpSettings, address: str, request: Forwarded, timeout_s: float
+) -> Page | str:
     """Query another worker once; return its page or the reason for failure."""
-    host, _, port = address.rpartition(":")
-    connection = HTTPConnection(host.strip("[]"), int(port), timeout=timeout_s)
     try:
-        connection.request("POST", PATH, _encode(request))
-        response = connection.getresponse()
-        body = response.read()
+        with open_request(
+            access, address, "POST", PATH, _encode(request), timeout_s=timeout_s
+        ) as response:
+            body = response.read()
         if response.status == 200:
             return _decode_page(body)
         return f"{address} says: {body[:500].decode(errors='replace')}"
@@ -228,5 +238,3 @@ def query_worker(address: str, request: Forwarded, timeout_s: float) -> Page | s
         return f"its worker {address} does not respond"
     except (OSError, HTTPException, msgspec.MsgspecError) as error:
         return f"its worker {address} does not respond: {error}"
-    finally:
-        connection.close()

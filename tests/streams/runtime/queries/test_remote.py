@@ -33,7 +33,9 @@ def test_a_question_for_another_app_or_cluster_is_refused(
 def test_a_copy_of_any_worker_answers_for_one_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
     page = Page([Row(b"k", b"k", b"3", 5)], partition=0, lag=2)
 
-    def query_worker(address: str, asked: Forwarded, _timeout_s: float) -> Page | str:
+    def query_worker(
+        _access: None, address: str, asked: Forwarded, _timeout_s: float
+    ) -> Page | str:
         return page if address == "heir:2" and asked.stale_ok else f"{address} is away"
 
     monkeypatch.setattr(remote, "query_worker", query_worker)
@@ -62,5 +64,6 @@ def idle_worker() -> Any:
         partition_count=lambda sub_topology: 1,
         standby_of=lambda table, partition: None,
         own_address="here:3",
+        access=None,
         owners=owners,
     )

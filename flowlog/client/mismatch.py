@@ -1,0 +1,68 @@
+"""Finds out why a broker closes the connection, by asking which security protocol it has.
+
+Neither side is told the other's protocol, so a client with the wrong one sees only disconnects.
+The probe sends no credentials, and so need not check the broker's certificate.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import struct
+from contextlib import ExitStack
+from typing import Final
+
+from .errors import PROTOCOL_MISMATCH, ClientError
+from .settings import Address, ClientSettings
+
+PROBE_TIMEOUT_S: Final = 2.0
+_SASL_HANDSHAKE: Final = struct.pack(">ihhihh", 12, 17, 1, 0, -1, 0)
+"""Version 1, with no client id and an empty mechanism."""
+_UNSUPPORTED_SASL_MECHANISM: Final = 33
+_ILLEGAL_SASL_STATE: Final = 34
+"""The answer of a listener without SASL."""
+
+
+def find_mismatch(settings: ClientSettings, address: Address) -> ClientError | None:
+    """The error if the listener has another protocol; None if it has the same, or does not tell."""
+    own = settings.protocol
+    for with_tls in (own.endswith("ssl"), not own.endswith("ssl")):
+        try:
+            has_login = _has_login(address, with_tls=with_tls)
+        except ssl.SSLError as error:
+            if "ALERT" in (error.reason or "") and not own.endswith("ssl"):
+                return _mismatch(address, own, "ssl or sasl_ssl")  # It wants a client certificate.
+            continue
+        except (OSError, struct.error):
+            continue
+        if has_login is None:
+            return None
+        found = ("sasl_" if has_login else "") + ("ssl" if with_tls else "plaintext")
+        return None if found == own else _mismatch(address, own, found)
+    return None
+
+
+def _has_login(address: Address, *, with_tls: bool) -> bool | None:
+    with ExitStack() as opened:
+        link = opened.enter_context(
+            socket.create_connection((address.host, address.port), PROBE_TIMEOUT_S)
+        )
+        if with_tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            link = opened.enter_context(context.wrap_socket(link, server_hostname=address.host))
+        link.sendall(_SASL_HANDSHAKE)
+        head = opened.enter_context(link.makefile("rb")).read(10)
+    _size, correlation_id, code = struct.unpack(">iih", head)
+    if correlation_id != 0:
+        raise OSError("not a Kafka response")
+    return {_UNSUPPORTED_SASL_MECHANISM: True, _ILLEGAL_SASL_STATE: False}.get(code)
+
+
+def _mismatch(address: Address, own: str, found: str) -> ClientError:
+    more = ", sasl.mechanism and a login" if found.startswith("sasl") else ""
+    return ClientError(
+        f"{address} expects the security protocol {found}, but this client uses {own}",
+        code=PROTOCOL_MISMATCH,
+        hint=f"set security.protocol{more} in a profile or with -X, or use another listener's port",
+    )

@@ -1,0 +1,39 @@
+"""What a request needs from the ACLs, and the commands that grant it."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass
+from typing import Final, Literal
+
+ANY_USER: Final = "USER"
+"""Stands in a command until a caller that knows the user's name puts that in."""
+
+Kind = Literal["topic", "group", "transactional-id", "cluster"]
+
+
+@dataclass(frozen=True, slots=True)
+class Permission:
+    """An operation by its Kafka name, such as DescribeConfigs, on one resource."""
+
+    operation: str
+    kind: Kind
+    name: str = ""
+
+    def __str__(self) -> str:
+        resource = f"{self.kind.replace('-', ' ')} {self.name!r}" if self.name else "the cluster"
+        return f"{self.operation} on {resource}"
+
+    @property
+    def command(self) -> str:
+        resource = f"--{self.kind} {shlex.quote(self.name)}" if self.name else "--cluster"
+        return f"flowlog acl add --user {ANY_USER} --operation {self.operation} {resource}"
+
+
+def grant_app_command(user: str) -> str:
+    return for_user(f"flowlog acl grant-app APP --user {ANY_USER}", user)
+
+
+def for_user(command: str, user: str) -> str:
+    """The command with this user's name; unchanged if that is not known."""
+    return command.replace(f" --user {ANY_USER}", f" --user {shlex.quote(user or ANY_USER)}", 1)

@@ -1,0 +1,127 @@
+"""Requests to flowlog's own HTTP ports, with TLS and the token. No proxy, and no redirects."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import cache
+from http.client import HTTPConnection, HTTPResponse, InvalidURL
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from flowlog.config.sections import HttpSettings
+from flowlog.errors import FlowlogError
+from flowlog.ports import is_loopback
+
+if TYPE_CHECKING:
+    from flowlog.security.tls import Tls
+
+log: Final = logging.getLogger("flowlog.web")
+
+
+class AccessError(FlowlogError):
+    """The server refuses the token, or this side refuses its certificate. Waiting does not help."""
+
+
+def with_scheme(access: HttpSettings, address: str) -> str:
+    """An address that a person gave: without a scheme it uses TLS if that is configured."""
+    return f"https://{address}" if access.uses_tls and "://" not in address else address
+
+
+@contextmanager
+def open_request(
+    access: HttpSettings,
+    address: str,
+    method: str,
+    path: str,
+    body: bytes | None = None,
+    headers: Mapping[str, str] | None = None,
+    *,
+    timeout_s: float,
+) -> Iterator[HTTPResponse]:
+    """Send a request to HOST:PORT or https://HOST:PORT, as workers advertise themselves.
+
+    Raises:
+        AccessError: AUTH_FAILED or TLS_FAILED.
+        ConfigError: the token or the authority cannot be read.
+        OSError, HTTPException: there is no valid response.
+    """
+    try:
+        url = urlsplit(address if "://" in address else f"http://{address}")
+        host, is_tls = url.hostname or "", url.scheme == "https"
+        port = url.port or (443 if is_tls else 80)
+    except ValueError:
+        raise InvalidURL("it is not HOST:PORT") from None
+    with closing(HTTPConnection(host, port, timeout=timeout_s)) as connection:
+        connection.connect()
+        if is_tls:
+            _start_tls(connection, access, address)
+        is_private = is_tls or is_loopback(connection.sock.getpeername()[0])
+        token, withheld = _token_for(access, address, is_private=is_private)
+        own = {"Authorization": f"Bearer {token}"} if token else {}
+        connection.request(method, url.path.rstrip("/") + path, body, {**(headers or {}), **own})
+        with connection.getresponse() as response:
+            if response.status in (401, 429) and response.getheader("www-authenticate"):
+                raise _refused(address, response.status, withheld)
+            yield response
+
+
+def _start_tls(connection: HTTPConnection, access: HttpSettings, address: str) -> None:
+    name = access.server_name or connection.host
+    try:
+        context = _tls(access.ca).current()
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+    except ssl.SSLCertVerificationError as error:
+        raise AccessError(
+            f"the certificate of {address} is not accepted: {error.verify_message}",
+            code="TLS_FAILED",
+            hint="in [http], ca names its authority, and server_name a name that it has",
+        ) from None
+    except ssl.SSLError as error:
+        if error.reason not in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+            raise
+        raise AccessError(
+            f"{address} does not use TLS",
+            code="TLS_FAILED",
+            hint="begin its address with http://, or give it a certificate",
+        ) from None
+
+
+@cache
+def _tls(ca: str) -> Tls:
+    from flowlog.security.stores import Store
+    from flowlog.security.tls import Tls, TlsSettings
+
+    return Tls(TlsSettings(trust_store=Store(ca)), is_server=False)
+
+
+def _token_for(access: HttpSettings, address: str, *, is_private: bool) -> tuple[str, str]:
+    """The token to send, or else why there is none.
+
+    Addresses come from the cluster. Where TLS is configured, one without it gets no token.
+    """
+    if not access.has_token:
+        return "", "none is configured"
+    if not is_private:
+        if access.uses_tls:
+            return "", "it does not use TLS, so it was not sent"
+        _warn_of_clear_text(address)
+    return access.tokens()[0], ""
+
+
+@cache  # once for each address
+def _warn_of_clear_text(address: str) -> None:
+    log.warning("the token goes to %s in clear text; set certificate and ca in [http]", address)
+
+
+def _refused(address: str, status: int, withheld: str) -> AccessError:
+    problem = f"needs a token: {withheld}" if withheld else "does not accept the token"
+    if status == 429:
+        problem = "has had too many wrong tokens from this machine; try again in a minute"
+    return AccessError(
+        f"{address} {problem}",
+        code="AUTH_FAILED",
+        hint="give both sides the same token_file in [http], or FLOWLOG_HTTP_TOKEN",
+    )
