@@ -52,11 +52,13 @@ def _has_login(address: Address, *, with_tls: bool) -> bool | None:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             link = opened.enter_context(context.wrap_socket(link, server_hostname=address.host))
         link.sendall(_SASL_HANDSHAKE)
-        head = opened.enter_context(link.makefile("rb")).read(10)
-    _size, correlation_id, code = struct.unpack(">iih", head)
+        head = opened.enter_context(link.makefile("rb")).read(14)
+    _size, correlation_id, code, mechanism_count = struct.unpack(">iihi", head)
     if correlation_id != 0:
         raise OSError("not a Kafka response")
-    return {_UNSUPPORTED_SASL_MECHANISM: True, _ILLEGAL_SASL_STATE: False}.get(code)
+    if code not in (_UNSUPPORTED_SASL_MECHANISM, _ILLEGAL_SASL_STATE):
+        return None
+    return code == _UNSUPPORTED_SASL_MECHANISM and bool(mechanism_count)
 
 
 def _mismatch(address: Address, own: str, found: str) -> ClientError:

@@ -36,4 +36,5 @@ def grant_app_command(user: str) -> str:
 
 def for_user(command: str, user: str) -> str:
     """The command with this user's name; unchanged if that is not known."""
-    return command.replace(f" --user {ANY_USER}", f" --user {shlex.quote(user or ANY_USER)}", 1)
+    before, found, after = f"{command} ".partition(f" --user {ANY_USER} ")
+    return f"{before} --user {shlex.quote(user)} {after}".rstrip() if found and user else command
