@@ -23,6 +23,7 @@ COMMANDS: Final = {
         "flowlog.cli.demo",
         "Watch a month of real flights being counted by a Python function.",
     ),
+    "init": ("flowlog.cli.init", "Write a flowlog.toml; with --secure, all that a secured cluster needs."),
     "broker": ("flowlog.cli.broker", "Run a broker until SIGTERM or Ctrl-C."),
     "worker": (
         "flowlog.cli.worker",

@@ -151,9 +151,14 @@ def _complete_login(properties: dict[str, Any], ask_password: Callable[[str], st
         return
     if "oauth_cb" in properties:
         properties.setdefault("sasl.mechanism", "OAUTHBEARER")
-    user = properties.get("sasl.username")
+    user = properties.get("sasl.username", "")
     takes_password = str(properties.get("sasl.mechanism")).startswith(("PLAIN", "SCRAM"))
-    if takes_password and user and "sasl.password" not in properties:
+    if takes_password and not user:
+        raise ConfigError(
+            f"{properties['sasl.mechanism']} needs a user",
+            hint="choose a --profile that has one, or set sasl.username",
+        )
+    if takes_password and "sasl.password" not in properties:
         if ask_password is None:
             raise ConfigError(
                 f"no password for user {user!r}",

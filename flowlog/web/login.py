@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 log: Final = logging.getLogger("flowlog.web")
 
-PROBES: Final = ("/healthz", "/readyz")
+PROBES: Final = ("/healthz", "/livez", "/readyz")
 SESSION_S: Final = 12 * 3600
 TRIES_MAX: Final = 10
 TRIES_WINDOW_S: Final = 60.0

@@ -20,6 +20,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
+from flowlog.errors import FlowlogError
 from flowlog.ports import free_ports
 from flowlog.security.authority import Authority
 from flowlog.testing.broker_process import BrokerProcess
@@ -97,7 +98,7 @@ class Secured:
         settings = {**settings, "listeners": ",".join(listeners)}
         if self.is_flowlog:
             (self.folder / "keys.json").write_text(json.dumps({"keys": [KEY.as_dict(False)]}))
-            settings["sasl.oauthbearer.jwks.file"] = str(self.folder / "keys.json")
+            settings["sasl.oauthbearer.jwks.endpoint.url"] = (self.folder / "keys.json").as_uri()
             settings["sasl.oauthbearer.expected.issuer"] = "tests"
             settings["sasl.oauthbearer.expected.audience"] = "kafka"
             path = self.folder / "server.properties"
@@ -215,7 +216,7 @@ def test_commands_and_workers_work_with_each_login(flowlog, tmp_path, profile):
     assert flowlog(f"consume {topic} --exit-at-end {chosen}").split() == ["hello", "again"]
     assert topic in flowlog(f"groups describe {profile} {chosen}")
     assert f"{profile}-" in flowlog(f"txn list {chosen}")
-    assert "127.0.0.1" in flowlog(f"cluster describe {chosen}")
+    assert "127.0.0.1" in flowlog(f"cluster info {chosen}")
 
 
 def test_an_idle_worker_outlives_its_tokens(broker, flowlog, tmp_path):
@@ -237,7 +238,7 @@ def test_an_idle_worker_outlives_its_tokens(broker, flowlog, tmp_path):
         assert own.get(counts, "a") == 1
 
 
-@pytest.mark.parametrize("command", ["topics list", "cluster describe"])
+@pytest.mark.parametrize("command", ["topics list", "cluster info"])
 def test_a_client_with_another_protocol_is_told_the_right_one(broker, flowlog, command):
     own = "-X ssl.certificate.location={0} -X ssl.key.location={0}".format(broker.folder / "admin.pem")
     for name, right in PROTOCOLS.items():
@@ -247,7 +248,7 @@ def test_a_client_with_another_protocol_is_told_the_right_one(broker, flowlog, c
             assert f"expects the security protocol {right}" in said, (wrong, said)
 
 
-@pytest.mark.parametrize("command", ["topics list", "cluster describe"])
+@pytest.mark.parametrize("command", ["topics list", "cluster info"])
 def test_a_failed_login_or_certificate_is_reported_as_that(broker, flowlog, command):
     said = flowlog(f"{command} -X sasl.password=wrong-horse", code=4)
     assert "error[AUTH_FAILED]" in said
@@ -293,7 +294,7 @@ def test_a_denial_names_the_command_that_allows_it(broker, flowlog, run, line, d
 
 
 def test_a_denied_worker_ends_and_runs_once_its_app_is_granted(broker, flowlog, tmp_path, caplog):
-    with pytest.raises(fl.FlowlogError) as caught:
+    with pytest.raises(FlowlogError) as caught:
         count_one("shop", tmp_path, profile="ada")
     assert caught.value.code == "NOT_ALLOWED"
     assert caught.value.try_command == "flowlog acl grant-app APP --user ada"

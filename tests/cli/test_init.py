@@ -1,0 +1,82 @@
+"""`flowlog init`, and the cluster that its files describe."""
+
+from __future__ import annotations
+
+import shlex
+import stat
+from pathlib import Path
+
+import pytest
+
+from flowlog.cli.broker import read_file, refuse_open_listener
+from flowlog.client.resolving import resolve_settings
+from flowlog.client.settings import ClientSettings
+from flowlog.config.file import load_config
+from flowlog.ports import free_port
+from tests.deploy.local import PASSWORD, Deployment
+
+
+def test_the_plain_file_changes_no_default_and_its_comments_are_valid(run, tmp_path):
+    assert run("init", str(tmp_path / "new"))[0] == 0
+    path = tmp_path / "new/flowlog.toml"
+    assert resolve_settings(file=load_config(path)) == ClientSettings()
+    lines = path.read_text().splitlines()
+    path.write_text("\n".join(line.lstrip("# ") for line in lines if " = " in line or "]" in line))
+    (tmp_path / "new/shop.password").write_text("secret")
+    assert resolve_settings(file=load_config(path, "prod")).user == "shop"
+
+
+def test_secrets_are_private_and_are_not_printed(run, tmp_path):
+    code, out, err = run("init", "--secure", "--nodes", "a.example,b.example,[::2]", str(tmp_path))
+    assert code == 0
+    files = list((tmp_path / "secrets").iterdir())
+    assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
+    assert stat.S_IMODE((tmp_path / "secrets").stat().st_mode) == 0o700
+    public = out + err + (tmp_path / "flowlog.toml").read_text()
+    for name in ("admin.password", "http.token"):
+        assert (tmp_path / "secrets" / name).read_text().strip() not in public
+    settings = read_file(tmp_path / "flowlog.toml", {}, "node2")
+    assert settings["listeners"] == "CLIENTS://0.0.0.0:9092,NODES://0.0.0.0:9192"
+    assert settings["advertised.listeners"] == "CLIENTS://b.example:9092,NODES://b.example:9192"
+    refuse_open_listener(settings)
+
+
+@pytest.mark.parametrize("name", ["flowlog.toml", "secrets"])
+@pytest.mark.parametrize("make", [Path.touch, Path.mkdir, lambda path: path.symlink_to("gone")])
+def test_nothing_is_overwritten_and_nothing_is_left_behind(run, tmp_path, name, make):
+    make(tmp_path / name)
+    code, _, err = run("init", "--secure", str(tmp_path))
+    assert (code, "FILE_EXISTS" in err) == (1, True)
+    assert list(tmp_path.rglob("*")) == [tmp_path / name]
+
+
+@pytest.mark.parametrize("nodes", ["", "a,a", "a:1,a:101", "a:65500", "0.0.0.0", 'a"b', "ä", "a:x"])
+def test_nodes_that_cannot_work_are_refused(run, tmp_path, nodes):
+    assert run("init", "--secure", "--nodes", nodes, str(tmp_path))[0] == 2
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.thorough
+def test_the_printed_commands_start_a_secured_cluster_and_an_app(tmp_path):
+    """The password, for which the last commands would ask, is given as an argument."""
+    with Deployment(tmp_path) as deployment:
+        *brokers, health, add_user, grant, worker = deployment.init_secure()
+        for number, line in enumerate(brokers):
+            deployment.start(f"broker-{number}", shlex.split(line)[1:])
+        deployment.wait_until(lambda: deployment.run(health, code=None), "a healthy cluster")
+        deployment.run(f"{add_user} --password-file secrets/shop.password")
+        assert "needs a user" in deployment.run("flowlog topics list", code=2)
+        assert "no password for user 'shop'" in deployment.run(worker, code=2)
+        worker += f" -X sasl.password={PASSWORD}"
+        assert f"try: {grant.removesuffix(' --profile admin')}\n" in deployment.run(worker, code=1)
+        deployment.run(grant)
+        http = f"127.0.0.1:{free_port()}"
+        arguments = [*shlex.split(worker)[1:], "--processes", "2", "--http", f"{http}+"]
+        parent = deployment.start("workers", arguments)
+        deployment.check_shop([http])
+        children = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
+        assert len(children) == 2
+        for path in (f"/proc/{pid}/{part}" for pid in children for part in ("cmdline", "environ")):
+            assert PASSWORD.encode() not in Path(path).read_bytes()
+        assert "other users can see -X sasl.password" in deployment.logs()
+        deployment.stop(parent)
