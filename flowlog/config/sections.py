@@ -94,6 +94,11 @@ class HttpSettings:
         return bool(self.token or self.token_file)
 
     @property
+    def scheme(self) -> str:
+        """Of a server."""
+        return "https" if self.certificate else "http"
+
+    @property
     def uses_tls(self) -> bool:
         return bool(self.certificate or self.ca)
 

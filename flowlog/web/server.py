@@ -51,9 +51,7 @@ class WebServer:
             ConfigError: the address cannot be read or is taken, or `access` cannot be used.
         """
         self.access = access or http_settings(load_config())
-        if self.access.has_token:
-            self.access.tokens()
-        self._tls = _server_context(self.access) if self.access.certificate else None
+        self._tls = check_access(self.access)
         self._own_name = parse_http(address)[0]
         self._socket = listener or listen(address)
         self.host: str = self._socket.getsockname()[0]
@@ -62,14 +60,9 @@ class WebServer:
         self._thread: threading.Thread | None = None
 
     @property
-    def scheme(self) -> str:
-        return "http" if self._tls is None else "https"
-
-    @property
     def url(self) -> str:
         """Where a browser on this machine finds the server."""
-        host = "localhost" if self.host in ANY_ADDRESS else self.host
-        return f"{self.scheme}://{join_address(host, self.port)}"
+        return url_of(self.host, self.port, self.access)
 
     def start(self, app: ASGIApp) -> None:
         """Serve. The app gets no lifespan events."""
@@ -124,8 +117,16 @@ class WebServer:
         self._socket.close()
 
 
-def _server_context(access: HttpSettings) -> ssl.SSLContext:
-    """It follows the files when they are replaced."""
+def check_access(access: HttpSettings) -> ssl.SSLContext | None:
+    """Read the token and the certificate. The context follows the files when they are replaced.
+
+    Raises:
+        ConfigError: one of them cannot be used.
+    """
+    if access.has_token:
+        access.tokens()
+    if not access.certificate:
+        return None
     from flowlog.security.stores import Store
     from flowlog.security.tls import Tls, TlsSettings
 
@@ -154,6 +155,11 @@ def parse_http(text: str) -> tuple[str, int, bool]:
 def join_address(host: str, port: int) -> str:
     """HOST:PORT, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def url_of(host: str, port: int, access: HttpSettings) -> str:
+    """Where a browser on this machine finds a server that listens there."""
+    return f"{access.scheme}://{join_address('localhost' if host in ANY_ADDRESS else host, port)}"
 
 
 def listen(address: str) -> socket.socket:

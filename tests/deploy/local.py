@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from flowlog.cli.init import NODE_PORT_OFFSET
-from flowlog.ports import free_port, free_ports
+from flowlog.ports import free_port
 from tests.e2e.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -120,7 +120,10 @@ class Deployment(ExitStack):
     def check_shop(self, workers):
         """Each of the workers answers for the keys of both partitions."""
         orders = "flowlog produce orders -K = --profile admin"
-        self.wait_until(lambda: self.run("flowlog topics describe orders --profile admin", code=None), "the app's topic")
+        self.wait_until(
+            lambda: self.run("flowlog topics describe orders --profile admin", code=None),
+            "the app's topic",
+        )
         self.run(orders, stdin="".join(f"{key}=tea\n" for key in "abcdef"))
         for worker in workers:
 

@@ -103,7 +103,11 @@ class Secured:
             settings["sasl.oauthbearer.expected.audience"] = "kafka"
             path = self.folder / "server.properties"
             path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-            node = BrokerProcess(self.folder / "data", {"listeners": settings["listeners"]}, arguments=["--config", str(path)])
+            node = BrokerProcess(
+                self.folder / "data",
+                {"listeners": settings["listeners"]},
+                arguments=["--config", str(path)],
+            )
         else:
             settings["listener.name.secure.oauthbearer.sasl.jaas.config"] = (
                 f"{MODULES}.oauthbearer.OAuthBearerLoginModule required"
@@ -240,7 +244,9 @@ def test_an_idle_worker_outlives_its_tokens(broker, flowlog, tmp_path):
 
 @pytest.mark.parametrize("command", ["topics list", "cluster info"])
 def test_a_client_with_another_protocol_is_told_the_right_one(broker, flowlog, command):
-    own = "-X ssl.certificate.location={0} -X ssl.key.location={0}".format(broker.folder / "admin.pem")
+    own = "-X ssl.certificate.location={0} -X ssl.key.location={0}".format(
+        broker.folder / "admin.pem"
+    )
     for name, right in PROTOCOLS.items():
         for wrong in sorted(set(PROTOCOLS.values()) - {right}):
             options = f"-b 127.0.0.1:{broker.ports[name]} -X security.protocol={wrong} {own}"
@@ -275,7 +281,10 @@ def allow(broker, flowlog, command):
     [
         ("topics create fresh", ["Create on topic 'fresh'"]),
         ("produce hidden", ["Describe on topic 'hidden'", "Write on topic 'hidden'"]),
-        ("consume hidden --exit-at-end -g readers", ["on group 'readers'", "Read on topic 'hidden'"]),
+        (
+            "consume hidden --exit-at-end -g readers",
+            ["on group 'readers'", "Read on topic 'hidden'"],
+        ),
         ("topics alter hidden -s retention.ms=-1", ["AlterConfigs on topic 'hidden'"]),
         ("cluster quorum", ["Describe on the cluster"]),
     ],

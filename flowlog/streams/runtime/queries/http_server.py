@@ -36,7 +36,7 @@ class HttpServer:
         host, port = self._server.host, self._server.port
         if host in ANY_ADDRESS:
             host = _own_host(settings.addresses()) or host
-        self.url = f"{self._server.scheme}://{Address(host, port)}"
+        self.url = f"{settings.http.scheme}://{Address(host, port)}"
         self._worker = worker
         self._tables = tables
         self._events: ChangeEvents | None = None
