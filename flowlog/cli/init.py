@@ -116,7 +116,10 @@ class InitCommand(LocalCommand):
     f" Nodes reach each other at PORT+{NODE_PORT_OFFSET}.",
 )
 def command(folder: str, secure: bool, nodes: str | None) -> None:
-    """Write a flowlog.toml into FOLDER (default: here). No file is overwritten."""
+    """Write a flowlog.toml; with --secure, all that a secured cluster needs.
+
+    The files go into FOLDER, by default the current one. None is overwritten.
+    """
     if nodes is not None and not secure:
         raise click.UsageError("--nodes needs --secure")
     root, note = user_path(folder), options.current().note
