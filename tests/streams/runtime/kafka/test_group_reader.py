@@ -15,6 +15,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
+from flowlog.errors import ConfigError
 from flowlog.streams.runtime.kafka.group_reader import GroupReader
 
 
@@ -25,7 +26,7 @@ def reader(**properties: str) -> GroupReader:
 
 
 def test_settings_that_the_consumer_refuses_are_named() -> None:
-    with pytest.raises(ClientError, match=r"worker's consumer.*max\.poll\.interval\.ms"):
+    with pytest.raises(ConfigError, match=r"create consumer.*max\.poll\.interval\.ms"):
         reader(**{"max.poll.interval.ms": "1000", "session.timeout.ms": "6000"})
 
 
