@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import ipaddress
 import logging
 import os
 import re
@@ -25,6 +24,7 @@ from flowlog.config.file import (
 )
 from flowlog.errors import ConfigError
 from flowlog.logs import say
+from flowlog.ports import is_loopback
 from flowlog.text_files import EncodingError, read_text
 
 from . import options
@@ -128,9 +128,6 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
             )
             return True
     return False
-
-
-_ANY: Final = ("", "0.0.0.0", "::")
 
 
 @click.command("broker", cls=ProcessCommand)
@@ -304,18 +301,9 @@ def refuse_open_listener(settings: Mapping[str, str]) -> None:
     from flowlog.broker.config.listeners import read_listeners
 
     for listener in read_listeners(settings).values():
-        if (weakness := listener.security.weakness) and not _is_loopback(listener.bound.host):
+        if (weakness := listener.security.weakness) and not is_loopback(listener.bound.host):
             raise ConfigError(
                 f"{listener.bound} accepts remote connections {weakness}",
                 hint="listen on 127.0.0.1, use SASL_SSL or SSL with ssl.client.auth=required,"
                 " or add --insecure if the network is trusted",
             )
-
-
-def _is_loopback(host: str) -> bool:
-    if host in _ANY:
-        return False
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -15,6 +15,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.wire import messages
 
 from .errors import CANNOT_CONNECT, TIMED_OUT, ClientError, NotServingError
+from .permissions import Permission
 from .placement import Replicas, TopicPartition
 from .settings import Address, ClientSettings
 from .wire_client import API_VERSIONS, PICK_S, Range, WireClient, check
@@ -40,6 +41,8 @@ VOTERS_UNSETTLED: Final = (
     *("DUPLICATE_VOTER", "VOTER_NOT_FOUND"),  # An earlier attempt has succeeded.
 )
 RETRY_S: Final = 0.1
+DESCRIBING: Final = (Permission("Describe", "cluster"),)
+ALTERING: Final = (Permission("Alter", "cluster"),)
 NO_CONTROLLER: Final = frozenset({TIMED_OUT, CANNOT_CONNECT, "NOT_LEADER_OR_FOLLOWER"})
 """The errors that controller requests get while there is no active controller."""
 LOST_DIRECTORY: Final = UUID(int=2)
@@ -250,7 +253,7 @@ class ClusterAdmin:
             quorum, moves = None, ()
         request = messages.describe_cluster.DescribeClusterRequest(include_fenced_brokers=True)
         cluster = self._call(DESCRIBE_CLUSTER, (0, 2), request)
-        check(cluster.error_code, "describe the cluster", cluster.error_message)
+        check(cluster.error_code, "describe the cluster", cluster.error_message, needs=DESCRIBING)
         brokers = sorted(
             Broker(row.broker_id, Address(row.host, row.port), row.rack, row.is_fenced)
             for row in cluster.brokers
@@ -326,9 +329,9 @@ class ClusterAdmin:
             topic_name=METADATA_LOG, partitions=(m.PartitionData(partition_index=0),)
         )
         response = self._call(DESCRIBE_QUORUM, (0, 2), m.DescribeQuorumRequest(topics=(topic,)))
-        check(response.error_code, "describe the quorum", response.error_message)
+        check(response.error_code, "describe the quorum", response.error_message, needs=DESCRIBING)
         row = response.topics[0].partitions[0]
-        check(row.error_code, "describe the quorum", row.error_message)
+        check(row.error_code, "describe the quorum", row.error_message, needs=DESCRIBING)
         members = [(True, state) for state in row.current_voters]
         members += [
             (False, state)
@@ -359,7 +362,7 @@ class ClusterAdmin:
             timeout_ms=self._timeout_ms, topics=None
         )
         response = self._call(LIST_MOVES, (0, 0), request)
-        check(response.error_code, "list reassignments", response.error_message)
+        check(response.error_code, "list reassignments", response.error_message, needs=DESCRIBING)
         return [
             Move(
                 topic.name,
@@ -389,12 +392,12 @@ class ClusterAdmin:
             ),
         )
         response = self._call(REASSIGN, (0, 1), request)
-        check(response.error_code, "move partitions", response.error_message)
+        check(response.error_code, "move partitions", response.error_message, needs=ALTERING)
         for topic in response.responses:
             for row in topic.partitions:
                 if row.error_code != ErrorCode.no_reassignment_in_progress:  # Finished meanwhile.
                     action = f"move {topic.name}-{row.partition_index}"
-                    check(row.error_code, action, row.error_message)
+                    check(row.error_code, action, row.error_message, needs=ALTERING)
 
     @_retried(NOT_CONTROLLER)
     def elect_preferred_leaders(
@@ -411,7 +414,7 @@ class ClusterAdmin:
             timeout_ms=self._timeout_ms,
         )
         response = self._call(ELECT_LEADERS, (0, 2), request)
-        check(response.error_code, "elect leaders")
+        check(response.error_code, "elect leaders", needs=ALTERING)
         outcomes = {}
         for topic in response.replica_election_results:
             for row in topic.partition_result:
@@ -426,7 +429,12 @@ class ClusterAdmin:
         """Unregister a broker that has left."""
         request = messages.unregister_broker.UnregisterBrokerRequest(broker_id=node_id)
         response = self._call(UNREGISTER, (0, 0), request)
-        check(response.error_code, f"unregister broker {node_id}", response.error_message)
+        check(
+            response.error_code,
+            f"unregister broker {node_id}",
+            response.error_message,
+            needs=ALTERING,
+        )
 
     def is_controller(self, address: Address) -> bool:
         """Whether the listener serves Vote requests; Apache Kafka's client listeners do not."""
@@ -459,7 +467,12 @@ class ClusterAdmin:
             listeners=(listener,),
         )
         response = self._call(ADD_VOTER, (0, 1), request)
-        check(response.error_code, f"make node {member.node_id} a voter", response.error_message)
+        check(
+            response.error_code,
+            f"make node {member.node_id} a voter",
+            response.error_message,
+            needs=ALTERING,
+        )
 
     def remove_voter(self, member: QuorumMember) -> None:
         """Remove a voter, alive or dead; return once the change is complete."""
@@ -467,7 +480,12 @@ class ClusterAdmin:
             cluster_id=None, voter_id=member.node_id, voter_directory_id=member.directory_id
         )
         response = self._call(REMOVE_VOTER, (0, 0), request)
-        check(response.error_code, f"remove voter {member.node_id}", response.error_message)
+        check(
+            response.error_code,
+            f"remove voter {member.node_id}",
+            response.error_message,
+            needs=ALTERING,
+        )
 
     def set_for_all_brokers(self, name: str, value: str) -> None:
         """Change a setting that all brokers share."""
@@ -518,7 +536,11 @@ class ClusterAdmin:
         request = m.IncrementalAlterConfigsRequest(resources=resources, validate_only=False)
         for row in self._call(ALTER_SETTINGS, (0, 1), request).responses:
             if row.error_code != ErrorCode.unknown_topic_or_partition:  # Deleted meanwhile.
-                check(row.error_code, action, row.error_message)
+                needs = (
+                    Permission("AlterConfigs", "cluster"),
+                    Permission("AlterConfigs", "topic", row.resource_name),
+                )
+                check(row.error_code, action, row.error_message, needs=needs)
 
     @property
     def _timeout_ms(self) -> int:

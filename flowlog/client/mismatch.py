@@ -12,6 +12,8 @@ import struct
 from contextlib import ExitStack
 from typing import Final
 
+from flowlog.errors import ConfigError
+
 from .errors import PROTOCOL_MISMATCH, ClientError
 from .settings import Address, ClientSettings
 
@@ -28,13 +30,12 @@ def find_mismatch(settings: ClientSettings, address: Address) -> ClientError | N
     own = settings.protocol
     for with_tls in (own.endswith("ssl"), not own.endswith("ssl")):
         try:
-            has_login = _has_login(address, with_tls=with_tls)
-        except ssl.SSLError as error:
-            if "ALERT" in (error.reason or "") and not own.endswith("ssl"):
-                return _mismatch(address, own, "ssl or sasl_ssl")  # It wants a client certificate.
-            continue
-        except (OSError, struct.error):
-            continue
+            has_login = _has_login(address, _tls_context(settings) if with_tls else None)
+        except (OSError, struct.error) as error:
+            if not is_refusal(error):
+                continue
+            # It uses TLS, and wants a client certificate.
+            return None if own.endswith("ssl") else _mismatch(address, own, "ssl or sasl_ssl")
         if has_login is None:
             return None
         found = ("sasl_" if has_login else "") + ("ssl" if with_tls else "plaintext")
@@ -42,14 +43,31 @@ def find_mismatch(settings: ClientSettings, address: Address) -> ClientError | N
     return None
 
 
-def _has_login(address: Address, *, with_tls: bool) -> bool | None:
+def is_refusal(error: Exception) -> bool:
+    """Whether one side has refused the other's certificate, or its version of TLS."""
+    is_alert = isinstance(error, ssl.SSLError) and "ALERT" in (error.reason or "")
+    return is_alert or isinstance(error, ssl.SSLCertVerificationError)
+
+
+def _tls_context(settings: ClientSettings) -> ssl.SSLContext:
+    """With the client's certificate, if it has one that can be read."""
+    from flowlog.security.tls import client_tls
+
+    unchecked = {"security.protocol": "ssl", "enable.ssl.certificate.verification": "false"}
+    try:
+        tls = client_tls({**settings.properties, **unchecked})
+    except ConfigError:
+        tls = client_tls(unchecked)
+    assert tls is not None
+    return tls.current()
+
+
+def _has_login(address: Address, context: ssl.SSLContext | None) -> bool | None:
     with ExitStack() as opened:
         link = opened.enter_context(
             socket.create_connection((address.host, address.port), PROBE_TIMEOUT_S)
         )
-        if with_tls:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if context is not None:
             link = opened.enter_context(context.wrap_socket(link, server_hostname=address.host))
         link.sendall(_SASL_HANDSHAKE)
         head = opened.enter_context(link.makefile("rb")).read(14)

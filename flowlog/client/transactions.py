@@ -9,6 +9,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
+from flowlog.client.permissions import Permission
 from flowlog.client.settings import Address
 from flowlog.wire import messages
 
@@ -136,7 +137,11 @@ class TransactionAdmin:
                 code="TRANSACTIONAL_ID_NOT_FOUND",
                 try_command="flowlog txn list",
             )
-        check(row.error_code, f"describe {transactional_id!r}")
+        check(
+            row.error_code,
+            f"describe {transactional_id!r}",
+            needs=[Permission("Describe", "transactional-id", transactional_id)],
+        )
         return Description(
             row.transactional_id,
             row.transaction_state,
@@ -175,7 +180,11 @@ class TransactionAdmin:
             for topic in response.topics:
                 for partition in topic.partitions:
                     key = (topic.name, partition.partition_index)
-                    check(partition.error_code, f"describe the producers of {_name(key)}")
+                    check(
+                        partition.error_code,
+                        f"describe the producers of {_name(key)}",
+                        needs=[Permission("Read", "topic", key[0])],
+                    )
                     for row in partition.active_producers:
                         yield _producer_state(key, row)
 
@@ -238,7 +247,11 @@ class TransactionAdmin:
         )
         request = m.WriteTxnMarkersRequest(markers=(marker,))
         response = self._wire.call(self._address(broker), WRITE_TXN_MARKERS, (0, 1), request)
-        check(response.markers[0].topics[0].partitions[0].error_code, f"abort it in {_name(key)}")
+        check(
+            response.markers[0].topics[0].partitions[0].error_code,
+            f"abort it in {_name(key)}",
+            needs=[Permission("Alter", "cluster")],
+        )
 
     def close(self) -> None:
         self._wire.close()
@@ -253,7 +266,11 @@ class TransactionAdmin:
         )
         address = self._wire.pick(list(self._addresses.values()))
         row = self._wire.call(address, FIND_COORDINATOR, (4, 6), request).coordinators[0]
-        check(row.error_code, f"find the coordinator of {transactional_id!r}")
+        check(
+            row.error_code,
+            f"find the coordinator of {transactional_id!r}",
+            needs=[Permission("Describe", "transactional-id", transactional_id)],
+        )
         return row.node_id, Address(row.host, row.port)
 
     def _address(self, broker: int) -> Address:

@@ -20,9 +20,13 @@ from flowlog.client.errors import (
     AUTH_FAILED,
     CANNOT_CONNECT,
     TIMED_OUT,
+    TLS_FAILED,
     ClientError,
     NotServingError,
+    denial,
 )
+from flowlog.client.mismatch import find_mismatch, is_refusal
+from flowlog.client.permissions import Permission
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.security.sasl import LoginError, SaslLogin, advance, client_login
 from flowlog.security.tls import client_tls, describe
@@ -49,9 +53,13 @@ RETRIABLE: Final = frozenset(
 Range = tuple[int, int]
 
 
-def check(code: int, action: str, message: str | None = None) -> None:
-    """Raise `ClientError` if a response holds an error; `action` completes "cannot ..."."""
+def check(
+    code: int, action: str, message: str | None = None, *, needs: Sequence[Permission] = ()
+) -> None:
+    """Raise `ClientError` if a response holds an error; see `client_error`."""
     error = ErrorCode(code)
+    if denied := denial(error.name.upper(), action, needs):
+        raise denied
     if error is not ErrorCode.none:
         raise ClientError(
             f"cannot {action}: {message or error.name.replace('_', ' ')}",
@@ -69,29 +77,45 @@ class WireClient:
         self._tls = client_tls(settings.properties)
         self._login = client_login(settings.properties)
         self._connections: dict[Address, _Connection] = {}
+        self._known: set[Address] = set()
+        """Those that have responded, or have been asked for their protocol."""
 
     def call(self, address: Address, api_key: int, versions: Range, request: Any) -> Any:
         """Send a request in the highest supported of `versions` (inclusive); return the response.
 
         Raises:
-            ClientError: CANNOT_CONNECT, AUTH_FAILED, TIMED_OUT, or UNSUPPORTED_VERSION.
+            ClientError: CANNOT_CONNECT, AUTH_FAILED, PROTOCOL_MISMATCH, TLS_FAILED, TIMED_OUT, or
+                UNSUPPORTED_VERSION.
         """
         try:
             connection = self._connection(address, connect_s=self._settings.timeout_s)
             if self._login is not None:
                 connection.log_in_if_due(self._login)
-            return connection.call(api_key, connection.version(api_key, versions), request)
+            response = connection.call(api_key, connection.version(api_key, versions), request)
         except LoginError as error:
             self._drop(address)
+            self._raise_mismatch(address)
             raise ClientError(f"cannot log in to {address}: {error}", code=AUTH_FAILED) from None
         except TimeoutError:
             self._drop(address)  # A late response would be taken for that of the next request.
             raise ClientError(f"{address} did not respond in time", code=TIMED_OUT) from None
         except (OSError, EOFError) as error:
-            if self._drop(address) and isinstance(error, EOFError | ConnectionError):
+            was_open = self._drop(address)
+            if not isinstance(error, ConnectionRefusedError):
+                self._raise_mismatch(address)
+            if was_open and isinstance(error, EOFError | ConnectionError):
                 raise NotServingError(str(address)) from None
             why = describe(error) if isinstance(error, ssl.SSLError) else error
-            raise ClientError(f"cannot talk to {address}: {why}", code=CANNOT_CONNECT) from None
+            code = TLS_FAILED if is_refusal(error) else CANNOT_CONNECT
+            raise ClientError(f"cannot talk to {address}: {why}", code=code) from None
+        self._known.add(address)
+        return response
+
+    def _raise_mismatch(self, address: Address) -> None:
+        if address not in self._known:
+            self._known.add(address)
+            if mismatch := find_mismatch(self._settings, address):
+                raise mismatch from None
 
     def pick(self, addresses: Sequence[Address]) -> Address:
         """An address that responds soon, or else the last one: a dead machine is silent."""
