@@ -116,7 +116,9 @@ def test_health_says_how_a_partition_with_one_replica_comes_back() -> None:
 
 def test_a_setting_is_sent_again_when_the_controller_changes() -> None:
     responses = [
-        SimpleNamespace(responses=[SimpleNamespace(error_code=code, error_message=None)])
+        SimpleNamespace(
+            responses=[SimpleNamespace(error_code=code, error_message=None, resource_name="")]
+        )
         for code in (ErrorCode.not_controller, ErrorCode.none)
     ]
     admin = ClusterAdmin(ClientSettings("host:1"))
