@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 __version__ = "0.1.0"
 
 if TYPE_CHECKING:
+    from flowlog import io as io
     from flowlog import testing as testing
     from flowlog.broker.embedded import Broker as Broker
     from flowlog.streams.aggregates import agg as agg
@@ -124,8 +125,8 @@ _HOMES = {
 
 def __getattr__(name: str) -> Any:
     """The public names, imported when they are first used: `import flowlog` itself is quick."""
-    if name == "testing":
-        return import_module("flowlog.testing")
+    if name in ("io", "testing"):
+        return import_module(f"flowlog.{name}")
     if name not in _HOMES:
         raise AttributeError(f"module 'flowlog' has no attribute {name!r}")
     from flowlog.platforms import naming_platform
@@ -137,4 +138,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES, "testing"})
+    return sorted({*globals(), *_HOMES, "io", "testing"})

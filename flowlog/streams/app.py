@@ -22,6 +22,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.topology.compile import Root, compile_topology
+from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.functions import caller_locals
 from flowlog.streams.topology.horizon import TimeRules
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
@@ -64,6 +65,8 @@ if TYPE_CHECKING:
 
     from flowlog.streams.connection.connection import Connection
     from flowlog.streams.connection.opening import Connecting
+    from flowlog.streams.connectors.declaring import SourceDecorator
+    from flowlog.streams.connectors.protocols import Source
     from flowlog.streams.runtime.queries.local import QueryService
     from flowlog.streams.runtime.worker_processes import Workers
     from flowlog.streams.testing import TopologyTestDriver
@@ -140,6 +143,7 @@ class App:
         self._global_tables: dict[str, GlobalTableNode] = {}
         self._topic_tables: list[TopicTable[Any, Any]] = []
         self._resources: list[DeclaredResource] = []
+        self._connectors: dict[str, DeclaredConnector] = {}
         self._topology: Topology | None = None
         self._query_service: QueryService | None = None
 
@@ -300,6 +304,52 @@ class App:
             name=topic.name, key_serde=topic.key_serde, value_serde=topic.value_serde, topic=topic
         )
         return Stream(self, node)
+
+    @overload
+    def source(
+        self,
+        name: str,
+        source: Source[K, V],
+        *,
+        ts: str | Callable[[V], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        on_error: OnError | None = None,
+    ) -> Topic[K, V]: ...
+    @overload
+    def source(
+        self,
+        name: str,
+        *,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        on_error: OnError | None = None,
+    ) -> SourceDecorator: ...
+    def source(
+        self,
+        name: str,
+        source: Source[Any, Any] | None = None,
+        *,
+        ts: str | Callable[[Any], int | datetime] | None = None,
+        partitions: int | None = None,
+        config: Mapping[str, str] | None = None,
+        on_error: OnError | None = None,
+    ) -> Topic[Any, Any] | SourceDecorator:
+        """Declare a topic that a source of `fl.io` fills, or decorate a generator function that does.
+
+        The function takes the last committed position, None at first, and yields pairs of a value
+        and the position after it. One worker runs the source. `app.test()` runs none.
+
+        Args:
+            ts, partitions, config: as in `topic`.
+            on_error: for a row that cannot be read; the app's policy unless given.
+        """
+        from flowlog.streams.connectors.declaring import SourceDecorator
+
+        self._check_connector_name(name)
+        decorator = SourceDecorator(self, name, ts, partitions, config, on_error)
+        return decorator if source is None else decorator.add(source)
 
     @property
     def topics(self) -> Mapping[str, Topic[Any, Any]]:
@@ -967,6 +1017,7 @@ class App:
                 global_tables=list(self._global_tables.values()),
                 time_rules=self._time_rules,
                 resources=self._resources,
+                connectors=list(self._connectors.values()),
             )
         return self._topology
 
@@ -1254,6 +1305,16 @@ class App:
 
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)
+
+    def _check_connector_name(self, name: str) -> None:
+        if name in self._connectors:
+            raise ConfigError(
+                f"two connectors are named {name!r}", hint='name one, as in .to(sink, name="...")'
+            )
+
+    def _add_connector(self, connector: DeclaredConnector) -> None:
+        self._connectors[connector.name] = connector
+        self._changed()
 
     def _connection(self) -> Connection:
         return connection_of(self)

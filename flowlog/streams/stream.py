@@ -6,7 +6,7 @@ import inspect
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, ParamSpec, Self, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
@@ -59,6 +59,8 @@ if TYPE_CHECKING:
 
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
+    from flowlog.streams.connectors.protocols import Sink
+    from flowlog.streams.on_error import OnError
     from flowlog.streams.records import Headers, Tombstone
     from flowlog.streams.runtime.queries.texts import Time
 
@@ -78,16 +80,34 @@ class StreamLike(Generic[K, V]):
     """Anything that records come from."""
 
     _app: App
+    _is_table: ClassVar[bool] = False
 
     @abstractmethod
     def _as_node(self) -> Node:
         """The step that produces these records."""
 
-    def to(self, topic: str | Topic[K, V]) -> Self:
-        """Write every record to a topic, and return this stream for chaining.
+    def to(
+        self,
+        topic: str | Topic[K, V] | Sink,
+        *,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> Self:
+        """Write every record to a topic or to a sink of `fl.io`, and return this stream for chaining.
 
         A topic given only by name gets the types of the records.
+
+        Args:
+            name: a sink's name, under which it keeps its offsets; like "totals-sql" unless given.
+            on_error: for a row that a sink cannot write; the app's policy unless given.
         """
+        if not isinstance(topic, str | Topic):
+            from flowlog.streams.connectors.declaring import add_connector_sink
+
+            add_connector_sink(self, topic, name=name, on_error=on_error)
+            return self
+        if name is not None or on_error is not None:
+            raise ConfigError("name= and on_error= are for a sink, not for a topic")
         node = self._as_node()
         add_sink(node, self._app._sink_topic(topic, node))
         self._app._changed()

@@ -52,6 +52,8 @@ R = TypeVar("R")
 
 
 class _TableBase(StreamLike[K, V]):
+    _is_table = True
+
     def __init__(self, app: App, node: StoreNode) -> None:
         self._app = app
         self._node = node

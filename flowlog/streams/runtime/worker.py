@@ -24,6 +24,7 @@ from flowlog.logs import configure_logging
 from flowlog.streams.runtime.activity.report import WorkerReport
 from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
+from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.streams.runtime.queries.owners import Owners
@@ -111,6 +112,7 @@ class Worker:
         self._server: HttpServer | None = None
         self._tables: RoutedTables | None = None
         self._reporter = Reporter()
+        self.connectors = Connectors(settings, app.topology().connectors)
         self._has_started = False
         self._session: Session
         """The current one, or between two the last."""
@@ -134,6 +136,7 @@ class Worker:
                 self._transport.cluster.metadata()  # A wrong address fails at once.
                 self._keep_running(stop)
             finally:
+                self.connectors.close()
                 self._stop_queries()
                 self._reporter.close()
 
@@ -175,6 +178,7 @@ class Worker:
             self._has_started = True
             log.info("%s: worker started on %s", self._name, self._transport.settings.bootstrap)
             while not session.is_over:
+                self.connectors.follow(is_live=session.links.guard.role.is_live)
                 session.loop.step()
             session.release()
         finally:

@@ -16,6 +16,7 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
 
 from .backfill import check_backfills
+from .connectors import DeclaredConnector
 from .delays import (
     check_idle_close,
     holders,
@@ -85,6 +86,7 @@ def compile_topology(
     global_tables: Sequence[GlobalTableNode] = (),
     time_rules: TimeRules | None = None,
     resources: Sequence[DeclaredResource] = (),
+    connectors: Sequence[DeclaredConnector] = (),
 ) -> Topology:
     """Compile.
 
@@ -98,7 +100,7 @@ def compile_topology(
     check_resources(resources, nodes)
     _check_own_topics(nodes)
     update_joined_tables_at_once(nodes)
-    policies = [on_error, *(node.on_error for node in nodes)]
+    policies = [on_error, *(node.on_error for node in nodes), *(c.on_error for c in connectors)]
     dead_letters = {one.topic or dlq_topic(app) for one in policies if isinstance(one, Dlq)}
     _check_partitioners([*nodes, *global_tables], declared, dead_letters)
     external = tuple(_external([*nodes, *global_tables], declared))
@@ -138,6 +140,7 @@ def compile_topology(
         dead_letter_topics=frozenset(dead_letters),
         time_rules=time_rules or TimeRules(),
         resources=tuple(resources),
+        connectors=tuple(connectors),
     )
 
 

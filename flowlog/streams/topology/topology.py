@@ -11,6 +11,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.command_records import AggregateTopics
 
+from .connectors import DeclaredConnector
 from .delays import reaches
 from .horizon import TimeRules
 from .names import changelog_topic
@@ -214,6 +215,7 @@ class Topology:
     matches: Matches = ()
     time_rules: TimeRules = field(default_factory=TimeRules)
     resources: tuple[DeclaredResource, ...] = ()
+    connectors: tuple[DeclaredConnector, ...] = ()
 
     def for_tests(self, fakes: Fakes | None = None) -> Topology:
         """The topology as `app.test()` runs it. Raises as `with_fakes`."""

@@ -429,18 +429,24 @@ class TransactionalSender(KafkaSender):
     """A sender that wraps everything between two commits in one transaction."""
 
     def __init__(
-        self, settings: ClientSettings, app: str, *, is_stopping: Callable[[], bool]
+        self,
+        settings: ClientSettings,
+        app: str,
+        *,
+        is_stopping: Callable[[], bool],
+        fixed_id: str = "",
     ) -> None:
         """Blocks until transactions are initialized.
 
         Args:
             is_stopping: whether the worker has to end, and cannot wait for a broker any longer.
+            fixed_id: the transactional id, which fences its last user; a new one if empty.
 
         Raises:
             SendError: it refuses transactions.
             ClientError: it does not respond.
         """
-        self.transactional_id = f"{app}-{uuid4().hex[:12]}"
+        self.transactional_id = fixed_id or f"{app}-{uuid4().hex[:12]}"
         self._is_open = False
         self._expiring_s = 0.0
         self._is_stopping = is_stopping

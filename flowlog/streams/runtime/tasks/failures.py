@@ -99,10 +99,12 @@ class Failures:
             outcome = "dead_letters"
             log.warning("dead letter: %s", text)
             kept = self._inputs.describe(step, message, given)
-            letter = _dead_letter(error, step, message, row or (), serde, kept)
+            letter = dead_letter(
+                error, "" if step is None else step.name, message, row or (), serde, kept
+            )
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
-            raise ProcessingError(text, place=_line_of_user(error)) from error
+            raise ProcessingError(text, place=line_of_user(error)) from error
         name = "?" if step is None else step.name
         self._tally.steps[name][outcome] += 1
         self._tally.errors[name].append(_report(error, name, outcome, message, row, serde))
@@ -146,19 +148,22 @@ def _leniency(policy: OnError) -> int:
     return 2 if policy == SKIP else int(isinstance(policy, Dlq))
 
 
-def _dead_letter(
+def dead_letter(
     error: Exception,
-    step: Node | None,
+    step: str,
     message: Any,
     row: Sequence[Any],
     serde: Serde[Any] | None,
     kept: StepInput,
+    *,
+    place: str = "",
 ) -> OutRow:
+    """`place`: where a connector's row is, such as a file and line."""
     fields = {
         "exception": type(error).__qualname__,
-        "message": str(error),
+        "message": f"{place}: {error}" if place else str(error),
         "stacktrace": "".join(traceback.format_exception(error)),
-        "step": "" if step is None else step.name,
+        "step": step,
     }
     if message is None:
         key, value, timestamp_ms, headers = row[0], _encoded(row[1], serde), row[2], []
@@ -193,7 +198,7 @@ def _report(
         step=step,
         outcome=outcome,
         error=shortened(_excerpt(f"{type(error).__name__}: {error}"), REPORTED_CHARACTERS),
-        place=_excerpt(_line_of_user(error)),
+        place=_excerpt(line_of_user(error)),
         topic=topic,
         partition=partition,
         offset=offset,
@@ -234,7 +239,7 @@ def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
         return ascii(value).encode()
 
 
-def _line_of_user(error: Exception) -> str:
+def line_of_user(error: Exception) -> str:
     """The innermost line in the traceback that is not flowlog's; "" if there is none."""
     lines = [(f.f_code.co_filename, line) for f, line in traceback.walk_tb(error.__traceback__)]
     own = [(file, line) for file, line in lines if not file.startswith(("<flowlog", OWN_CODE))]

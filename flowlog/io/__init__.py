@@ -1,0 +1,18 @@
+"""Sources and sinks: `app.source("sales", fl.io.files(...))` and `totals.to(fl.io.sql(...))`.
+
+Each module imports its libraries only when its connector is made, so importing this is quick.
+"""
+
+from flowlog.streams.connectors.protocols import BadRow as BadRow
+from flowlog.streams.connectors.protocols import BadRowError as BadRowError
+from flowlog.streams.connectors.protocols import Chunk as Chunk
+from flowlog.streams.connectors.protocols import ConnectorError as ConnectorError
+from flowlog.streams.connectors.protocols import Sink as Sink
+from flowlog.streams.connectors.protocols import SinkBatch as SinkBatch
+from flowlog.streams.connectors.protocols import SinkInfo as SinkInfo
+from flowlog.streams.connectors.protocols import SinkRow as SinkRow
+from flowlog.streams.connectors.protocols import SinkRun as SinkRun
+from flowlog.streams.connectors.protocols import SinkWriter as SinkWriter
+from flowlog.streams.connectors.protocols import Source as Source
+from flowlog.streams.connectors.protocols import SourceInfo as SourceInfo
+from flowlog.streams.connectors.protocols import SourceRun as SourceRun

@@ -1,0 +1,214 @@
+"""What a source or a sink implements. Their methods block, and run in a thread of their own.
+
+A worker retries a connector that raises, with growing pauses, and opens it anew for that. It stops
+only for a `ConnectorError`, and for the exceptions of a faulty program, such as `TypeError`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from typing import Any, Generic, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.records import Headers, Rec
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+Guarantee = Literal["exactly_once", "at_least_once"]
+
+
+class ConnectorError(FlowlogError):
+    """A connector cannot go on until someone acts, as when a column has changed. The worker stops."""
+
+    def __init__(self, message: str, *, hint: str = "") -> None:
+        super().__init__(message, code="CONNECTOR_FAILED", hint=hint)
+
+
+class BadRowError(Exception):
+    """From `SinkWriter.write`: the target refuses some row of the batch, and has stored nothing.
+
+    The worker finds the row by writing smaller batches, and applies `on_error` to it.
+    """
+
+
+# Sources
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SourceInfo:
+    """What a source says of itself.
+
+    description: for logs and the console, such as a path. It must hold no password.
+    value, key: as for `app.topic`.
+    on_every_worker: each worker reads it, and it has no positions. Otherwise one worker does.
+    """
+
+    description: str
+    value: Any
+    key: Any = None
+    guarantee: Guarantee = "exactly_once"
+    on_every_worker: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class BadRow:
+    """Input that is no record. It follows `on_error`.
+
+    place: where it is, such as "sales.csv:12". raw: the value of its dead letter.
+    """
+
+    error: Exception
+    place: str
+    raw: bytes | None = None
+    key: bytes | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk(Generic[K, V]):
+    """Records, and where the source stands after them. Both commit together.
+
+    records: values, or `fl.rec(...)` to set a key, a time or headers. `fl.rec(None, key=k)` deletes.
+    positions: those that have changed, by a name such as a file's. Any JSON; None forgets one.
+    has_more: the next chunk is ready at once, so it may share this one's transaction.
+    on_commit: called once the chunk is committed, before the next one is asked for unless `has_more`.
+    """
+
+    records: Sequence[V | Rec[K, V] | Rec[K, None]] = ()
+    positions: Mapping[str, Any] = field(default_factory=dict)
+    bad_rows: Sequence[BadRow] = ()
+    has_more: bool = False
+    on_commit: Callable[[], None] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SourceRun:
+    """What a source starts from.
+
+    name: the source's, which is its topic's. app: the app's name, without its version.
+    positions: the committed ones, as JSON gives them back; empty at the first start.
+    wait: pauses for so many seconds, or less if the source has to end.
+    """
+
+    app: str
+    name: str
+    positions: Mapping[str, Any]
+    wait: Callable[[float], object]
+
+
+@runtime_checkable
+class Source(Protocol[K, V]):
+    """Reads records from outside. Making one does no I/O."""
+
+    @property
+    def info(self) -> SourceInfo:
+        """What it is."""
+        ...
+
+    def read(self, run: SourceRun) -> Generator[Chunk[K, V], None, None]:
+        """Yield what comes after the positions. Return when nothing more can come.
+
+        Yield at least once a second, an empty `Chunk()` if need be: the worker ends a source by
+        closing the generator. Chunks that were not committed by then are lost, and read again.
+        """
+        ...
+
+
+# Sinks
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SinkInfo:
+    """What a sink says of itself.
+
+    kind: a word such as "sql". It is part of the sink's default name.
+    description: for logs and the console, such as a path. It must hold no password.
+    batch_records, batch_s: a partition's rows are written when there are so many, or the first has
+        waited so long. Large rows are written sooner.
+    """
+
+    kind: str
+    description: str
+    guarantee: Guarantee = "exactly_once"
+    batch_records: int = 10_000
+    batch_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SinkRun:
+    """What a sink is opened for.
+
+    id: store offsets under this. It names the app, the sink and this incarnation of its topic.
+    partitions: those that this worker writes.
+    key_type, value_type: of the rows. A windowed table has `fl.Windowed` keys.
+    is_table: a row replaces the one with its key. Otherwise rows are appended.
+    """
+
+    id: str
+    topic: str
+    partitions: Sequence[int]
+    key_type: Any
+    value_type: Any
+    is_table: bool
+
+
+class SinkRow(NamedTuple):
+    """A decoded record. A value of None deletes its key."""
+
+    key: Any
+    value: Any
+    timestamp_ms: int
+    offset: int
+    headers: Headers
+
+
+@dataclass(frozen=True, slots=True)
+class SinkBatch:
+    """Rows of one partition, in order. It has none if all were set aside.
+
+    stored_offset: what the target should have for the partition before; None at the first write.
+    next_offset: what it has afterwards.
+    """
+
+    partition: int
+    rows: Sequence[SinkRow]
+    stored_offset: int | None
+    next_offset: int
+
+
+class SinkWriter(Protocol):
+    """An open sink."""
+
+    def stored_offsets(self) -> Mapping[int, int] | None:
+        """The last `next_offset` of each partition that has been written.
+
+        None if the target keeps no offsets. The cluster keeps them then, and a batch may come twice.
+        """
+        ...
+
+    def write(self, batch: SinkBatch) -> None:
+        """Store the rows and `next_offset`, all or nothing.
+
+        A worker that was paused may write after its successor. So if the target's offset is not
+        `stored_offset`, store nothing, and raise any error that is retried, such as `RuntimeError`.
+
+        Raises:
+            BadRowError: a row is refused.
+        """
+        ...
+
+
+@runtime_checkable
+class Sink(Protocol):
+    """Writes committed records to the outside. Making one does no I/O."""
+
+    @property
+    def info(self) -> SinkInfo:
+        """What it is."""
+        ...
+
+    def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
+        """Connect, and create what is missing. Several workers may do so at once."""
+        ...

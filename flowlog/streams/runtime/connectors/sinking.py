@@ -1,0 +1,255 @@
+"""Runs a sink: reads committed records from the target's offsets on, and writes them in batches."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from flowlog.client.offsets import Partition, offset_ranges
+from flowlog.client.topics import known_id, request_deletion, topic_ids
+from flowlog.streams.connectors.protocols import (
+    BadRow,
+    BadRowError,
+    ConnectorError,
+    SinkBatch,
+    SinkRow,
+    SinkRun,
+    SinkWriter,
+)
+from flowlog.streams.on_error import Dlq
+from flowlog.streams.runtime.kafka.connector_member import ConnectorMember
+from flowlog.streams.runtime.kafka.sender import KafkaSender
+from flowlog.streams.runtime.ports import CommitRefusedError, Committed, Output, Polled
+from flowlog.streams.topology.connectors import DeclaredSink
+
+from .bad_rows import set_aside
+from .status import ConnectorStatus
+from .turn import POLL_S, Turn
+
+POLL_RECORDS: Final = 10_000
+WAITING_BYTES_MAX: Final = 64 << 20
+"""Of all partitions together. Each message counts `_MESSAGE_BYTES` more than its value."""
+TRIM_S: Final = 60.0
+_MESSAGE_BYTES: Final = 300
+
+
+def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
+    """Write until the turn is over."""
+    member, topic = turn.member, sink.topic
+    assert member is not None
+    committed = member.committed()
+    ranges = offset_ranges(turn.cluster, [Partition(topic.name, one) for one in member.partitions])
+    bounds = {part.number: (one.start, one.end) for part, one in ranges.items()}
+    if new := [number for number in bounds if number not in committed]:  # So that lag shows.
+        member.commit([Committed(topic.name, number, bounds[number][0], "") for number in new])
+    topic_id = known_id(topic_ids(turn.cluster, [topic.name]).get(topic.name, ""))
+    run = SinkRun(
+        id=f"{sink.app}/{sink.name}/{topic_id}",
+        topic=topic.name,
+        partitions=member.partitions,
+        key_type=topic.key_serde_or_text.type,
+        value_type=topic.value_serde.type,
+        is_table=sink.is_table,
+    )
+    with ExitStack() as stack:
+        writer = stack.enter_context(sink.sink.open(run))
+        stored = writer.stored_offsets()
+        # Later than the target's offsets, which another worker may have moved until now.
+        ranges = offset_ranges(turn.cluster, list(ranges))
+        starts = {
+            part.number: start_offset(
+                sink, part.number, stored, committed.get(part.number), one.start, one.end
+            )
+            for part, one in ranges.items()
+        }
+        letters = None
+        if isinstance(sink.on_error, Dlq):
+            letters = stack.enter_context(closing(KafkaSender(turn.cluster.settings)))
+        member.read_from(starts)
+        stack.callback(member.read_from, {})
+        _SinkFeeder(sink, turn, member, writer, stored, letters, status).run()
+
+
+def start_offset(
+    sink: DeclaredSink,
+    partition: int,
+    stored: Mapping[int, int] | None,
+    committed: Committed | None,
+    log_start: int,
+    log_end: int,
+) -> int:
+    """Where to read a partition from. `stored`: the target's offsets, if it keeps any.
+
+    A commit's metadata is the target's offset at that time. If that still holds, only transaction
+    markers and aborted records lie between the two.
+
+    Raises:
+        ConnectorError: records that the target lacks are gone, or it has some that the topic lacks.
+    """
+    where = f"{sink.topic.name}-{partition}"
+    if stored is None:
+        offset = log_start if committed is None else committed.offset
+    elif partition not in stored:
+        offset = 0 if sink.owns_topic else log_start
+    elif committed is not None and committed.metadata == str(stored[partition]):
+        offset = committed.offset
+    else:
+        offset = stored[partition]
+    if offset < log_start:
+        raise ConnectorError(
+            f"sink {sink.name} needs {where} from offset {offset}, but it starts at {log_start}",
+            hint="the records were deleted, or written to another target. To go on without them,"
+            " give the sink a new name=",
+        )
+    if offset > log_end:
+        raise ConnectorError(
+            f"sink {sink.name} has written {where} up to offset {offset}, but it ends at {log_end}",
+            hint="the cluster has lost records, or was restored. To write the topic from its start,"
+            " give the sink a new name=",
+        )
+    return offset
+
+
+@dataclass(slots=True)
+class _Waiting:
+    """A partition's messages that are not written yet."""
+
+    since_s: float
+    messages: list[Any] = field(default_factory=list)
+    size_bytes: int = 0
+
+
+class _SinkFeeder:
+    def __init__(
+        self,
+        sink: DeclaredSink,
+        turn: Turn,
+        member: ConnectorMember,
+        writer: SinkWriter,
+        stored: Mapping[int, int] | None,
+        letters: Output | None,
+        status: ConnectorStatus,
+    ) -> None:
+        self._sink = sink
+        self._turn = turn
+        self._member = member
+        self._writer = writer
+        self._stored = dict(stored or {})
+        self._letters = letters
+        self._status = status
+        self._waiting: dict[int, _Waiting] = {}
+        self._ends: dict[int, int] = {}
+        """Of the partitions that are read to their end, and whose end is not committed yet."""
+        self._done: dict[int, int] = {}
+        """Offsets to commit."""
+
+    def run(self) -> None:
+        turn, info, trim_s = self._turn, self._sink.sink.info, time.monotonic() + TRIM_S
+        while not turn.is_over:
+            polled = self._member.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
+            if turn.is_revoked:
+                return
+            now_s = time.monotonic()
+            self._take(polled, now_s)
+            is_full = sum(one.size_bytes for one in self._waiting.values()) > WAITING_BYTES_MAX
+            for partition, one in list(self._waiting.items()):
+                is_due = now_s - one.since_s >= info.batch_s or turn.stop.is_set()
+                if is_full or is_due or len(one.messages) >= info.batch_records:
+                    self._write(partition, self._waiting.pop(partition).messages)
+            self._commit()
+            if self._sink.owns_topic and now_s > trim_s:
+                trim_s = now_s + TRIM_S
+                self._trim()
+        for partition, one in self._waiting.items():
+            self._write(partition, one.messages)
+        self._commit()
+
+    def _take(self, polled: Polled, now_s: float) -> None:
+        for (_, partition), messages in polled.batches.items():
+            waiting = self._waiting.setdefault(partition, _Waiting(now_s))
+            waiting.messages += messages
+            waiting.size_bytes += sum(map(len, messages)) + _MESSAGE_BYTES * len(messages)
+        self._ends.update({partition: end for (_, partition), end in polled.ends.items()})
+
+    def _write(self, partition: int, messages: Sequence[Any]) -> None:
+        """Write messages in order, and set aside those that cannot be decoded or are refused."""
+        topic, limit = self._sink.topic, self._sink.sink.info.batch_records
+        decode, decode_key = topic.value_serde.decode, topic.key_serde_or_text.decode
+        rows: list[SinkRow] = []
+        begin = 0
+        for at, message in enumerate(messages):
+            key, value = message.key(), message.value()
+            try:
+                key = None if key is None else decode_key(key)
+                value = None if value is None else decode(value)
+            except Exception as error:  # A serde may raise anything on invalid input.
+                self._write_rows(partition, rows, messages[begin:at])
+                self._set_aside(partition, message, error)
+                rows, begin = [], at + 1
+                continue
+            headers = message.headers() or ()
+            rows.append(SinkRow(key, value, message.timestamp()[1], message.offset(), headers))
+            if len(rows) >= limit:
+                self._write_rows(partition, rows, messages[begin : at + 1])
+                rows, begin = [], at + 1
+        self._write_rows(partition, rows, messages[begin:])
+
+    def _write_rows(self, partition: int, rows: list[SinkRow], messages: Sequence[Any]) -> None:
+        """Halve a refused batch until the row is found."""
+        if not rows:
+            return
+        try:
+            self._store(partition, rows, rows[-1].offset + 1)
+        except BadRowError as error:
+            if len(rows) == 1:
+                self._set_aside(partition, messages[0], error)
+                return
+        else:
+            return
+        half = len(rows) // 2
+        self._write_rows(partition, rows[:half], messages[:half])
+        self._write_rows(partition, rows[half:], messages[half:])
+
+    def _set_aside(self, partition: int, message: Any, error: Exception) -> None:
+        place = f"{self._sink.topic.name}-{partition}@{message.offset()}"
+        if message.key() is not None:
+            place += f", key {message.key().decode(errors='replace')[:100]!r}"
+        set_aside(self._sink, BadRow(error, place), self._letters, message)
+        if self._letters is None:
+            self._status.skipped += 1
+        elif self._letters.commit([], self._member, self._turn.stop.is_set):
+            self._status.dead_letters += 1
+        else:
+            raise CommitRefusedError("no broker responds")
+        self._store(partition, [], message.offset() + 1)
+
+    def _store(self, partition: int, rows: list[SinkRow], next_offset: int) -> None:
+        self._writer.write(SinkBatch(partition, rows, self._stored.get(partition), next_offset))
+        self._stored[partition] = self._done[partition] = next_offset
+        self._status.records += len(rows)
+        self._status.state, self._status.error = "running", ""
+
+    def _commit(self) -> None:
+        """Tell the group how far the target is, markers included, so that its lag reaches zero."""
+        for partition in self._ends.keys() - self._waiting.keys():
+            self._done[partition] = max(self._ends.pop(partition), self._stored.get(partition, 0))
+            self._status.state, self._status.error = "running", ""
+        if self._done:
+            name, stored = self._sink.topic.name, self._stored
+            done = [Committed(name, p, at, str(stored.get(p, ""))) for p, at in self._done.items()]
+            self._member.commit(done)
+            self._done.clear()
+
+    def _trim(self) -> None:
+        """It does not wait for the answer: what is not deleted now is deleted next time."""
+        committed = self._member.committed()  # A target without offsets goes on from these.
+        before = {
+            Partition(one.topic, number): min(one.offset, self._stored[number])
+            for number, one in committed.items()
+            if number in self._stored
+        }
+        if before:
+            request_deletion(self._turn.cluster, before)

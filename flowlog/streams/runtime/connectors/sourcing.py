@@ -1,0 +1,137 @@
+"""Runs a source: its records, its dead letters and its positions commit in one transaction."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import closing
+from math import inf
+from typing import Any, Final
+
+from flowlog.streams.connectors.protocols import BadRow, Chunk, SourceRun
+from flowlog.streams.on_error import Dlq
+from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.runtime.kafka.sender import TransactionalSender
+from flowlog.streams.runtime.ports import CommitRefusedError, Output
+from flowlog.streams.runtime.tasks.outputs import OutRow
+from flowlog.streams.topology.connectors import DeclaredSource
+
+from .bad_rows import set_aside
+from .positions import Positions
+from .status import ConnectorStatus
+from .turn import Turn
+
+BACKLOG_COMMIT_S: Final = 0.5
+_SHOWN_CHARACTERS: Final = 100
+
+
+def run_source(source: DeclaredSource, turn: Turn, status: ConnectorStatus) -> None:
+    """Read until the turn is over.
+
+    All workers use one transactional id for a source, so a new reader fences the last one, whatever
+    the group thinks.
+    """
+    shared_id = "" if source.source.info.on_every_worker else source.group
+    settings, is_stopping = turn.cluster.settings, turn.stop.is_set
+    output = TransactionalSender(
+        settings, source.group, is_stopping=is_stopping, fixed_id=shared_id
+    )
+    with closing(output):
+        _SourceWriter(source, turn, output, status).run()
+    if not turn.is_over:
+        status.state = "finished"
+        turn.wait(inf)
+
+
+class _SourceWriter:
+    def __init__(
+        self, source: DeclaredSource, turn: Turn, output: Output, status: ConnectorStatus
+    ) -> None:
+        self._source = source
+        self._turn = turn
+        self._output = output
+        self._status = status
+        self._positions = Positions(turn.cluster, source, output)
+        self._opened_s: float | None = None
+        """When the open transaction began."""
+        self._record_count = self._bad_count = 0
+        self._callbacks: list[Callable[[], None]] = []
+
+    def run(self) -> None:
+        source, turn = self._source, self._turn
+        positions = {}
+        if not source.source.info.on_every_worker:
+            claim, self._opened_s = self._positions.claim(), time.monotonic()
+            self._commit()
+            positions = self._positions.read_until(claim)
+        run = SourceRun(app=source.app, name=source.name, positions=positions, wait=turn.wait)
+        with closing(source.source.read(run)) as chunks:
+            for chunk in chunks:
+                self._send(chunk)
+                is_old = time.monotonic() - (self._opened_s or inf) > BACKLOG_COMMIT_S
+                if is_old or not chunk.has_more:
+                    self._commit()
+                    self._status.state, self._status.error = "running", ""
+                turn.wait(0)
+                if turn.is_over:
+                    break
+            if not turn.is_revoked:
+                self._commit()
+
+    def _send(self, chunk: Chunk[Any, Any]) -> None:
+        if chunk.on_commit is not None:
+            self._callbacks.append(chunk.on_commit)
+        if not (chunk.records or chunk.positions or chunk.bad_rows):
+            return
+        self._opened_s = self._opened_s or time.monotonic()
+        bad_rows = list(chunk.bad_rows)
+        rows = self._encoded(chunk, bad_rows)
+        refused = self._output.send(self._source.name, rows)
+        bad_rows += [BadRow(error, _place(chunk, row[0]), row[1], row[0]) for error, row in refused]
+        for bad in bad_rows:
+            set_aside(self._source, bad, self._output)
+        self._positions.send(chunk.positions)
+        self._record_count += len(rows) - len(refused)
+        self._bad_count += len(bad_rows)
+
+    def _encoded(self, chunk: Chunk[Any, Any], bad_rows: list[BadRow]) -> list[OutRow]:
+        topic, now_ms = self._source.topic, time.time_ns() // 1_000_000
+        encode, encode_key = topic.value_serde.encode, topic.key_serde_or_text.encode
+        rows: list[OutRow] = []
+        for record in chunk.records:
+            key = None
+            try:
+                if type(record) is not Rec:
+                    rows.append((None, encode(record), now_ms, None, None))
+                    continue
+                key = None if record.key is UNSET or record.key is None else encode_key(record.key)
+                value = record.value
+                encoded = None if value is None or value is Tombstone else encode(value)
+                at_ms = now_ms if record.timestamp_ms is None else record.timestamp_ms
+                rows.append((key, encoded, at_ms, record.headers, None))
+            except Exception as error:  # A serde may raise anything on a value of another type.
+                value = record.value if type(record) is Rec else record
+                bad_rows.append(BadRow(error, _place(chunk, key), ascii(value).encode(), key))
+        return rows
+
+    def _commit(self) -> None:
+        status = self._status
+        if self._opened_s is not None:
+            if not self._output.commit([], None, self._turn.stop.is_set):
+                raise CommitRefusedError("no broker responds")
+            status.records += self._record_count
+            if isinstance(self._source.on_error, Dlq):
+                status.dead_letters += self._bad_count
+            else:
+                status.skipped += self._bad_count
+            self._opened_s, self._record_count, self._bad_count = None, 0, 0
+        callbacks, self._callbacks = self._callbacks, []
+        for callback in callbacks:
+            callback()
+
+
+def _place(chunk: Chunk[Any, Any], key: bytes | None) -> str:
+    """As much as is known of a record that the source took for good."""
+    if key is not None:
+        return f"key {key.decode(errors='replace')[:_SHOWN_CHARACTERS]!r}"
+    return f"a record before {str(dict(chunk.positions))[:_SHOWN_CHARACTERS]}"

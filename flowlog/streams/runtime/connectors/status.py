@@ -1,0 +1,32 @@
+"""What a worker tells about one connector."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+State = Literal["standby", "running", "retrying", "finished", "failed"]
+
+
+class ConnectorStatus(msgspec.Struct, kw_only=True):
+    """Written by the connector's thread. The counts are since the worker started.
+
+    state: "standby" if another worker runs it, or this version is not live.
+    group: its consumer group. A sink's lag is that group's.
+    records: committed by a source, or written by a sink.
+    error: why it is retrying or has failed.
+    """
+
+    name: str
+    kind: Literal["source", "sink"]
+    description: str
+    guarantee: str
+    topic: str
+    group: str
+    state: State = "standby"
+    records: int = 0
+    skipped: int = 0
+    dead_letters: int = 0
+    retries: int = 0
+    error: str = ""

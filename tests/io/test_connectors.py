@@ -1,0 +1,183 @@
+"""The runtime of connectors, with a source and a sink that live in the test."""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import nullcontext
+
+import msgspec
+import pytest
+
+import flowlog as fl
+from flowlog.client.cluster import Cluster
+from flowlog.client.group_offsets import group_lag
+from flowlog.client.settings import ClientSettings
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.streams.runtime.connectors.sinking import start_offset
+from flowlog.streams.runtime.ports import Committed
+from tests.e2e.waiting import wait_until
+
+
+class Sale(msgspec.Struct):
+    shop: str
+    cents: int
+
+
+class ListSink:
+    """Refuses negative amounts, and is away while `is_away` is set."""
+
+    info = fl.io.SinkInfo(kind="list", description="a list")
+
+    def __init__(self):
+        self.rows, self.offsets, self.is_away = [], {}, False
+        self.was_refused = threading.Event()
+
+    def open(self, run):
+        self.run = run
+        return nullcontext(self)
+
+    def stored_offsets(self):
+        return dict(self.offsets)
+
+    def write(self, batch):
+        if self.is_away:
+            self.was_refused.set()
+            raise ConnectionError("away")
+        assert self.offsets.get(batch.partition) == batch.stored_offset
+        if any(getattr(row.value, "cents", 0) < 0 for row in batch.rows):
+            raise fl.io.BadRowError("cents must not be negative")
+        self.rows += [(row.key, row.value) for row in batch.rows]
+        self.offsets[batch.partition] = batch.next_offset
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with fl.Broker() as broker:
+        yield broker
+
+
+def running(app, broker, tmp_path):
+    return app.running(broker.bootstrap, state_dir=str(tmp_path), http=None)
+
+
+def test_a_source_goes_on_after_a_failure_and_a_restart_and_a_table_reaches_its_sink(
+    broker, tmp_path
+):
+    app, sink, starts, end = fl.App("through", partitions=2), ListSink(), [], [10]
+
+    @app.source("through-sales")
+    def sales(position: int | None) -> Iterator[tuple[fl.Rec[str, Sale], int]]:
+        starts.append(position)
+        for number in range(position or 0, end[0]):
+            if number == 4 and len(starts) == 1:
+                raise ConnectionError("away")
+            yield fl.rec(Sale("a", number), key=f"shop-{number % 2}"), number + 1
+
+    @app.table(sales)
+    def totals(total: int, sale: Sale) -> int:
+        return total + sale.cents
+
+    totals.to(sink)
+    with running(app, broker, tmp_path):
+        wait_until(lambda: dict(sink.rows) == {"shop-0": 20, "shop-1": 25}, what="totals")
+    end[0] = 12
+    with running(app, broker, tmp_path):
+        wait_until(lambda: dict(sink.rows) == {"shop-0": 30, "shop-1": 36}, what="more")
+
+    assert starts == [None, 4, 10]
+    assert (sink.run.is_table, sink.run.key_type, sink.run.value_type) == (True, str, int)
+
+
+def test_a_sink_waits_for_its_target_and_sets_bad_rows_aside(broker, tmp_path):
+    app, sink = fl.App("aside", on_error=fl.dlq(), partitions=1), ListSink()
+    amounts = [1, 2, -3, 4, 5, -6, 7]
+
+    @app.source("aside-sales")
+    async def sales(position: int | None) -> AsyncIterator[tuple[Sale, int]]:
+        for at in range(position or 0, len(amounts)):
+            yield Sale("a", amounts[at]), at + 1
+        await asyncio.Event().wait()
+
+    sales.to(sink)
+    letters = app.topic("aside-dlq", value=Sale)
+    cluster, sink.is_away = Cluster(ClientSettings(bootstrap=broker.bootstrap)), True
+
+    def lag():
+        rows = group_lag(cluster, "aside-aside-sales-list-sink", now_ms=0)
+        return sum(row.lag for row in rows)
+
+    with running(app, broker, tmp_path) as client:
+        assert sink.was_refused.wait(60)
+        assert lag() > 0
+        sink.is_away = False
+        with client.subscribe(letters, start="earliest") as feed:
+            refused = [next(feed), next(feed)]
+        wait_until(lambda: lag() == 0, what="no lag")
+
+    assert [sale.cents for _, sale in sink.rows] == [1, 2, 4, 5, 7]
+    assert [record.value.cents for record in refused] == [-3, -6]
+
+
+@pytest.mark.parametrize(
+    ("error", "text"),
+    [(fl.io.ConnectorError("column x is gone"), "column x is gone"), (KeyError("x"), "KeyError")],
+)
+def test_an_error_that_no_retry_mends_stops_the_worker(broker, tmp_path, error, text):
+    app = fl.App("stops")
+
+    @app.source("stops-numbers")
+    def numbers(position: int | None) -> Iterator[tuple[int, int]]:
+        yield from ()
+        raise error
+
+    with pytest.raises(FlowlogError, match=f"source stops/stops-numbers: .*{text}"):
+        app.run(broker.bootstrap, state_dir=str(tmp_path), stop=threading.Event())
+
+
+def _declared_sink(*, owns_topic):
+    app = fl.App("offsets")
+    sales = app.topic("sales", value=Sale)
+    (sales.filter(bool, name="some") if owns_topic else sales).to(ListSink())
+    return app.topology().connectors[0]
+
+
+@pytest.mark.parametrize(
+    ("stored", "committed", "expected"),
+    [
+        (None, None, 10),
+        (None, (15, ""), 15),
+        ({}, (15, "14"), 10),
+        ({0: 12}, (15, "14"), 12),
+        ({0: 9}, (10, "9"), 10),
+        ({0: 18}, (15, "14"), 18),
+    ],
+)
+def test_a_sink_starts_where_its_target_is(stored, committed, expected):
+    committed = committed and Committed("sales", 0, *committed)
+    assert start_offset(_declared_sink(owns_topic=False), 0, stored, committed, 10, 20) == expected
+
+
+@pytest.mark.parametrize(
+    ("owns_topic", "stored", "text"),
+    [(False, {0: 9}, "starts at 10"), (False, {0: 21}, "ends at 20"), (True, {}, "starts at 10")],
+)
+def test_a_sink_refuses_to_leave_a_gap(owns_topic, stored, text):
+    with pytest.raises(fl.io.ConnectorError, match=text):
+        start_offset(_declared_sink(owns_topic=owns_topic), 0, stored, None, 10, 20)
+
+
+def test_mistakes_are_reported_when_the_app_is_declared():
+    app = fl.App("mistakes")
+    sales = app.topic("sales", value=Sale).to(ListSink())
+
+    with pytest.raises(ConfigError, match="two connectors are named 'sales-list'"):
+        sales.to(ListSink())
+    with pytest.raises(ConfigError, match="not a topic or a sink"):
+        sales.to(7)
+    with pytest.raises(ConfigError, match="not a source"):
+        app.source("other", "sales.csv")
+    with pytest.raises(ConfigError, match="is not known"):
+
+        @app.source("untyped")
+        def untyped(position):
+            yield 1, 1
