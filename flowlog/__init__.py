@@ -10,6 +10,7 @@ __version__ = "0.1.0"
 if TYPE_CHECKING:
     from flowlog import io as io
     from flowlog import testing as testing
+    from flowlog import tracing as tracing
     from flowlog.broker.embedded import Broker as Broker
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
@@ -125,7 +126,7 @@ _HOMES = {
 
 def __getattr__(name: str) -> Any:
     """The public names, imported when they are first used: `import flowlog` itself is quick."""
-    if name in ("io", "testing"):
+    if name in ("io", "testing", "tracing"):
         return import_module(f"flowlog.{name}")
     if name not in _HOMES:
         raise AttributeError(f"module 'flowlog' has no attribute {name!r}")
@@ -138,4 +139,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES, "io", "testing"})
+    return sorted({*globals(), *_HOMES, "io", "testing", "tracing"})
