@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from flowlog.streams.connection.connection import Connection
     from flowlog.streams.connection.opening import Connecting
     from flowlog.streams.connectors.declaring import SourceDecorator
-    from flowlog.streams.connectors.protocols import Source
+    from flowlog.streams.connectors.protocols import Sink, Source
     from flowlog.streams.runtime.queries.local import QueryService
     from flowlog.streams.runtime.worker_processes import Workers
     from flowlog.streams.testing import TopologyTestDriver
@@ -1305,6 +1305,14 @@ class App:
 
     def _declare(self, topic: DeclaredTopic[Any, Any]) -> None:
         self._topics.setdefault(topic.name, topic)
+
+    def _add_sink(
+        self, stream: StreamLike[Any, Any], sink: Sink, name: str | None, on_error: OnError | None
+    ) -> None:
+        """Implement `stream.to(sink)`."""
+        from flowlog.streams.connectors.declaring import add_connector_sink
+
+        add_connector_sink(self, stream, sink, name=name, on_error=on_error)
 
     def _check_connector_name(self, name: str) -> None:
         if name in self._connectors:

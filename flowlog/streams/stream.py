@@ -102,9 +102,7 @@ class StreamLike(Generic[K, V]):
             on_error: for a row that a sink cannot write; the app's policy unless given.
         """
         if not isinstance(topic, str | Topic):
-            from flowlog.streams.connectors.declaring import add_connector_sink
-
-            add_connector_sink(self, topic, name=name, on_error=on_error)
+            self._app._add_sink(self, topic, name, on_error)
             return self
         if name is not None or on_error is not None:
             raise ConfigError("name= and on_error= are for a sink, not for a topic")

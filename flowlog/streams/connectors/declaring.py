@@ -86,14 +86,19 @@ class SourceDecorator:
 
 
 def add_connector_sink(
-    stream: StreamLike[Any, Any], sink: Sink, *, name: str | None, on_error: OnError | None
+    app: App,
+    stream: StreamLike[Any, Any],
+    sink: Sink,
+    *,
+    name: str | None,
+    on_error: OnError | None,
 ) -> None:
     """Implement `stream.to(sink)`. Anything but a topic is first written to a topic of the sink's own."""
     if not isinstance(sink, Sink):
         raise ConfigError(
             f"{sink!r} is not a topic or a sink", hint="app.topic(...), its name, or fl.io.sql(...)"
         )
-    app, owns_topic = stream._app, not isinstance(stream, Topic)
+    owns_topic = not isinstance(stream, Topic)
     origin = stream.name if isinstance(stream, Topic) else stream._as_node().name
     name = checked_name(name or f"{origin}-{sink.info.kind}", "sink")
     on_error = policies.checked(on_error or app.on_error)
