@@ -112,8 +112,10 @@ _TRANSIENT: Final = {
 class SendError(FlowlogError):
     """A record was permanently rejected: not authorized, or no such topic."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(message, code="SEND_FAILED")
+    def __init__(self, message: str, problem: Any = None) -> None:
+        """`problem`: librdkafka's error."""
+        is_denial = problem is not None and code_of(problem) == NOT_ALLOWED
+        super().__init__(message, code=NOT_ALLOWED if is_denial else "SEND_FAILED")
 
 
 class KafkaSender:
@@ -370,6 +372,8 @@ class KafkaSender:
         name = getattr(problem, "name", str)()
         if name == "MSG_SIZE_TOO_LARGE":
             return RecordTooLargeError(topic, len(row[1] or b""), row[0])
+        if name == "TOPIC_AUTHORIZATION_FAILED":
+            raise SendError(f"record for {topic} refused: {error.args[0].str()}", problem) from None
         if name in _TRANSIENT:
             self._serve(self._producer.poll, 0)
             self._raise_error()
@@ -399,7 +403,7 @@ class KafkaSender:
         if error.name() in _TRANSIENT or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
-        raise SendError(text)
+        raise SendError(text, error)
 
     def _forget_errors(self) -> None:
         """Clear the errors, and record the limits of topics that rejected records."""
@@ -429,18 +433,24 @@ class TransactionalSender(KafkaSender):
     """A sender that wraps everything between two commits in one transaction."""
 
     def __init__(
-        self, settings: ClientSettings, app: str, *, is_stopping: Callable[[], bool]
+        self,
+        settings: ClientSettings,
+        app: str,
+        *,
+        is_stopping: Callable[[], bool],
+        fixed_id: str = "",
     ) -> None:
         """Blocks until transactions are initialized.
 
         Args:
             is_stopping: whether the worker has to end, and cannot wait for a broker any longer.
+            fixed_id: the transactional id, which fences its last user; a new one if empty.
 
         Raises:
             SendError: it refuses transactions.
             ClientError: it does not respond.
         """
-        self.transactional_id = f"{app}-{uuid4().hex[:12]}"
+        self.transactional_id = fixed_id or f"{app}-{uuid4().hex[:12]}"
         self._is_open = False
         self._expiring_s = 0.0
         self._is_stopping = is_stopping
@@ -621,7 +631,7 @@ def _transactional_producer(
             problem = error.args[0]
         if not problem.retriable():
             raise SendError(
-                f"cannot initialize transactions for {transactional_id}: {problem.str()}"
+                f"cannot initialize transactions for {transactional_id}: {problem.str()}", problem
             )
         if time.monotonic() > deadline_s or should_give_up():
             raise CommitRefusedError(f"no response for {transactional_id}: {problem.str()}")
