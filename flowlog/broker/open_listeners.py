@@ -25,7 +25,8 @@ from flowlog.errors import ConfigError, FlowlogError
 
 if TYPE_CHECKING:
     from flowlog.broker.security.login import Login
-    from flowlog.broker.security.policy import LoginPolicy, StoredUsers
+    from flowlog.broker.security.policy import LoginPolicy
+    from flowlog.broker.security.mechanisms import StoredUsers
 
 FEW_CONNECTIONS: Final = 100
 """Warn if fewer connections fit, even when `max.connections` is not set."""
@@ -38,7 +39,7 @@ class OpenListeners:
     """Listens from `open` to `close`."""
 
     def __init__(self, config: BrokerConfig, users: StoredUsers, clock: Clock) -> None:
-        """Loads certificates and users, so it blocks. Raises ConfigError."""
+        """Loads the certificates. Raises ConfigError."""
         self._by_name: dict[str, Listener] = {}
         self._policies: dict[str, LoginPolicy] = {}
         self._overrides = dict(_per_address_limits(config))

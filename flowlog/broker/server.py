@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -35,6 +35,7 @@ from flowlog.broker.controller.records import (
     PartitionChangeRecord,
     PartitionRecord,
     RemoveTopicRecord,
+    UserScramCredentialRecord,
 )
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
@@ -146,10 +147,16 @@ class BrokerServer:
     def is_stopping(self) -> bool:
         return self._stopping
 
+    @property
+    def scram_credentials(self) -> Mapping[tuple[str, int], UserScramCredentialRecord]:
+        return self._node.controller.image.scram_credentials
+
+    @property
+    def has_current_metadata(self) -> bool:
+        return self._cluster is None or not self._cluster.is_outdated
+
     async def _start(self, stack: AsyncExitStack) -> None:
-        self._listeners = OpenListeners(
-            self.config, lambda: self._node.controller.image.scram_credentials, self._clock
-        )
+        self._listeners = OpenListeners(self.config, self, self._clock)
         self._initial_users = read_initial_users(self.config)
         self.config = await find_cluster(self.config, self._files)
         self._node = node = await Node.open(self.config, self._clock, files=self._files)

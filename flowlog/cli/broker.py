@@ -298,12 +298,13 @@ def refuse_open_listener(settings: Mapping[str, str]) -> None:
     Raises:
         ConfigError: a listener that other machines reach.
     """
-    from flowlog.broker.config.listeners import read_listeners
+    from flowlog.broker.config.listeners import LISTENERS, ListenerSettings, endpoints
 
-    for listener in read_listeners(settings).values():
-        if (weakness := listener.security.weakness) and not is_loopback(listener.bound.host):
+    for name, endpoint in endpoints(settings, LISTENERS, host="").items():
+        weakness = ListenerSettings.of(name, settings).weakness
+        if weakness and not is_loopback(endpoint.host):
             raise ConfigError(
-                f"{listener.bound} accepts remote connections {weakness}",
+                f"{endpoint} accepts remote connections {weakness}",
                 hint="listen on 127.0.0.1, use SASL_SSL or SSL with ssl.client.auth=required,"
                 " or add --insecure if the network is trusted",
             )

@@ -270,7 +270,8 @@ def _change_quorum(
         addresses = {broker.node_id: broker.address for broker in brokers}
         if address is not None:
             addresses[node] = ClientSettings(address).addresses()[0]
-        if is_added and not (node in addresses and admin.is_controller(addresses[node])):
+        # The leader checks a given address: a controller listener may not admit this client.
+        if is_added and address is None and not (node in addresses and admin.is_controller(addresses[node])):
             raise FlowlogError(
                 f"the controller listener of node {node} is unknown",
                 code="NOT_A_CONTROLLER",

@@ -8,6 +8,7 @@ from flowlog.security.scram import SCRAMS, SCRAMS_BY_NUMBER, new_salt
 from flowlog.wire import messages
 
 from .cluster_admin import ClusterAdmin
+from .permissions import Permission
 from .wire_client import check
 
 DESCRIBE, ALTER = 50, 51
@@ -23,7 +24,7 @@ class UserAdmin(ClusterAdmin):
             users=None
         )
         response = self._call(DESCRIBE, VERSIONS, request)
-        check(response.error_code, "list the users", response.error_message)
+        check(response.error_code, "list the users", response.error_message, needs=[Permission("Describe")])
         return {
             row.user: {
                 SCRAMS_BY_NUMBER[info.mechanism].name: info.iterations
@@ -53,4 +54,4 @@ class UserAdmin(ClusterAdmin):
     def _alter(self, action: str, **rows: Any) -> None:
         request = messages.alter_user_scram_credentials.AlterUserScramCredentialsRequest(**rows)
         for result in self._call(ALTER, VERSIONS, request).results:
-            check(result.error_code, action, result.error_message)
+            check(result.error_code, action, result.error_message, needs=[Permission("Alter")])

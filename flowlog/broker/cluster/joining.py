@@ -47,6 +47,7 @@ REPLICATED: Final[Mapping[str, str]] = {
 SHARED: Final = ("durability", "log.cleanup.policy", "log.retention.ms")
 """Each broker applies these to its own replicas, so they must be the same on all."""
 DESCRIBE_CONFIGS, STATIC_SOURCE = 32, 4
+CONTROLLER_ENDPOINTS: Final = 2
 ANSWER_S: Final = 5.0
 RETRY_S: Final = 0.5
 
@@ -178,7 +179,7 @@ async def _query_node(
     served: Any = await peer.call(
         API_VERSIONS, 0, messages.api_versions.ApiVersionsRequest(), timeout_s=ANSWER_S
     )
-    found = await _describe_cluster(peer)
+    found = await _describe_cluster(peer, config.quorum_security.name)
     if not identity.get(VOTERS):
         with suppress(PeerError):  # A broker that is down must not block this one.
             await _check_shared_settings(peers, address, config)
@@ -255,18 +256,30 @@ async def _check_shared_settings(peers: Peers, address: Address, config: BrokerC
         )
 
 
-async def _describe_cluster(peer: Peer) -> dict[str, str]:
+async def _describe_cluster(peer: Peer, listener_name: str) -> dict[str, str]:
     """Query a node for the cluster's id and voters."""
     who = messages.describe_cluster.DescribeClusterRequest()
-    cluster: Any = await peer.call(DESCRIBE_CLUSTER, 0, who, timeout_s=ANSWER_S)
+    cluster: Any = await peer.call(DESCRIBE_CLUSTER, 1, who, timeout_s=ANSWER_S)
+    if cluster.error_code == ErrorCode.mismatched_endpoint_type:  # A controller of Apache Kafka.
+        who.endpoint_type = CONTROLLER_ENDPOINTS
+        cluster = await peer.call(DESCRIBE_CLUSTER, 1, who, timeout_s=ANSWER_S)
     m = messages.describe_quorum.request
     topic = m.TopicData(topic_name=TOPIC, partitions=(m.PartitionData(partition_index=0),))
     quorum_request = m.DescribeQuorumRequest(topics=(topic,))
     quorum: Any = await peer.call(DESCRIBE_QUORUM, 2, quorum_request, timeout_s=ANSWER_S)
+    if ErrorCode.cluster_authorization_failed in (cluster.error_code, quorum.error_code):
+        raise FlowlogError(
+            f"the node at {peer.address} does not allow this node's user to join",
+            code="NOT_ALLOWED",
+            hint="add that user to super.users on every node",
+        )
     row = quorum.topics[0].partitions[0] if quorum.topics else None
     if row is None or row.error_code:
         raise PeerError(f"{peer.address} does not know the voters yet")
-    at = {node.node_id: node.listeners[0] for node in quorum.nodes}
+    at = {
+        node.node_id: min(node.listeners, key=lambda one: one.name != listener_name)
+        for node in quorum.nodes
+    }
     voters = ",".join(
         f"{node_id}@{Address(listener.host, listener.port)}"
         for node_id, listener in sorted(at.items())

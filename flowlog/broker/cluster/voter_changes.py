@@ -20,6 +20,7 @@ from flowlog.broker.controller.control_records import KRAFT_VERSION_MAX, Voter, 
 from flowlog.broker.peers import Address, PeerError, Peers
 from flowlog.broker.raft.machine import Key
 from flowlog.broker.raft.quorum import Quorum
+from flowlog.broker.raft.requests import VOTE
 from flowlog.clock import Clock
 from flowlog.errors import KafkaError, StorageError
 from flowlog.logs import RARELY
@@ -119,10 +120,13 @@ class VoterChanges:
             raise KafkaError(ErrorCode.invalid_request, "the node's listener address is required")
         request = messages.api_versions.ApiVersionsRequest()
         try:
-            await self._peers.at(address).call(API_VERSIONS, 0, request, timeout_s=ANSWER_S)
+            served = await self._peers.at(address).call(API_VERSIONS, 0, request, timeout_s=ANSWER_S)
         except PeerError as error:
             message = f"node {voter.node_id} cannot be reached: {error}"
             raise KafkaError(ErrorCode.request_timed_out, message) from error
+        if not any(api.api_key == VOTE for api in served.api_keys):
+            message = f"{address} is no controller listener of node {voter.node_id}"
+            raise KafkaError(ErrorCode.invalid_request, message)
 
     # As one of the voters
 

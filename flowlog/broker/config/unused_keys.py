@@ -153,7 +153,7 @@ REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
         *_refused("flowlog has no ACLs", "authorizer.class.name", "super.users"),
         *_refused("flowlog has no ACLs", "allow.everyone.if.no.acl.found", unless="true"),
         *_refused(
-            "a listener can have its own TLS and SASL settings and max.connections only",
+            "a listener has its own TLS and SASL settings and max.connections only, given at start",
             "listener.name.*",
         ),
         *_refused(

@@ -23,7 +23,7 @@ async def handle(request: Any, context: RequestContext) -> Any:
     voter = Voter(
         request.voter_id,
         request.voter_directory_id or UUID(int=0),
-        tuple(VoterEndpoint(one.name, one.host, one.port) for one in request.listeners),
+        _endpoints(request, context),
     )
     try:
         context.cluster.check_id(request.cluster_id)
@@ -31,3 +31,15 @@ async def handle(request: Any, context: RequestContext) -> Any:
     except KafkaError as error:
         answer.error_code, answer.error_message = error.error_code, error.message
     return answer
+
+
+def _endpoints(request: Any, context: RequestContext) -> tuple[VoterEndpoint, ...]:
+    """Without controller listeners, the address that a client knows stands for the inter-broker one."""
+    given = tuple(VoterEndpoint(one.name, one.host, one.port) for one in request.listeners)
+    config, broker = context.services.config, context.services.metadata.brokers.get(request.voter_id)
+    own = config.client_listeners[0]
+    if broker and len(given) == 1 and not config.controller_names and own.name in broker.endpoints:
+        addresses = {name: (one.host, one.port) for name, one in broker.endpoints.items()}
+        if given[0][1:] in addresses.values():
+            return (VoterEndpoint(own.quorum_name, *addresses[own.name]),)
+    return given

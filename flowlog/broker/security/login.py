@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from kio.schema.errors import ErrorCode
 
 from flowlog.errors import KafkaError
+from flowlog.security.scram import SCRAMS
 
 from .mechanisms import Exchange, RefusedError, Step
 from .policy import LoginPolicy
@@ -125,6 +126,10 @@ class Login:
                 raise RefusedError(f"the connection of {self._user!r} cannot change its user")
         except RefusedError as error:
             reason = f"{self._mechanism}: {error}"
+            if self._mechanism in SCRAMS and not self.policy.users.has_current_metadata:
+                # Clients give up after a refusal, but connect again after a disconnect.
+                reason += ", as far as this node knows: its metadata is not up to date"
+                self._connection.abort()
             raise await self._fail(ErrorCode.sasl_authentication_failed, reason) from None
         if step.user is None or self._is_closed:
             return step.reply, 0

@@ -62,13 +62,23 @@ class PlainExchange:
         return Step(b"", user)
 
 
+class StoredUsers(Protocol):
+    """The SCRAM users in the cluster's metadata."""
+
+    @property
+    def scram_credentials(self) -> Mapping[tuple[str, int], Credential]: ...
+
+    @property
+    def has_current_metadata(self) -> bool: ...
+
+
 class ScramUsers:
     """The users of one mechanism."""
 
     def __init__(
         self,
         scram: Scram,
-        stored: Callable[[], Mapping[tuple[str, int], Credential]],
+        stored: StoredUsers,
         own: Credential | None,
     ) -> None:
         """`own`: this node's login. Other nodes use it to fetch the metadata that holds the users."""
@@ -78,11 +88,11 @@ class ScramUsers:
 
     def find(self, user: str) -> Credential | None:
         own = self._own if self._own is not None and self._own.name == user else None
-        return self._stored().get((user, self.scram.number), own)
+        return self._stored.scram_credentials.get((user, self.scram.number), own)
 
     def invent(self, user: str) -> Credential:
         """A credential that no password fits. Like a real one, it is the same on every broker."""
-        stored = self._stored()
+        stored = self._stored.scram_credentials
         key = min((key for key in stored if key[1] == self.scram.number), default=None)
         model = None if key is None else stored[key]
         secret = _NO_USERS_SECRET if model is None else model.server_key

@@ -19,7 +19,7 @@ from flowlog.security.tls import CHECK_S, Tls
 
 from .credentials import own_mechanism, tls_settings
 from .jaas import jaas_key, jaas_options
-from .mechanisms import Exchange, PlainExchange, ScramExchange, ScramUsers
+from .mechanisms import Exchange, PlainExchange, ScramExchange, ScramUsers, StoredUsers
 from .principal_rules import PrincipalRules
 from .scram_users import credential_of_password
 from .tls_transport import RECEIVE_BYTES
@@ -27,7 +27,6 @@ from .tls_transport import RECEIVE_BYTES
 if TYPE_CHECKING:
     from .bearer_tokens import SigningKeys
 
-StoredUsers = Callable[[], Mapping[tuple[str, int], Credential]]
 
 
 class LoginPolicy:
@@ -43,7 +42,7 @@ class LoginPolicy:
         self.request_bytes_max = settings.integer("sasl.server.max.receive.size")
         self.read_buffer = memoryview(bytearray(RECEIVE_BYTES))
         """For the encrypted bytes of all its connections."""
-        self._users = users
+        self.users = users
         self._clock = clock
         self._signing_keys: SigningKeys | None = None
         self._is_for_nodes = listener.is_for_brokers or not listener.is_for_clients
@@ -107,4 +106,4 @@ class LoginPolicy:
         user, password = options.get("username"), options.get("password")
         if user and password and self._is_for_nodes and mechanism == self._own_mechanism:
             own = credential_of_password(user, scram, password)
-        return partial(ScramExchange, ScramUsers(scram, self._users, own))
+        return partial(ScramExchange, ScramUsers(scram, self.users, own))

@@ -30,7 +30,7 @@ from tests.broker.raw_client import RawClient
 from tests.broker.security.raw import connect, expect_closed, log_in, metadata
 from tests.broker.security.secured import HOSTS, Keys
 from tests.broker.security.test_clients import round_trip
-from tests.broker.waiting import wait_until
+from tests.broker.waiting import until
 
 pytestmark = pytest.mark.anyio
 REFUSED = (ssl.SSLError, anyio.EndOfStream, anyio.BrokenResourceError)
@@ -127,7 +127,7 @@ async def test_a_large_response_waits_in_the_file_for_a_slow_reader(serve, keys,
             await client.receive_frame()
         await client.send_bytes(fetch_request("orders", 0, 0, max_bytes=2**30))
         [connection] = server._connections
-        await wait_until(lambda: connection._write_paused)
+        await until(lambda: connection._write_paused)
         assert connection._unsent
         assert connection._transport._socket.get_write_buffer_size() < 3 * 2**20
         records = fetched_records(memoryview(await client.receive_frame()), "orders")
