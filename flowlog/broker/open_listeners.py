@@ -25,8 +25,8 @@ from flowlog.errors import ConfigError, FlowlogError
 
 if TYPE_CHECKING:
     from flowlog.broker.security.login import Login
-    from flowlog.broker.security.policy import LoginPolicy
     from flowlog.broker.security.mechanisms import StoredUsers
+    from flowlog.broker.security.policy import LoginPolicy
 
 FEW_CONNECTIONS: Final = 100
 """Warn if fewer connections fit, even when `max.connections` is not set."""

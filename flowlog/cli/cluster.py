@@ -271,7 +271,11 @@ def _change_quorum(
         if address is not None:
             addresses[node] = ClientSettings(address).addresses()[0]
         # The leader checks a given address: a controller listener may not admit this client.
-        if is_added and address is None and not (node in addresses and admin.is_controller(addresses[node])):
+        if (
+            is_added
+            and address is None
+            and not (node in addresses and admin.is_controller(addresses[node]))
+        ):
             raise FlowlogError(
                 f"the controller listener of node {node} is unknown",
                 code="NOT_A_CONTROLLER",

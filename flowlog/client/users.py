@@ -24,7 +24,12 @@ class UserAdmin(ClusterAdmin):
             users=None
         )
         response = self._call(DESCRIBE, VERSIONS, request)
-        check(response.error_code, "list the users", response.error_message, needs=[Permission("Describe")])
+        check(
+            response.error_code,
+            "list the users",
+            response.error_message,
+            needs=[Permission("Describe", "cluster")],
+        )
         return {
             row.user: {
                 SCRAMS_BY_NUMBER[info.mechanism].name: info.iterations
@@ -54,4 +59,9 @@ class UserAdmin(ClusterAdmin):
     def _alter(self, action: str, **rows: Any) -> None:
         request = messages.alter_user_scram_credentials.AlterUserScramCredentialsRequest(**rows)
         for result in self._call(ALTER, VERSIONS, request).results:
-            check(result.error_code, action, result.error_message, needs=[Permission("Alter")])
+            check(
+                result.error_code,
+                action,
+                result.error_message,
+                needs=[Permission("Alter", "cluster")],
+            )

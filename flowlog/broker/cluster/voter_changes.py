@@ -120,7 +120,9 @@ class VoterChanges:
             raise KafkaError(ErrorCode.invalid_request, "the node's listener address is required")
         request = messages.api_versions.ApiVersionsRequest()
         try:
-            served = await self._peers.at(address).call(API_VERSIONS, 0, request, timeout_s=ANSWER_S)
+            served = await self._peers.at(address).call(
+                API_VERSIONS, 0, request, timeout_s=ANSWER_S
+            )
         except PeerError as error:
             message = f"node {voter.node_id} cannot be reached: {error}"
             raise KafkaError(ErrorCode.request_timed_out, message) from error

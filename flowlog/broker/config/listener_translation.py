@@ -2,7 +2,7 @@
 
 A listener without a host listens on every address only if clients must authenticate.
 A node with one plaintext listener for clients opens its controller listener only if the quorum's
-addresses point to it. A quorum of only this node means a standalone broker.
+addresses point to it, and a quorum of only this node then means a standalone broker.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ from .listeners import (
 from .security_keys import SECURITY_KEYS
 
 VOTERS: Final = "controller.quorum.voters"
-QUORUM: Final = (VOTERS, "controller.quorum.bootstrap.servers")
+JOIN: Final = "controller.quorum.bootstrap.servers"
+QUORUM: Final = (VOTERS, JOIN)
 THIS_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
 
 Settings = dict[str, str]
@@ -101,7 +102,8 @@ def _translate_quorum(
         is_me = node_id == settings.get("node.id", "1") if node_id else host.strip("[]") in hosts
         return is_me and port in ports
 
-    for key in QUORUM:
+    # With its controller listener open, an only voter stays one: other nodes may list it.
+    for key in QUORUM if is_simple else (JOIN,):
         if (entries := words(settings.get(key, ""))) and all(map(is_own, entries)):
             yield f"{key}={settings.pop(key)} names only this node, which needs no other to start"
     entries = [entry for key in QUORUM for entry in words(settings.get(key, ""))]

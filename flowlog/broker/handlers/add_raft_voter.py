@@ -36,7 +36,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
 def _endpoints(request: Any, context: RequestContext) -> tuple[VoterEndpoint, ...]:
     """Without controller listeners, the address that a client knows stands for the inter-broker one."""
     given = tuple(VoterEndpoint(one.name, one.host, one.port) for one in request.listeners)
-    config, broker = context.services.config, context.services.metadata.brokers.get(request.voter_id)
+    config, broker = (
+        context.services.config,
+        context.services.metadata.brokers.get(request.voter_id),
+    )
     own = config.client_listeners[0]
     if broker and len(given) == 1 and not config.controller_names and own.name in broker.endpoints:
         addresses = {name: (one.host, one.port) for name, one in broker.endpoints.items()}

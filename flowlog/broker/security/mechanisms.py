@@ -9,7 +9,7 @@ import hashlib
 import hmac
 import secrets
 from base64 import b64encode
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple, Protocol
 
 from scramp import ScramException, ScramMechanism

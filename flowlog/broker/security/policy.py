@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -10,7 +10,6 @@ import anyio
 
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.listeners import PREFIX, ListenerConfig
-from flowlog.broker.controller.records import UserScramCredentialRecord as Credential
 from flowlog.clock import Clock
 from flowlog.errors import ConfigError
 from flowlog.security.sasl import OAUTHBEARER, PLAIN
@@ -26,7 +25,6 @@ from .tls_transport import RECEIVE_BYTES
 
 if TYPE_CHECKING:
     from .bearer_tokens import SigningKeys
-
 
 
 class LoginPolicy:

@@ -91,7 +91,10 @@ def test_the_controller_listener_opens_if_the_quorum_names_it(flags, opened) -> 
         ({"sasl_scram_initial_users_file": "missing"}, "cannot read missing"),
         ({"max_connections_per_ip_overrides": "1.2.3:4"}, "no IP address"),
         (
-            {"sasl_enabled_mechanisms": "PLAIN", "sasl_mechanism_inter_broker_protocol": "OAUTHBEARER"},
+            {
+                "sasl_enabled_mechanisms": "PLAIN",
+                "sasl_mechanism_inter_broker_protocol": "OAUTHBEARER",
+            },
             "does not offer",
         ),
     ],
@@ -141,8 +144,6 @@ async def test_each_listener_has_its_own_addresses_and_apis(tmp_path) -> None:
             if node < 3:
                 own["advertised.listeners"] = f"OUT://out{node}.test:{node}"
             config = BrokerConfig.from_properties(shared | own)
-            if node == 1:  # With only itself as a voter, it would be standalone.
-                config = BrokerConfig({**config.properties, VOTERS: shared[VOTERS]})
             servers[node] = await stack.enter_async_context(BrokerServer(config))
         await until(lambda: len(servers[2]._services.metadata.live_brokers()) == 3)
 
@@ -151,8 +152,12 @@ async def test_each_listener_has_its_own_addresses_and_apis(tmp_path) -> None:
             return await stack.enter_async_context(client)
 
         m = messages.create_topics.request
-        rows = tuple(m.CreatableReplicaAssignment(partition_index=n, broker_ids=(n + 1,)) for n in range(3))
-        topic = m.CreatableTopic(name="a", num_partitions=-1, replication_factor=-1, assignments=rows)
+        rows = tuple(
+            m.CreatableReplicaAssignment(partition_index=n, broker_ids=(n + 1,)) for n in range(3)
+        )
+        topic = m.CreatableTopic(
+            name="a", num_partitions=-1, replication_factor=-1, assignments=rows
+        )
         await (await connect(2, "OUT")).call(19, 5, m.CreateTopicsRequest(topics=(topic,)))
         await until(lambda: "a" in servers[2]._services.metadata.topics)
         for name, expected in (

@@ -77,7 +77,9 @@ async def test_a_chain_of_requests_goes_on_across_a_new_login(serve) -> None:
     assert len(responses) == 4
 
 
-async def test_a_node_without_its_metadata_refuses_no_user_for_good(serve, keys, monkeypatch) -> None:
+async def test_a_node_without_its_metadata_refuses_no_user_for_good(
+    serve, keys, monkeypatch
+) -> None:
     """The user may be one that it has not heard of yet."""
     unknown = keys.client() | {"sasl.username": "new"}
     async with serve() as server:
