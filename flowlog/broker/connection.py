@@ -75,7 +75,7 @@ SHORT_FETCH_BYTES: Final = 512
 PRODUCE: Final = 0
 FETCH: Final = 1
 """Only Produce has a lower key. Neither is split, and both may name all existing partitions."""
-FORWARDED: Final = frozenset({19, 20, 33, 37, 43, 44, 45, 46, 49, 55, 57, 64, 80, 81})
+FORWARDED: Final = frozenset({19, 20, 30, 31, 33, 37, 43, 44, 45, 46, 49, 55, 57, 64, 80, 81})
 """Sent to the active controller: metadata changes, and reassignment and quorum queries."""
 
 Waiting = tuple[Api, RequestHeader, Awaitable[Any], Callable[[int, Any], Body]]
@@ -486,7 +486,9 @@ class Connection(asyncio.BufferedProtocol):
         """Forward a request to the active controller; without one, the client has to retry."""
         cluster, request = waiting
         try:
-            answer = await cluster.forward(request)
+            answer = await cluster.forward(
+                request, principal=self.client.principal, host=self.client.host
+            )
         except KafkaError as error:
             logger.info("a request for the controller was not answered: %s", error)
             answer = None

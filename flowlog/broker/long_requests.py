@@ -53,8 +53,10 @@ ROWS: Final[Mapping[str, Sequence[Lists]]] = {
     "alter_replica_log_dirs": (("dirs.topics.partitions", "results.partitions"),),
     "alter_share_group_offsets": (("topics.partitions", "responses.partitions"),),
     "consumer_group_describe": (("group_ids", "groups"),),
+    "create_acls": (("creations", "results"),),
     "create_partitions": (("topics", "results"),),
     "create_topics": (("topics", "topics"),),
+    "delete_acls": (("filters", "filter_results"),),
     "delete_groups": (("groups_names", "results"),),
     "delete_records": _BY_PARTITION,
     "delete_share_group_offsets": (("topics", "responses"),),
@@ -139,7 +141,7 @@ async def answer_in_parts(api: Api, body: Buffer, context: RequestContext) -> Bo
 
     def read() -> tuple[Any, Lists | None]:
         request = api.read(context.version, body)
-        lists = _lists(api.name, request)
+        lists = row_lists(api.name, request)
         return _without_repeats(request, api.name, lists), lists
 
     thread = context.services.long_request_thread
@@ -177,7 +179,7 @@ def _refuse_if_large(api: Api, size_bytes: int, context: RequestContext) -> Any 
     return response(error_code=ErrorCode.message_too_large)
 
 
-def _lists(name: str, request: Any) -> Lists | None:
+def row_lists(name: str, request: Any) -> Lists | None:
     """Which of the API's lists this version of the request has; None: nothing to divide."""
     return next((one for one in ROWS.get(name, ()) if getattr(request, one[0].split(".")[0])), None)
 

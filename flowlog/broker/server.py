@@ -54,6 +54,7 @@ from flowlog.clock import Clock, SystemClock
 from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
 
+from .acls.authorizer import Authorizer
 from .apis import load_apis
 
 if TYPE_CHECKING:
@@ -221,6 +222,9 @@ class BrokerServer:
 
     def _all_services(self, node: Node, topics: TopicAdmin, coordinators: Coordinators) -> Services:
         config = self.config
+        authorizer = Authorizer.if_configured(
+            config, node.controller.image, self._clock, lambda: self._coordinators is not None
+        )
         return Services(
             config=config,
             clock=self._clock,
@@ -242,7 +246,8 @@ class BrokerServer:
             markers=coordinators.markers,
             share_states=coordinators.share_states,
             shares=coordinators.shares,
-            apis=load_apis(for_nodes=self._cluster is not None),
+            apis=load_apis(for_nodes=self._cluster is not None, is_guarded=authorizer is not None),
+            authorizer=authorizer,
             cluster=self._cluster,
             accept_join=self._accept_join,
             fetch_sessions=FetchSessions(

@@ -2,7 +2,8 @@
 
 With one record a request, the work around the record costs more than the record. So the requests
 that arrive in one pass of the event loop are grouped by partition. Each batch gets all its checks,
-but a group has one lookup, one write, one wake-up of the readers and one wait for the commit.
+and each sender needs its own right to write, but a group has one lookup, one write, one wake-up of
+the readers and one wait for the commit.
 
 Only the common case is handled here. A request that is refused, repeats a batch or begins a segment
 goes back to its connection unchanged, and `handlers/produce.py` serves it.
@@ -19,6 +20,7 @@ from typing import Any, Final, Protocol
 import msgspec
 from kio.schema.errors import ErrorCode
 
+from flowlog.acls import Operation
 from flowlog.broker.handlers import produce
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.leader_hints import add_leader_hints
@@ -110,6 +112,8 @@ class ProduceGroup:
 
     def _append(self) -> None:
         template, services = self._template, self.requests[0][0].context.services
+        if services.authorizer is not None and not self._keep_authorized():
+            return
         now_ms = services.clock.now_ms()
         try:
             partition = produce.find_partition(
@@ -146,6 +150,17 @@ class ProduceGroup:
             self._spawn(self._wait_for_disk, written)
         else:
             self._wait_for_followers(written)
+
+    def _keep_authorized(self) -> bool:
+        """Hand back the requests of senders that may not write; return whether any are left."""
+        topic, topic_id = self._template.topic, self._template.topic_id
+        requests, self.requests = self.requests, []
+        for sender, request in requests:
+            if sender.context.rights.topic_error(Operation.WRITE, topic, topic_id) is None:
+                self.requests.append((sender, request))
+            else:
+                sender.serve_alone(request.framed)
+        return bool(self.requests)
 
     async def _wait_for_disk(self, written: Written) -> None:
         step = partial(self._wait_for_followers, written)

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from struct import Struct
 from typing import Any, Final
 from uuid import UUID
 
@@ -44,8 +43,7 @@ from flowlog.broker.storage.folder_stamp import RENEW_S, FolderStamp
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.clock import Clock
 from flowlog.errors import FlowlogError, KafkaError, StorageError
-from flowlog.wire import codec, messages
-from flowlog.wire.schema import is_flexible
+from flowlog.wire import messages
 
 from .active_controller import ActiveController
 from .controller import ClusterController
@@ -53,7 +51,7 @@ from .isr_keeper import IsrKeeper
 from .leader_check import confirm_leadership
 from .leader_search import LeaderSearch
 from .membership import Membership
-from .principals import ANONYMOUS, NODE
+from .principals import encode_host, encode_principal
 from .voter_changes import VoterChanges
 
 ALLOCATE_IDS, ALLOCATE_IDS_VERSION = 67, 0
@@ -63,8 +61,6 @@ STORAGE_CHECK_S: Final = 0.5
 PROBE_S: Final = 0.2
 QUIET_MS: Final = 1_500
 """After this long without a heartbeat, probe whether the broker's process has ended."""
-LOOPBACK: Final = bytes((127, 0, 0, 1))
-_header: Final = Struct(">hhih")
 TIMEOUT_S: Final = 30.0
 
 logger = logging.getLogger(__name__)
@@ -311,17 +307,15 @@ class Cluster:
         start = response.producer_id_start
         return range(start, start + response.producer_id_len)
 
-    async def call_controller(self, api_key: int, version: int, request: Any) -> Any:
-        """Send this broker's own request to the active controller. Raises KafkaError."""
-        header = _header.pack(api_key, version, 0, -1) + b"\0" * is_flexible(api_key, version)
-        data = header + codec.write_request(api_key, version, request)
-        answer = await self.forward(data, principal=NODE)
-        if answer is None:
-            raise KafkaError(ErrorCode.unsupported_version)
-        start = 5 if is_flexible(api_key, version) else 4
-        return codec.read_response(api_key, version, memoryview(answer)[start:])
+    async def call_controller(
+        self, api_key: int, version: int, request: Any, *, error_of: Callable[[Any], int]
+    ) -> Any:
+        """Send a request to the active controller as this broker's principal. Raises KafkaError."""
+        return await self._forwarding.call(
+            api_key, version, request, timeout_s=TIMEOUT_S, error_of=error_of
+        )
 
-    async def forward(self, request: bytes, *, principal: bytes = ANONYMOUS) -> bytes | None:
+    async def forward(self, request: bytes, *, principal: str, host: str) -> bytes | None:
         """Forward a request, header included, to the active controller; return the response.
 
         None means the client must retry with another version. Raises KafkaError if no controller
@@ -329,7 +323,9 @@ class Cluster:
         """
         m = messages.envelope
         envelope = m.EnvelopeRequest(
-            request_data=request, request_principal=principal, client_host_address=LOOPBACK
+            request_data=request,
+            request_principal=encode_principal(principal),
+            client_host_address=encode_host(host),
         )
         response: Any = await self._forwarding.call(
             ENVELOPE, ENVELOPE_VERSION, envelope, timeout_s=TIMEOUT_S

@@ -42,7 +42,12 @@ class ClusterTopics(TopicAdmin):
             return await super().create(new_topics, validate_only=validate_only)
         try:
             response = await self._cluster.call_controller(
-                CREATE_TOPICS, VERSION, _request(new_topics)
+                CREATE_TOPICS,
+                VERSION,
+                _request(new_topics),
+                error_of=lambda response: max(
+                    (row.error_code for row in response.topics), default=0
+                ),
             )
         except KafkaError as error:
             return [error] * len(new_topics)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from .acl_keys import ACL_KEYS
 from .keys import INT_MAX, LONG_MAX, ConfigKey, ConfigType, table
 from .topic_keys import TOPIC_KEYS
 
@@ -681,5 +682,5 @@ _OWN = [
 ]
 
 BROKER_KEYS: Final[Mapping[str, ConfigKey]] = table(
-    [*_OWN, *TRANSACTION_KEYS, *SHARE_KEYS, *_topic_defaults()]
+    [*_OWN, *TRANSACTION_KEYS, *SHARE_KEYS, *ACL_KEYS, *_topic_defaults()]
 )

@@ -138,8 +138,6 @@ REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
         *_refused(
             "brokers talk in plain text", "security.inter.broker.protocol", unless="PLAINTEXT"
         ),
-        *_refused("flowlog has no ACLs", "authorizer.class.name", "super.users"),
-        *_refused("flowlog has no ACLs", "allow.everyone.if.no.acl.found", unless="true"),
         *_refused("listeners have no settings of their own", "listener.name.*"),
         *_refused(
             "flowlog cannot run Java plugins",

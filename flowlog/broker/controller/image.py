@@ -184,6 +184,8 @@ class MetadataImage:
         """The one feature whose level comes from a control record."""
         self.quotas: dict[Entity, dict[str, float]] = {}
         self.access_control: dict[UUID, AccessControlEntryRecord] = {}
+        self.access_control_version = 0
+        """Grows with each change of `access_control`."""
         self.scram_credentials: dict[tuple[str, int], UserScramCredentialRecord] = {}
         """By user and mechanism."""
         self.delegation_tokens: dict[str, DelegationTokenRecord] = {}
@@ -322,8 +324,10 @@ class MetadataImage:
                 self.controllers[record.controller_id] = record
             case AccessControlEntryRecord():
                 self.access_control[record.id] = record
+                self.access_control_version += 1
             case RemoveAccessControlEntryRecord():
                 self.access_control.pop(record.id, None)
+                self.access_control_version += 1
             case UserScramCredentialRecord():
                 self.scram_credentials[record.name, record.mechanism] = record
             case RemoveUserScramCredentialRecord():

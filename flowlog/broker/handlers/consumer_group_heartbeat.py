@@ -52,6 +52,7 @@ def _heartbeat(request: Any, context: RequestContext) -> ConsumerHeartbeat:
         regex=request.subscribed_topic_regex,
         assignor=request.server_assignor,
         owned=None if owned is None else {t.topic_id: frozenset(t.partitions) for t in owned},
+        may_describe=context.services.authorizer and context.rights.may_describe_topic,
     )
 
 

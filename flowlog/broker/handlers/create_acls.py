@@ -1,6 +1,6 @@
 """CreateAcls (API key 30): create access control entries.
 
-Versions 1-3. This broker has no authorizer: each row is refused as Kafka does without one.
+Versions 1-3. Creating an entry that exists succeeds. Without an authorizer: SECURITY_DISABLED.
 Source: CreateAclsRequest.json in apache/kafka; KIP-140.
 """
 
@@ -10,7 +10,11 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.acls import Acl
+from flowlog.broker.acls import entries
 from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.broker.handlers.common.share import error_fields
+from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
 from .describe_acls import NO_AUTHORIZER
@@ -19,9 +23,26 @@ API_KEY: Final = 30
 VERSIONS: Final = (1, 3)
 
 
-def handle(request: Any, context: RequestContext) -> Any:
+async def handle(request: Any, context: RequestContext) -> Any:
     m = messages.create_acls
-    refused = m.AclCreationResult(
-        error_code=ErrorCode.security_disabled, error_message=NO_AUTHORIZER
+    acls = list(map(requested_acl, request.creations))
+    errors: list[KafkaError | None]
+    if context.services.authorizer is None:
+        errors = [KafkaError(ErrorCode.security_disabled, NO_AUTHORIZER)] * len(acls)
+    else:
+        errors = await entries.create(context.services.controller, acls)
+    return m.CreateAclsResponse(
+        results=tuple(m.AclCreationResult(**error_fields(error)) for error in errors)
     )
-    return m.CreateAclsResponse(results=(refused,) * len(request.creations))
+
+
+def requested_acl(row: Any) -> Acl:
+    return Acl(
+        row.resource_type,
+        row.resource_name,
+        row.resource_pattern_type,
+        row.principal,
+        row.host,
+        row.operation,
+        row.permission_type,
+    )

@@ -1,27 +1,43 @@
 """DeleteAcls (API key 31): delete access control entries.
 
-Versions 1-3. This broker has no authorizer: each row is refused as Kafka does without one.
+Versions 1-3. Each filter is answered with what it deleted. Without an authorizer: SECURITY_DISABLED.
 Source: DeleteAclsRequest.json in apache/kafka; KIP-140.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.acls import Acl
+from flowlog.broker.acls import entries
 from flowlog.broker.handlers.common.context import RequestContext
+from flowlog.errors import KafkaError
 from flowlog.wire import messages
 
-from .describe_acls import NO_AUTHORIZER
+from .describe_acls import NO_AUTHORIZER, requested_filter
 
 API_KEY: Final = 31
 VERSIONS: Final = (1, 3)
 
 
-def handle(request: Any, context: RequestContext) -> Any:
+async def handle(request: Any, context: RequestContext) -> Any:
+    filters = list(map(requested_filter, request.filters))
+    if context.services.authorizer is None:
+        rows = [_row(KafkaError(ErrorCode.security_disabled, NO_AUTHORIZER))] * len(filters)
+    else:
+        rows = list(map(_row, await entries.delete(context.services.controller, filters)))
+    return messages.delete_acls.DeleteAclsResponse(filter_results=tuple(rows))
+
+
+def _row(outcome: Iterable[Acl] | KafkaError) -> Any:
     m = messages.delete_acls
-    refused = m.DeleteAclsFilterResult(
-        error_code=ErrorCode.security_disabled, error_message=NO_AUTHORIZER
+    if isinstance(outcome, KafkaError):
+        return m.DeleteAclsFilterResult(
+            error_code=outcome.error_code, error_message=outcome.message
+        )
+    return m.DeleteAclsFilterResult(
+        matching_acls=tuple(m.DeleteAclsMatchingAcl(**acl._asdict()) for acl in outcome)
     )
-    return m.DeleteAclsResponse(filter_results=(refused,) * len(request.filters))

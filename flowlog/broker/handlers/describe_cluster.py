@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.handlers.common.answers import CLUSTER_OPERATIONS
+from flowlog.broker.handlers.common.answers import CLUSTER_OPERATIONS, NOT_REQUESTED
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.wire import messages
 
@@ -19,7 +19,6 @@ API_KEY: Final = 60
 VERSIONS: Final = (0, 2)
 BROKERS: Final = 1
 CONTROLLERS: Final = 2
-NOT_REQUESTED: Final = -(2**31)
 
 
 def handle(request: Any, context: RequestContext) -> Any:

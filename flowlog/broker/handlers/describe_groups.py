@@ -13,6 +13,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.classic.group import GroupState
 from flowlog.broker.groups.views import GroupView
+from flowlog.broker.handlers.common.answers import GROUP_OPERATIONS
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -21,17 +22,13 @@ API_KEY: Final = 15
 VERSIONS: Final = (0, 6)
 MISSING_IS_AN_ERROR_SINCE: Final = 6
 
-# Read, delete, describe, describe and alter configs: everything a group has, as there is no
-# authorizer yet. Bits by the codes of `AclOperation` in apache/kafka.
-ALL_OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11
-
 
 def handle(request: Any, context: RequestContext) -> Any:
     groups = tuple(_describe(group_id, context) for group_id in request.groups)
     if request.include_authorized_operations:
         for group in groups:
             if group.error_code is ErrorCode.none:
-                group.authorized_operations = ALL_OPERATIONS
+                group.authorized_operations = GROUP_OPERATIONS
     return messages.describe_groups.DescribeGroupsResponse(groups=groups)
 
 

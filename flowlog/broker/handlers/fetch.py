@@ -98,7 +98,7 @@ def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitabl
         except KafkaError as error:
             return Fetched(error_code=error.error_code)
     try:
-        session = context.services.fetch_sessions.session_of(request)
+        session = context.services.fetch_sessions.session_of(request, context.client.principal)
     except KafkaError as error:
         return Fetched(error_code=error.error_code)
     if session is not None:
@@ -290,6 +290,8 @@ def _read_partitions(
 
 
 def _find(topic: FetchTopic, index: int, context: RequestContext) -> Partition:
+    if context.services.authorizer is not None:  # At each read: the ACLs may have changed.
+        context.rights.require_read(topic.name, topic.topic_id)
     partitions = context.services.partitions
     try:
         if topic.name is None:

@@ -3,7 +3,7 @@
 Versions 0-13. Null topics (an empty list in v0) asks for all, an empty list for none. v4 lets the
 client forbid automatic creation, v7 adds leader epochs, v10 topic ids, v12 asks by id alone,
 v13 a top-level error. After auto-creation, the response waits until the topic has leaders.
-Without an authorizer every operation is authorized (v8 and later show it when asked).
+v8 and later list the authorized operations when asked: all of them here, which the gate narrows.
 Source: MetadataRequest.json in apache/kafka.
 """
 
@@ -16,7 +16,11 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import INTERNAL_TOPICS, METADATA_TOPIC, NewTopic, check_name
 from flowlog.broker.controller.image import NO_LEADER, TopicImage
-from flowlog.broker.handlers.common.answers import CLUSTER_OPERATIONS, TOPIC_OPERATIONS
+from flowlog.broker.handlers.common.answers import (
+    CLUSTER_OPERATIONS,
+    NOT_REQUESTED,
+    TOPIC_OPERATIONS,
+)
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.errors import KafkaError
 from flowlog.wire import messages
@@ -24,13 +28,12 @@ from flowlog.wire import messages
 API_KEY: Final = 3
 VERSIONS: Final = (0, 13)
 BY_ID_SINCE: Final = 12
-NOT_REQUESTED: Final = -(2**31)
 
 
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
     if context.version < BY_ID_SINCE and any(t.name is None for t in request.topics or ()):
         return _all_refused(request)
-    missing = _to_create(request, context)
+    missing = topics_to_create(request, context)
     if missing:
         return _create_then_answer(missing, request, context)
     return _answer(request, context, {})
@@ -59,7 +62,7 @@ def _all_refused(request: Any) -> Any:
     )
 
 
-def _to_create(request: Any, context: RequestContext) -> list[str]:
+def topics_to_create(request: Any, context: RequestContext) -> list[str]:
     """The requested topics that do not exist and may be auto-created."""
     if not (request.topics and request.allow_auto_topic_creation):  # Always true before v4.
         return []

@@ -112,6 +112,7 @@ def _wanted(request: Any, context: RequestContext) -> WantedRecords:
         mode=AcquireMode.RECORD_LIMIT
         if request.share_acquire_mode == AcquireMode.RECORD_LIMIT
         else AcquireMode.BATCH_OPTIMIZED,
+        rights=None if services.authorizer is None else context.rights,
     )
 
 

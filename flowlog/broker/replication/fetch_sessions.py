@@ -34,10 +34,21 @@ _NOTHING: Final[_SentOffsets] = (-1, -1, -1)
 class FetchSession:
     """The partitions of one client, in the order in which they are read."""
 
-    __slots__ = ("_sent", "_wanted", "epoch", "last_used_ms", "session_id", "uses_topic_ids")
+    __slots__ = (
+        "_sent",
+        "_wanted",
+        "epoch",
+        "last_used_ms",
+        "owner",
+        "session_id",
+        "uses_topic_ids",
+    )
 
-    def __init__(self, session_id: int, request: FetchRequest, now_ms: int) -> None:
+    def __init__(
+        self, session_id: int, request: FetchRequest, now_ms: int, owner: str = ""
+    ) -> None:
         self.session_id = session_id
+        self.owner = owner
         self.epoch = INITIAL_EPOCH + 1  # what the next request must carry
         self.last_used_ms = now_ms
         self.uses_topic_ids = uses_topic_ids(request)
@@ -149,26 +160,32 @@ class FetchSessions:
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def session_of(self, request: FetchRequest) -> FetchSession | None:
+    def session_of(self, request: FetchRequest, principal: str = "") -> FetchSession | None:
         """The session that the request opens or continues; None for a fetch without one.
+
+        A session exists only for the principal that opened it.
 
         Raises:
             KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or
                 FETCH_SESSION_TOPIC_ID_ERROR; the client then starts over with a full fetch.
         """
-        if request.session_epoch in (FINAL_EPOCH, INITIAL_EPOCH):
-            self._sessions.pop(request.session_id, None)
-            return self._open(request) if request.session_epoch == INITIAL_EPOCH else None
-        return self._continue(request)
+        session = self._sessions.get(request.session_id)
+        if session is not None and session.owner != principal:
+            session = None
+        if request.session_epoch not in (FINAL_EPOCH, INITIAL_EPOCH):
+            return self._continue(session, request)
+        if session is not None:
+            del self._sessions[session.session_id]
+        return self._open(request, principal) if request.session_epoch == INITIAL_EPOCH else None
 
-    def _open(self, request: FetchRequest) -> FetchSession | None:
+    def _open(self, request: FetchRequest, principal: str) -> FetchSession | None:
         now_ms = self._clock.monotonic_ms()
         if not request.topics or not self._has_room(now_ms):
             return None
         session_id = self._draw_id()
         while session_id in self._sessions:
             session_id = self._draw_id()
-        session = self._sessions[session_id] = FetchSession(session_id, request, now_ms)
+        session = self._sessions[session_id] = FetchSession(session_id, request, now_ms, principal)
         return session
 
     def _has_room(self, now_ms: int) -> bool:
@@ -180,8 +197,7 @@ class FetchSessions:
         del self._sessions[oldest.session_id]
         return True
 
-    def _continue(self, request: FetchRequest) -> FetchSession | None:
-        session = self._sessions.get(request.session_id)
+    def _continue(self, session: FetchSession | None, request: FetchRequest) -> FetchSession | None:
         if session is None:
             raise KafkaError(ErrorCode.fetch_session_id_not_found)
         if request.session_epoch != session.epoch:

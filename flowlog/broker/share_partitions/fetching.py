@@ -15,6 +15,7 @@ import anyio
 import anyio.lowlevel
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.acls.authorizer import Rights
 from flowlog.broker.replication.partition import READ_COMMITTED, FetchWaiter
 from flowlog.broker.shard_runtime.runtime import COORDINATOR_AWAY
 from flowlog.broker.share_partitions.delivery.requests import Acquired, AcquireMode, Acquisition
@@ -44,6 +45,8 @@ class WantedRecords:
     max_records: int
     batch_size: int
     mode: AcquireMode
+    rights: Rights | None = None
+    """Asked before each read; None without an authorizer."""
 
 
 @dataclass(slots=True)
@@ -117,6 +120,8 @@ class ShareFetch:
     def _add_partition(self, wanted: TopicPartition, snapshot: _Snapshot) -> bool:
         """Add a partition to `snapshot`; return False if its state must be loaded first."""
         try:
+            if self._wanted.rights is not None:
+                self._wanted.rights.require_read(None, wanted.topic_id)
             live = self._service.find(SharePartitionKey(self._session.group_id, *wanted))
             if live is None:
                 return False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 from uuid import UUID
 
@@ -92,12 +92,20 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
         target = self.state.targets.get(old_id, NOTHING)
         held = self.state.held_by(old_id)
         self.remove_member(old_id)
+        self.note_rights(old_id, None)
         self.group.timers.wait_for_session_only(old_id)
         self.put_member(new_id, metadata)
         self.add(TargetRecord(self.group.kind, self.group_id, new_id, target))
         self.put_assignment(new_id, held._replace(member_epoch=NEVER, previous_epoch=NEVER))
 
     # Topics.
+
+    def note_rights(self, member_id: str, may_describe: Callable[[str], bool] | None) -> None:
+        """Note which topics a member's regex may match; None if there is no limit or no regex."""
+        if self.group.may_describe.pop(member_id, None) != may_describe:
+            self.group.topics_version = UNSEEN
+        if may_describe is not None:
+            self.group.may_describe[member_id] = may_describe
 
     def follow_regexes(self, wanted: str) -> None:
         """Resolve a new regex subscription and drop unused ones."""
@@ -124,6 +132,10 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
         names = matching.among(self.topics.names(), self._matching_budget)
         if names is None:
             return False
+        for member_id, may_describe in self.group.may_describe.items():
+            member = self.state.members.get(member_id)
+            if member is not None and member.regex == regex:  # They share one set of topics.
+                names = frozenset(filter(may_describe, names))
         before = self.state.regexes.get(regex)
         if before is None or before.topics != names:
             resolved = ResolvedRegex(names, self.topics.version, self.now.wall_ms)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Final, TypeAlias
 from uuid import UUID
@@ -124,6 +124,8 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
     def __init__(self, group_id: str, context: GroupContext) -> None:
         super().__init__(group_id, context)
         self.matching_topics: dict[str, MatchingTopics] = {}  # by regular expression
+        self.may_describe: dict[str, Callable[[str], bool]] = {}
+        """By member id: the topics that a member with a regex subscription may know of."""
 
     @property
     def state_name(self) -> str:

@@ -9,7 +9,7 @@ Source: `GroupMetadataManager.consumerGroupHeartbeat` in apache/kafka, group-coo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from kio.schema.errors import ErrorCode
@@ -62,6 +62,8 @@ class ConsumerHeartbeat(NamedTuple):
     regex: str | None = None
     assignor: str | None = None
     owned: Reported | None = None
+    may_describe: Callable[[str], bool] | None = None
+    """Which topics the sender may know of; None without an authorizer."""
 
     @property
     def is_full(self) -> bool:
@@ -191,6 +193,7 @@ def unchanged_heartbeat(
         or member.client_host != request.client_host
         or member.client_id != request.client_id
         or member.classic is not None
+        or (member.regex and group.may_describe.get(request.member_id) != request.may_describe)
     ):
         return None
     settings = group.context.settings(group.group_id)
@@ -225,6 +228,7 @@ def heartbeat(draft: ConsumerDraft, request: ConsumerHeartbeat) -> HeartbeatDeci
     _check_identity(draft, request)
     before = draft.state.members.get(member_id)
     metadata = _updated(before or MemberMetadata(), request)
+    draft.note_rights(member_id, request.may_describe if metadata.regex else None)
     changed = update_member(draft, member_id, metadata)
     draft.make_target()
     held = draft.state.held_by(member_id)
@@ -336,6 +340,7 @@ def remove(draft: ConsumerDraft, member_ids: Sequence[str], reason: str) -> None
     names = [state.members[m].instance_id or m for m in member_ids]
     for member_id in member_ids:
         draft.remove_member(member_id)
+        draft.note_rights(member_id, None)
         draft.group.timers.wait_for_session_only(member_id)
     draft.forget_unused_regexes()
     reason = f"{', '.join(names)} {reason}"

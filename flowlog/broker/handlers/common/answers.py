@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from enum import IntEnum
 from typing import Any, Final, TypeVar
 
 from kio.schema.errors import ErrorCode
+
+from flowlog.acls import Operation
 
 R = TypeVar("R")
 
@@ -44,26 +45,15 @@ def fenced_as_of(version: int, error: ErrorCode, *, since: int) -> ErrorCode:
     return error
 
 
-class AclOperation(IntEnum):
-    """What can be done to a resource, numbered as in the protocol."""
-
-    READ = 3
-    WRITE = 4
-    CREATE = 5
-    DELETE = 6
-    ALTER = 7
-    DESCRIBE = 8
-    CLUSTER_ACTION = 9
-    DESCRIBE_CONFIGS = 10
-    ALTER_CONFIGS = 11
-    IDEMPOTENT_WRITE = 12
+NOT_REQUESTED: Final = -(2**31)
+"""In place of the authorized operations."""
 
 
-def bit_field(*operations: AclOperation) -> int:
+def bit_field(*operations: Operation) -> int:
     return sum(1 << operation for operation in operations)
 
 
-_O = AclOperation
+_O = Operation
 CLUSTER_OPERATIONS: Final = bit_field(
     _O.CREATE,
     _O.ALTER,

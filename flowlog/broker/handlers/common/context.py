@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from kio.schema.errors import ErrorCode
 
+from flowlog.broker.acls.authorizer import Authorizer, Rights
 from flowlog.broker.api_turns import ApiTurns
 from flowlog.broker.storage.stored_records import StoredRecords
 from flowlog.clock import Clock
@@ -99,6 +100,8 @@ class Services:
     fetch_max_bytes: int
     fetch_max_wait_ms: int
     request_memory: RequestMemory
+    authorizer: Authorizer | None = None
+    """None: every client may do everything."""
     cluster: Cluster | None = None
     """None on a standalone broker."""
     accept_join: Callable[[], bool] = lambda: False
@@ -152,7 +155,9 @@ class Client:
     local_port: int
     listener: ClientListener = field(default_factory=ClientListener)
     principal: str = ANONYMOUS
-    """In Kafka's form, `User:alice`. It must not change once a request was authorized."""
+    """In Kafka's form, `User:alice`."""
+    rights: Rights | None = None
+    """Read it through `RequestContext.rights`."""
     software: str = "unknown"
     fetched: dict[Partition, int] = field(default_factory=dict)
     """The last fetch offset in each partition; its complement once that batch was checked."""
@@ -181,8 +186,18 @@ class RequestContext:
     client: Client
     version: int
     client_id: str | None
-    is_from_node: bool = False
-    """Sent by another broker, for itself or on behalf of a client."""
+
+    @property
+    def rights(self) -> Rights:
+        """What the client may do; only with an authorizer. Raises KafkaError, as `Rights` does."""
+        client = self.client
+        rights = client.rights
+        if rights is None or rights.principal != client.principal:
+            assert self.services.authorizer is not None
+            rights = client.rights = Rights(
+                self.services.authorizer, principal=client.principal, host=client.host
+            )
+        return rights
 
     @property
     def cluster(self) -> Cluster:

@@ -16,6 +16,7 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.acls import CLUSTER_NAME, Operation, Resource
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.handlers.common.parked import Parked
 from flowlog.broker.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from flowlog.broker.cluster.cluster import Cluster
 
 METADATA_TOPIC_ID: Final = UUID(int=1)
+REPLICATION: Final = Operation.CLUSTER_ACTION, Resource.CLUSTER, CLUSTER_NAME
 SMALL_BYTES: Final = 16 * 1024
 GATHERING_PASSES: Final = 2
 """A small response waits for the requests that are ready, and includes their records: a fetch costs
@@ -91,6 +93,8 @@ def fetch_for_follower(
 
     def answer() -> R:
         session.waiter = None
+        if context.services.authorizer is not None and not context.rights.may(*REPLICATION):
+            return respond([], session.session_id)  # Revoked during the wait.
         rows, _ = _read_partitions(session, request, context, is_new=False)
         return respond(session.changes(rows), session.session_id)
 

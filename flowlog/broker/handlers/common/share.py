@@ -62,6 +62,8 @@ async def acknowledge(
 
     async def one(partition: TopicPartition, rows: Sequence[Any]) -> None:
         try:
+            if context.services.authorizer is not None:
+                context.rights.require_read(None, partition.topic_id)
             acknowledgements = _checked(rows, request, context.version)
             await _acknowledge(partition, acknowledgements, request, context)
         except KafkaError as error:

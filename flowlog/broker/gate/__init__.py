@@ -1,0 +1,11 @@
+"""The gate: what each request needs, and what its client is told when it lacks that.
+
+`apis.py` names the rules of each API. With an authorizer they wrap the API's handler, so a request
+passes them whether it comes directly, in parts or in an Envelope. Without one they are not installed.
+
+Three paths ask the connection's `Rights` themselves. Fetch and ShareFetch do so at each read,
+because their topics come from a session and may be read long after the request. `small_produces`
+does so because it calls no handler.
+
+Source for what each API needs: `KafkaApis` and `ControllerApis` in apache/kafka.
+"""
