@@ -1,7 +1,7 @@
 """A worker: runs an app against a cluster, starts again after errors that pass, and serves queries.
 
 The thread that calls `run` does the work; see `TaskLoop`. Other threads include librdkafka's, the
-restorer, an event loop for async steps, the HTTP server and the watchdog.
+restorer, an event loop for async steps, the HTTP server, the sampler and the watchdog.
 """
 
 from __future__ import annotations
@@ -16,9 +16,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.settings import DEFAULT_BOOTSTRAP, ClientSettings
-from flowlog.errors import ConfigError
+from flowlog.client.resolving import resolve_settings
+from flowlog.client.settings import ClientSettings
+from flowlog.config.file import load_config
+from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.logs import configure_logging
+from flowlog.streams.runtime.activity.report import WorkerReport
+from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
 from flowlog.streams.runtime.kafka.transport import KafkaTransport
 from flowlog.streams.runtime.queries.http_server import HttpServer
@@ -106,6 +110,7 @@ class Worker:
         self._http_address = http
         self._server: HttpServer | None = None
         self._tables: RoutedTables | None = None
+        self._reporter = Reporter()
         self._has_started = False
         self._session: Session
         """The current one, or between two the last."""
@@ -130,6 +135,7 @@ class Worker:
                 self._keep_running(stop)
             finally:
                 self._stop_queries()
+                self._reporter.close()
 
     def _keep_running(self, stop: threading.Event) -> None:
         """Run sessions until `stop` is set. Only the first start gives up on transient errors."""
@@ -179,6 +185,8 @@ class Worker:
         self.owners = Owners(self._transport.cluster.quick(), self._name, session.topology)
         session.committer.on_commit = self.owners.renew_lease
         self._session = session
+        if self._http_address is not None:
+            self._reporter.watch(session)
         tables = self._tables = RoutedTables(self)
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
@@ -222,6 +230,10 @@ class Worker:
     def counts(self) -> Mapping[TaskId, TaskCounts]:
         """What its tasks have committed since it started; a snapshot that never changes."""
         return self._options.counters.snapshot()
+
+    def report(self) -> WorkerReport:
+        """What it is doing. Time is sampled only in a worker with an HTTP port."""
+        return self._reporter.report(self._session)
 
     def member_id(self) -> str:
         """This worker's id in the app's group."""
@@ -278,27 +290,28 @@ class Worker:
         return self._has_started and self.unready_reason() is None
 
 
-def default_bootstrap() -> str:
-    """The bootstrap address to use when none is given."""
-    return os.environ.get("FLOWLOG_BOOTSTRAP") or DEFAULT_BOOTSTRAP
+def configure(
+    bootstrap: str | None,
+    properties: Mapping[str, Any] | None,
+    profile: str | None,
+    given: WorkerSettings,
+) -> tuple[ClientSettings, WorkerSettings]:
+    """The arguments of `App.run`, completed from the environment and from `flowlog.toml`."""
+    file = load_config(profile=profile)
+    return resolve_settings(bootstrap, properties, file=file), worker_settings(file, given)
 
 
-def client_properties(settings: Mapping[str, Any] | None) -> dict[str, Any]:
-    """The user's `settings=` as `-X` would give them; callbacks and other objects stay as they are.
-
-    Raises:
-        ConfigError: it is not a mapping from names.
-    """
-    settings = {} if settings is None else settings
-    if not isinstance(settings, Mapping) or not all(isinstance(name, str) for name in settings):
-        raise ConfigError(
-            "settings= maps the names of librdkafka's properties to their values",
-            hint='as in settings={"security.protocol": "ssl"}',
-        )
-    return {
-        name: str(value).lower() if isinstance(value, int | float) else value
-        for name, value in settings.items()
-    }
+def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) -> Worker:
+    """A worker with resolved settings."""
+    return Worker(
+        app,
+        bootstrap=settings.bootstrap,
+        client_config=settings.properties,
+        state_dir=None if own.state_dir is None else Path(own.state_dir),
+        http=own.http,
+        standbys=own.standbys,
+        state_memory=own.state_memory,
+    )
 
 
 def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:

@@ -73,12 +73,14 @@ class StepReport(Struct, frozen=True):
         and "dead_letters" count those that it left out; they are absent while zero.
     busy_s: how long the task thread was in it, or one of its async calls was running. Sampled.
     call_s: the time of its async calls, added up. Sampled.
+    committed_s: `call_s`, or else `busy_s`, as of the last commit. So it matches the `outcomes`.
     """
 
     name: str
     outcomes: dict[str, int]
     busy_s: float = 0.0
     call_s: float = 0.0
+    committed_s: float = 0.0
 
 
 class TaskReport(Struct, frozen=True):
@@ -105,7 +107,7 @@ class TaskReport(Struct, frozen=True):
 class ErrorReport(Struct, frozen=True):
     """A record whose step raised. All texts are shortened, and come from outside: escape them.
 
-    outcome: "skipped", "dead_letters" or "stopped".
+    outcome: "skipped" or "dead_letters".
     place: the line of the app that raised, as in "shop.py:12"; "" if there is none.
     topic, partition, offset: None for a table's update, a closed window or a timer.
     """
@@ -134,7 +136,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     commit_s: the time of all commits, added up.
     rollbacks: how often the work since the last commit had to be done again.
     rebalances: how often the group gave or took partitions.
-    restored: changelog records.
+    restored: the changelog records of finished restores.
     standby_lag: in changelog records; None if it is unknown.
     errors: the last ones, newest first.
     """

@@ -13,6 +13,7 @@ from .report import ErrorReport, Graph, StepReport, WorkerReport
 ERRORS_SHOWN: Final = 50
 NOTABLE_SHARE: Final = 0.02
 """A step with less of the time is never called the busiest."""
+ALWAYS_BUSY: Final = 0.9
 
 WorkerStatus = Literal["ok", "no_http", "unreachable", "unknown"]
 
@@ -90,7 +91,7 @@ def summarize(
     topic_rates: dict[str, float] = {}
     for span in spans.values():
         _add_rates(topic_rates, span[0].topics, span[1].topics, _length_s(span))
-    busiest = max(steps, key=lambda step: step.busy_share or 0.0, default=None)
+    busiest = max(steps, key=_load, default=None)
     errors = sorted((e for one in reports for e in one.errors), key=lambda e: -e.at_ms)
     return AppActivity(
         app,
@@ -103,6 +104,12 @@ def summarize(
     )
 
 
+def _load(step: StepActivity) -> tuple[float, float, float]:
+    """Several async steps may be busy nearly all the time. Then the most calls decide."""
+    share = step.busy_share or 0.0
+    return min(share, ALWAYS_BUSY), step.running_calls, share
+
+
 def _reports(workers: Iterable[WorkerActivity]) -> list[WorkerReport]:
     return [worker.report for worker in workers if worker.report is not None]
 
@@ -113,12 +120,13 @@ def _step(name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]) -> 
     for step in totals:
         outcomes.update(step.outcomes)
     rates: dict[str, float] = {}
-    shares, running_calls = [], 0.0
+    shares, running_calls, committed_share = [], 0.0, 0.0
     for span in spans:
         old, new, length_s = _step_in(span[0], name), _step_in(span[1], name), _length_s(span)
         _add_rates(rates, old.outcomes, new.outcomes, length_s)
         shares.append((new.busy_s - old.busy_s) / length_s)
         running_calls += (new.call_s - old.call_s) / length_s
+        committed_share += (new.committed_s - old.committed_s) / length_s
     rate = rates.get("processed")
     return StepActivity(
         name,
@@ -127,7 +135,7 @@ def _step(name: str, reports: Sequence[WorkerReport], spans: Sequence[Span]) -> 
         rates,
         min(1.0, max(shares)) if shares else None,
         running_calls,
-        (running_calls or sum(shares)) / rate if rate else None,
+        committed_share / rate if rate else None,
     )
 
 
