@@ -13,7 +13,7 @@ from flowlog.broker.handlers.find_coordinator import MANY_KEYS_SINCE, KeyType
 from flowlog.broker.handlers.offset_fetch import GROUPS_SINCE, WHOLE_ERROR_SINCE
 
 from .refusals import refused_rows
-from .rules import Call, add_rows, cluster, each_row, rows_at, split, transaction
+from .rules import Call, add_rows, cluster, each_row, name_of, rows_at, split, transaction
 from .topics import TOPIC_DENIED, may_describe
 
 _in_transaction: Final = transaction(Operation.WRITE)
@@ -108,7 +108,7 @@ def _hide_topics(call: Call, offsets: Any) -> None:
     image = call.context.services.metadata
 
     def is_shown(row: Any) -> bool:
-        name = image.topic_name(row.topic_id) if getattr(row, "topic_id", None) else row.name
+        name = image.topic_name(row.topic_id) if getattr(row, "topic_id", None) else name_of(row)
         return not name or call.rights.may_describe_topic(name)
 
     offsets.topics = tuple(filter(is_shown, offsets.topics))

@@ -42,7 +42,6 @@ def test_kafkas_defaults_are_accepted_and_each_ignored_one_is_logged(caplog) -> 
 @pytest.mark.parametrize(
     "name",
     [
-        "authorizer.class.name",
         "ssl.keystore.password",
         "sasl.enabled.mechanisms",
         "listener.name.a.plain.sasl.jaas.config",

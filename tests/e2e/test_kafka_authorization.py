@@ -1,0 +1,64 @@
+"""Apache Kafka still gives the answers that `tests/broker/gate` holds flowlog to.
+
+FLOWLOG_REWRITE_TRANSCRIPTS=1 records them again.
+"""
+
+from __future__ import annotations
+
+import os
+
+import anyio
+import pytest
+
+from flowlog.ports import free_ports
+from tests.broker.gate import comparison
+from tests.broker.gate.users import GUARDED, User
+from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+
+pytestmark = pytest.mark.kafka
+
+PASSWORDS = " ".join(f'user_{user}="{user}"' for user in comparison.USERS)
+JAAS = f"org.apache.kafka.common.security.plain.PlainLoginModule required {PASSWORDS};"
+
+
+def test_the_recorded_answers_are_those_of_apache_kafka(tmp_path):
+    names = "PLAINTEXT", "CONTROLLER", "USERS", "CONTROLLER_USERS"
+    ports = dict(zip(names, free_ports(4), strict=True))
+    addresses = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
+    properties = {
+        **GUARDED,
+        **comparison.SETTINGS,
+        "node.id": "1",
+        "process.roles": "broker,controller",
+        "controller.quorum.voters": f"1@{addresses['CONTROLLER']}",
+        "controller.listener.names": "CONTROLLER,CONTROLLER_USERS",
+        "listeners": ",".join(f"{name}://{address}" for name, address in addresses.items()),
+        "listener.security.protocol.map": ",".join(
+            f"{name}:{'SASL_' * name.endswith('USERS')}PLAINTEXT" for name in names
+        ),
+        "sasl.enabled.mechanisms": "PLAIN",
+        "listener.name.users.plain.sasl.jaas.config": JAAS,
+        "listener.name.controller_users.plain.sasl.jaas.config": JAAS,
+    }
+
+    async def ask_all():
+        async with await User.connect(addresses["PLAINTEXT"]) as admin:
+            ids = await comparison.prepare(admin)
+        found = {}
+        for user in comparison.USERS:
+            async with (
+                await User.connect(addresses["USERS"]) as broker,
+                await User.connect(addresses["CONTROLLER_USERS"]) as controller,
+            ):
+                await broker.log_in(user)
+                await controller.log_in(user)
+                found |= await comparison.answers(ids, user, broker=broker, controller=controller)
+        return found
+
+    node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
+    node.port = ports["PLAINTEXT"]
+    with node:
+        found = anyio.run(ask_all)
+    if os.environ.get("FLOWLOG_REWRITE_TRANSCRIPTS"):
+        comparison.record(found)
+    assert found == comparison.recorded()
