@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from flowlog.acls import Operation, Resource
-from flowlog.broker.gate import changes, coordinators, topics
+from flowlog.broker.gate import administration, changes, coordinators, topics
 from flowlog.broker.gate.changes import audited, names_at
 from flowlog.broker.gate.rules import (
     Rule,
@@ -48,7 +48,10 @@ _DESCRIBE_GROUPS: Final = (
     each(DESCRIBE, GROUP),
     authorized_operations(GROUP, "groups", "authorized_operations"),
 )
-_ALTER_CONFIGS: Final = (topics.configs(ALTER_CONFIGS), audited(ALTER_CONFIGS, changes.settings))
+_ALTER_CONFIGS: Final = (
+    administration.configs(ALTER_CONFIGS),
+    audited(ALTER_CONFIGS, changes.settings),
+)
 
 
 def _alters_cluster(detail: Callable[[Any], object], *, in_rows: bool = False) -> Rules:
@@ -90,10 +93,10 @@ MODULES: Final[Mapping[str, Rules]] = {
     "describe_acls": (cluster(DESCRIBE),),
     "create_acls": (cluster(ALTER), audited(ALTER, changes.created_acls)),
     "delete_acls": (cluster(ALTER), audited(ALTER, changes.deleted_acls)),
-    "describe_configs": (topics.configs(DESCRIBE_CONFIGS),),
+    "describe_configs": (administration.configs(DESCRIBE_CONFIGS),),
     "alter_configs": _ALTER_CONFIGS,
     "alter_replica_log_dirs": (
-        topics.alter_replica_log_dirs,
+        administration.alter_replica_log_dirs,
         audited(ALTER, changes.of_cluster(names_at("dirs.topics", "name"))),
     ),
     "describe_log_dirs": (cluster(DESCRIBE),),
@@ -107,6 +110,12 @@ MODULES: Final[Mapping[str, Rules]] = {
     "describe_client_quotas": (cluster(DESCRIBE_CONFIGS),),
     "alter_client_quotas": (cluster(ALTER_CONFIGS), audited(ALTER_CONFIGS, changes.quotas)),
     "describe_user_scram_credentials": (cluster(DESCRIBE, in_rows=True),),
+    "alter_user_scram_credentials": (
+        administration.alter_user_scram_credentials,
+        audited(ALTER, changes.users),
+    ),
+    "sasl_handshake": OPEN,
+    "sasl_authenticate": OPEN,
     "describe_quorum": (cluster(DESCRIBE),),
     "update_features": _alters_cluster(names_at("feature_updates", "feature")),
     "describe_cluster": (_CLUSTER_OPERATIONS,),
@@ -156,8 +165,6 @@ NODE_MODULES: Final[Mapping[str, Rules]] = {
     "add_raft_voter": _alters_cluster(attrgetter("voter_id")),
     "remove_raft_voter": _alters_cluster(attrgetter("voter_id")),
     "update_raft_voter": BROKERS_ONLY,
-    "sasl_handshake": OPEN,
-    "sasl_authenticate": OPEN,
 }
 """Inter-node APIs, and those that only a cluster serves."""
 
@@ -200,14 +207,14 @@ HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
 |---|---|---|---|
 """
 
-_USERS = "no: users and credentials are not implemented"
+_TOKENS = "no: delegation tokens are not implemented"
 _NODES = "between the nodes of a cluster; not advertised to clients"
 _VOTERS = "by a cluster, whose voters can change; not by a standalone broker"
 _METRICS = "no: as Kafka without a receiver of clients' metrics"
 _STREAMS = "no: groups of Kafka Streams' own protocol"
 
 NOT_SERVED: Final = {
-    **dict.fromkeys((17, 36, 38, 39, 40, 41, 51), _USERS),
+    **dict.fromkeys((38, 39, 40, 41), _TOKENS),
     **dict.fromkeys((52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82), _NODES),
     **dict.fromkeys((80, 81), _VOTERS),
     **dict.fromkeys((71, 72), _METRICS),

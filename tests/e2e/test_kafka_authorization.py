@@ -13,7 +13,11 @@ import pytest
 from flowlog.ports import free_ports
 from tests.broker.gate import comparison
 from tests.broker.gate.users import GUARDED, User
+from tests.cli.conftest import _as_if_alone as _as_if_alone
+from tests.cli.conftest import run as run
+from tests.cli.test_acl import add_check_list_and_remove, commands
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
 
@@ -21,7 +25,7 @@ PASSWORDS = " ".join(f'user_{user}="{user}"' for user in comparison.USERS)
 JAAS = f"org.apache.kafka.common.security.plain.PlainLoginModule required {PASSWORDS};"
 
 
-def test_the_recorded_answers_are_those_of_apache_kafka(tmp_path):
+def test_apache_kafka_takes_the_acl_commands_and_gives_the_recorded_answers(tmp_path, run):
     names = "PLAINTEXT", "CONTROLLER", "USERS", "CONTROLLER_USERS"
     ports = dict(zip(names, free_ports(4), strict=True))
     addresses = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
@@ -58,6 +62,12 @@ def test_the_recorded_answers_are_those_of_apache_kafka(tmp_path):
     node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
     node.port = ports["PLAINTEXT"]
     with node:
+        acl = commands(run, node.bootstrap)
+
+        def settle(count):
+            wait_until(lambda: len(acl("list")) == count, what=f"{count} ACLs", deadline_s=60)
+
+        add_check_list_and_remove(acl, settle)
         found = anyio.run(ask_all)
     if os.environ.get("FLOWLOG_REWRITE_TRANSCRIPTS"):
         comparison.record(found)

@@ -16,8 +16,8 @@ from flowlog.broker.acls.entries import acl_of
 from flowlog.broker.handlers.create_acls import requested_acl
 from flowlog.broker.handlers.metadata import topics_to_create
 
+from .administration import config_resource
 from .rules import Call, Rule, name_of, rows_at
-from .topics import config_resource
 
 
 class Change(NamedTuple):
@@ -118,6 +118,12 @@ def quotas(_: Any, response: Any) -> Iterator[Change]:
     for row in response.entries:
         parts = (f"{one.entity_type}={one.entity_name or '<default>'}" for one in row.entity)
         yield Change(row, ", ".join(parts))
+
+
+def users(request: Any, response: Any) -> Iterator[Change]:
+    deleted = {row.name for row in request.deletions}
+    for row in response.results:
+        yield Change(row, f"{'delete' if row.user in deleted else 'set'} credential of {row.user}")
 
 
 def created_acls(request: Any, response: Any) -> Iterator[Change]:

@@ -14,7 +14,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
 from flowlog.broker.acls.authorizer import Rights
-from flowlog.broker.handlers.common.answers import NOT_REQUESTED, answer_when_ready
+from flowlog.broker.handlers.common.answers import NOT_REQUESTED, answer_when_ready, bit_field
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.long_requests import row_lists
 
@@ -217,6 +217,6 @@ def authorized_operations(resource: Resource, path: str, field: str) -> Rule:
             allowed = [one for one in operations if rights.may(one, resource, name)]
             if resource is Resource.CLUSTER and Operation.DESCRIBE not in allowed:
                 allowed = []
-            setattr(row, field, sum(1 << one for one in allowed))
+            setattr(row, field, bit_field(allowed))
 
     return lambda call: call.proceed(partial(amend, call.rights))

@@ -1,4 +1,4 @@
-"""Rules of the APIs for records, topics and settings that the general kinds cannot express."""
+"""Rules of the APIs for records and topics that the general kinds cannot express."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import msgspec
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource
-from flowlog.broker.controller.image import ResourceType
 from flowlog.broker.handlers.common.answers import answer_when_ready
 from flowlog.broker.handlers.common.replica_fetch import is_for_metadata
 from flowlog.broker.handlers.fetch import Fetched
@@ -20,8 +19,7 @@ from flowlog.wire import messages
 from flowlog.wire.fetch import FetchPartitionResult, FetchTopicResult
 from flowlog.wire.produce import ProducePartitionResult, ProduceTopic, ProduceTopicResult
 
-from .refusals import refused_rows
-from .rules import Call, Rule, add_rows, each_row, listed, split
+from .rules import Call, add_rows, listed, split
 
 TOPIC_DENIED: Final = ErrorCode.topic_authorization_failed
 
@@ -142,28 +140,3 @@ def deletion_error(call: Call, row: Any) -> ErrorCode | None:
         if name not in call.context.services.metadata.topics:
             return ErrorCode.unknown_topic_or_partition
     return call.error(Operation.DELETE, Resource.TOPIC, row)
-
-
-def config_resource(row: Any) -> tuple[Resource, str]:
-    """The resource whose ACLs guard these settings."""
-    if row.resource_type == ResourceType.TOPIC:
-        return Resource.TOPIC, row.resource_name
-    if row.resource_type == ResourceType.GROUP:
-        return Resource.GROUP, row.resource_name
-    return Resource.CLUSTER, CLUSTER_NAME
-
-
-def configs(operation: Operation) -> Rule:
-    """Each row needs the operation on its topic or group, or else on the cluster."""
-    return each_row(lambda call, row: call.error(operation, *config_resource(row)))
-
-
-def alter_replica_log_dirs(call: Call) -> Any:
-    """Alter on the cluster. The response is not grouped by folder, as the request is."""
-    error = call.error(Operation.ALTER, Resource.CLUSTER, CLUSTER_NAME)
-    if error is None:
-        return call.proceed()
-    topics = [topic for folder in call.request.dirs for topic in folder.topics]
-    path = ("results", "partitions")
-    rows = refused_rows(call.api, topics, error, inner=("partitions",), path=path)
-    return messages.alter_replica_log_dirs.AlterReplicaLogDirsResponse(results=tuple(rows))

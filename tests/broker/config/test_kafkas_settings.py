@@ -42,10 +42,11 @@ def test_kafkas_defaults_are_accepted_and_each_ignored_one_is_logged(caplog) -> 
 @pytest.mark.parametrize(
     "name",
     [
-        "ssl.keystore.password",
-        "sasl.enabled.mechanisms",
-        "listener.name.a.plain.sasl.jaas.config",
-        "security.inter.broker.protocol",
+        "ssl.cipher.suites",
+        "sasl.kerberos.service.name",
+        "delegation.token.max.lifetime.ms",
+        "listener.name.a.log.dirs",
+        "principal.builder.class",
         "create.topic.policy.class.name",
         "remote.log.storage.system.enable",
         "zookeeper.connect",

@@ -75,6 +75,7 @@ async def test_small_produces_in_one_group_are_checked_sender_by_sender(server, 
                 spawn=server._spawn,
                 on_open=lambda _: True,
                 on_close=lambda _: None,
+                listener=server.config.client_listeners[0],
             )
             socket.connection.connection_made(socket)
             socket.connection.client.principal = f"User:{name}"

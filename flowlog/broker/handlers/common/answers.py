@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.acls import Operation
+from flowlog.acls import OPERATIONS, Operation, Resource
 
 R = TypeVar("R")
 
@@ -49,30 +49,10 @@ NOT_REQUESTED: Final = -(2**31)
 """In place of the authorized operations."""
 
 
-def bit_field(*operations: Operation) -> int:
+def bit_field(operations: Iterable[Operation]) -> int:
     return sum(1 << operation for operation in operations)
 
 
-_O = Operation
-CLUSTER_OPERATIONS: Final = bit_field(
-    _O.CREATE,
-    _O.ALTER,
-    _O.DESCRIBE,
-    _O.CLUSTER_ACTION,
-    _O.DESCRIBE_CONFIGS,
-    _O.ALTER_CONFIGS,
-    _O.IDEMPOTENT_WRITE,
-)
-TOPIC_OPERATIONS: Final = bit_field(
-    _O.READ,
-    _O.WRITE,
-    _O.CREATE,
-    _O.DELETE,
-    _O.ALTER,
-    _O.DESCRIBE,
-    _O.DESCRIBE_CONFIGS,
-    _O.ALTER_CONFIGS,
-)
-GROUP_OPERATIONS: Final = bit_field(
-    _O.READ, _O.DELETE, _O.DESCRIBE, _O.DESCRIBE_CONFIGS, _O.ALTER_CONFIGS
-)
+CLUSTER_OPERATIONS: Final = bit_field(OPERATIONS[Resource.CLUSTER])
+TOPIC_OPERATIONS: Final = bit_field(OPERATIONS[Resource.TOPIC])
+GROUP_OPERATIONS: Final = bit_field(OPERATIONS[Resource.GROUP])

@@ -1,0 +1,385 @@
+"""`flowlog acl`: the access control lists of a flowlog or Apache Kafka cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
+from ipaddress import ip_address
+from itertools import product
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from flowlog.acls import (
+    CLUSTER_NAME,
+    EVERY_USER,
+    OPERATIONS,
+    WILDCARD,
+    Acl,
+    AclIndex,
+    Operation,
+    Pattern,
+    Permission,
+    Resource,
+    Verdict,
+    canonical_host,
+    title,
+)
+from flowlog.errors import FlowlogError
+from flowlog.logs import escaped
+
+from . import options
+from .apps import is_code, load_app
+from .commands import Group, confirm
+from .exits import ExitCode
+from .output import Column, emit
+from .text import plural
+
+if TYPE_CHECKING:
+    from flowlog.client.acls import AclAdmin, AuthorizerSettings
+
+COLUMNS: Final = tuple(
+    map(Column, ("permission", "principal", "host", "operation", "resource", "pattern", "name"))
+)
+CHECK_COLUMNS: Final = tuple(map(Column, ("allowed", "operation", "resource", "name", "reason")))
+_OPERATIONS: Final = {title(Operation, one): one for one in Operation}
+
+Resources = Sequence[tuple[Resource, str]]
+Decorator = Callable[[Callable[..., None]], Callable[..., None]]
+
+
+class Principal(click.ParamType):
+    """`alice` stands for `User:alice`."""
+
+    name = "name"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        if not value.removeprefix("User:"):
+            self.fail("the name is empty", param, ctx)
+        return value if value.startswith(("User:", "Group:")) else f"User:{value}"
+
+
+class Host(click.ParamType):
+    """Brokers compare addresses as text, so an IPv6 address is written as Apache Kafka does."""
+
+    name = "address"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        if value == WILDCARD:
+            return value
+        try:
+            address = ip_address(canonical_host(value))
+        except ValueError:
+            self.fail(f"{value!r} is not an IP address; names and ranges never match", param, ctx)
+        if address.version == 4:
+            return str(address)
+        return ":".join(part.lstrip("0") or "0" for part in address.exploded.split(":"))
+
+
+def _resource_options(function: Callable[..., None]) -> Callable[..., None]:
+    for option in (
+        click.option("--cluster", is_flag=True, help="The cluster itself."),
+        click.option("--transactional-id", multiple=True, metavar="ID", help="A transactional id."),
+        click.option("-g", "--group", multiple=True, metavar="NAME", help="A group."),
+        click.option("-t", "--topic", multiple=True, metavar="NAME", help="A topic; '*' is all."),
+    ):
+        function = option(function)
+    return function
+
+
+def _users(*, required: bool) -> Decorator:
+    text = "A user; '*' is everyone."
+    return click.option(
+        "-u", "--user", "users", type=Principal(), multiple=True, required=required, help=text
+    )
+
+
+def _operations(*, required: bool) -> Decorator:
+    return click.option(
+        "--operation",
+        "operations",
+        type=click.Choice(list(_OPERATIONS), case_sensitive=False),
+        multiple=True,
+        required=required,
+        metavar="NAME",
+        callback=lambda _, __, names: [_OPERATIONS[name] for name in names],
+        help="Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs, "
+        "ClusterAction, IdempotentWrite or All.",
+    )
+
+
+_hosts: Final = click.option(
+    "--host", "hosts", type=Host(), multiple=True, help="Only from this IP address."
+)
+_prefix: Final = click.option("--prefix", is_flag=True, help="The names are prefixes.")
+
+
+@click.group("acl", cls=Group)
+def command() -> None:
+    """List, add, remove and check ACLs; grant an app what it needs."""
+
+
+@command.command("list")
+@_users(required=False)
+@_resource_options
+def list_command(users: Sequence[str], **named: Any) -> None:
+    """List the ACLs: all, or those that apply to the given users and resources.
+
+    Entries apply through a prefix or a wildcard too.
+    """
+    resources = _resources(**named)
+    with _admin() as admin:
+        acls = admin.acls()
+    _show(
+        acl
+        for acl in acls
+        if (not users or acl.principal in (*users, EVERY_USER))
+        and (not resources or any(acl.resource_type == r and acl.covers(n) for r, n in resources))
+    )
+
+
+@command.command("add")
+@_users(required=True)
+@_operations(required=True)
+@_resource_options
+@_prefix
+@_hosts
+@click.option("--deny", is_flag=True, help="Deny, which wins over every entry that allows.")
+def add_command(
+    users: Sequence[str],
+    operations: Sequence[Operation],
+    prefix: bool,
+    hosts: Sequence[str],
+    deny: bool,
+    **named: Any,
+) -> None:
+    """Allow or deny each operation to each user on each resource."""
+    resources = _resources(**named)
+    _check_operations(resources, operations)
+    for _, name in resources:
+        if name.endswith(WILDCARD) and (prefix or name != WILDCARD):
+            raise click.UsageError(
+                f"{name!r}: '*' is a wildcard only as the whole name. For a prefix, leave it out "
+                "and add --prefix"
+            )
+    permission = Permission.DENY if deny else Permission.ALLOW
+    acls = [
+        Acl(resource, name, _pattern(resource, prefix), user, host, operation, permission)
+        for (resource, name), user, host, operation in product(
+            resources, users, hosts or [WILDCARD], operations
+        )
+    ]
+    with _admin() as admin:
+        admin.add(acls)
+    _show(acls)
+
+
+@command.command("remove")
+@_users(required=False)
+@_operations(required=False)
+@_resource_options
+@_prefix
+@click.option("--host", "hosts", multiple=True, metavar="ADDRESS", help="Only entries for it.")
+@click.option("--deny", is_flag=True, help="Remove entries that deny, not those that allow.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+def remove_command(
+    users: Sequence[str],
+    operations: Sequence[Operation],
+    prefix: bool,
+    hosts: Sequence[str],
+    deny: bool,
+    yes: bool,
+    **named: Any,
+) -> None:
+    """Remove the ACLs that have the given values; an option that is left out matches all."""
+    patterns = {(kind, name, _pattern(kind, prefix)) for kind, name in _resources(**named)}
+    if not (users or patterns):
+        raise click.UsageError("give --user, or --topic, --group, --transactional-id or --cluster")
+    with _admin() as admin:
+        acls = [
+            acl
+            for acl in admin.acls()
+            if acl.permission_type == (Permission.DENY if deny else Permission.ALLOW)
+            and (not users or acl.principal in users)
+            and (not operations or acl.operation in operations)
+            and (not hosts or canonical_host(acl.host) in map(canonical_host, hosts))
+            and (
+                acl[:3] in patterns
+                if patterns
+                else not prefix or acl.pattern_type == Pattern.PREFIXED
+            )
+        ]
+        if not acls:
+            raise FlowlogError(
+                "no ACL matches", code="ACL_NOT_FOUND", try_command="flowlog acl list"
+            )
+        if not yes:
+            click.echo("\n".join(escaped(str(acl)) for acl in acls), err=True)
+            confirm("remove", f"this removes {plural(len(acls), 'ACL')}")
+        admin.remove(acls)
+    _show(acls)
+
+
+@command.command("check")
+@click.option("-u", "--user", type=Principal(), required=True, help="The user.")
+@_operations(required=True)
+@_resource_options
+@click.option("--host", type=Host(), default=WILDCARD, help="The user's IP address.")
+@click.pass_context
+def check_command(
+    ctx: click.Context, user: str, operations: Sequence[Operation], host: str, **named: Any
+) -> None:
+    """Tell whether a user may do something, and which entry decides. Exits with 1 if not."""
+    chosen, resources = options.current(), _resources(**named)
+    _check_operations(resources, operations)
+    with _admin() as admin:
+        acls, settings = admin.acls(), admin.authorizer_settings()
+    index, rows = AclIndex(acls), []
+    for resource, name in resources:
+        for operation in OPERATIONS[resource] if Operation.ALL in operations else operations:
+            verdict = index.decide(
+                operation, resource, name, principal=user, host=canonical_host(host)
+            )
+            is_allowed, reason = _explained(verdict, user, settings)
+            values = (
+                is_allowed,
+                title(Operation, operation),
+                title(Resource, resource),
+                name,
+                reason,
+            )
+            rows.append({one.name: value for one, value in zip(CHECK_COLUMNS, values, strict=True)})
+    emit(chosen, CHECK_COLUMNS, rows)
+    if settings.super_users is None:
+        chosen.note(
+            "the broker does not tell super.users and allow.everyone.if.no.acl.found; "
+            "this assumes that neither is set"
+        )
+    if host == WILDCARD and any(a.principal in (user, EVERY_USER) and a.host != host for a in acls):
+        chosen.note("entries for single addresses were left out; give --host to include them")
+    if not all(row["allowed"] for row in rows):
+        ctx.exit(ExitCode.FAILED)
+
+
+def _explained(verdict: Verdict, user: str, settings: AuthorizerSettings) -> tuple[bool, str]:
+    if user in (settings.super_users or ()):
+        return True, "a super user"
+    is_allowed = verdict.allows(if_no_entries=bool(settings.allows_if_no_entries))
+    if verdict.acl is not None:
+        return is_allowed, str(verdict.acl)
+    return (
+        is_allowed,
+        "the resource has no ACL, so it is open" if is_allowed else "no ACL allows it",
+    )
+
+
+@command.command("grant-app")
+@click.argument("app")
+@_users(required=True)
+@click.option(
+    "-t", "--topic", "topics", multiple=True, metavar="NAME", help="Another topic that it uses."
+)
+@_hosts
+@click.option("--dry-run", is_flag=True, help="Only show the ACLs.")
+def grant_app_command(
+    app: str, users: Sequence[str], topics: Sequence[str], hosts: Sequence[str], dry_run: bool
+) -> None:
+    """Allow a user what APP's workers need, in all versions of the app.
+
+    APP is the app's code (module:attr or file.py[:attr]), or its name with --topic for each topic
+    that it names. Run it again when the app names another topic.
+    """
+    from flowlog.streams.runtime.admin.app_acls import app_acls
+    from flowlog.streams.topology.names import checked_name
+
+    chosen = options.current()
+    name, named, prefixes = _needs_of(app, chosen)
+    named |= {checked_name(topic, "topic") for topic in topics}
+    if not named and not is_code(app):
+        chosen.note(f"only the own topics of {name} are covered: give its code, or --topic")
+    existing = chosen.cluster().topic_names()
+    acls = [
+        acl
+        for user, host in product(users, hosts or [WILDCARD])
+        for acl in app_acls(
+            name,
+            principal=user,
+            host=host,
+            topics=named,
+            read_prefixes=prefixes,
+            existing_topics=existing,
+        )
+    ]
+    if not dry_run:
+        with _admin() as admin:
+            admin.add(acls)
+    _show(acls)
+
+
+def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[str]]:
+    """The app's name, the topics that it names, and the prefixes of those that it matches."""
+    from flowlog.streams.runtime.admin.app_acls import covering_prefix, named_topics
+    from flowlog.streams.topology.names import checked_name, name_and_version
+
+    if not is_code(app):
+        return name_and_version(checked_name(app, "app"))[0], set(), []
+    topology, prefixes = load_app(app).topology(), []
+    for pattern in topology.patterns:
+        if prefix := covering_prefix(pattern.regex):
+            prefixes.append(prefix)
+        else:
+            chosen.note(
+                f"no ACL can express the pattern {pattern.name}: the app sees only the topics that "
+                "you allow with: flowlog acl add --operation Read --operation DescribeConfigs"
+            )
+    return name_and_version(topology.app)[0], named_topics(topology), prefixes
+
+
+def _admin() -> closing[AclAdmin]:
+    from flowlog.client.acls import AclAdmin
+
+    return closing(AclAdmin(options.current().settings()))
+
+
+def _resources(
+    topic: Sequence[str], group: Sequence[str], transactional_id: Sequence[str], cluster: bool
+) -> Resources:
+    return [
+        *((Resource.TOPIC, name) for name in topic),
+        *((Resource.GROUP, name) for name in group),
+        *((Resource.TRANSACTIONAL_ID, name) for name in transactional_id),
+        *([(Resource.CLUSTER, CLUSTER_NAME)] if cluster else ()),
+    ]
+
+
+def _pattern(resource: Resource, is_prefix: bool) -> Pattern:
+    return Pattern.PREFIXED if is_prefix and resource is not Resource.CLUSTER else Pattern.LITERAL
+
+
+def _check_operations(resources: Resources, operations: Sequence[Operation]) -> None:
+    """An entry with an operation that its resource does not have would never apply."""
+    if not resources:
+        raise click.UsageError("give --topic, --group, --transactional-id or --cluster")
+    for (resource, _), operation in product(resources, operations):
+        if operation not in (*OPERATIONS[resource], Operation.ALL):
+            valid = ", ".join(title(Operation, one) for one in OPERATIONS[resource])
+            raise click.UsageError(
+                f"{title(Resource, resource)} has no operation {title(Operation, operation)}; "
+                f"it has {valid}"
+            )
+
+
+def _show(acls: Iterable[Acl]) -> None:
+    rows = (
+        {
+            "permission": title(Permission, acl.permission_type),
+            "principal": acl.principal,
+            "host": acl.host,
+            "operation": title(Operation, acl.operation),
+            "resource": title(Resource, acl.resource_type),
+            "pattern": title(Pattern, acl.pattern_type),
+            "name": acl.resource_name,
+        }
+        for acl in acls
+    )
+    emit(options.current(), COLUMNS, rows)

@@ -1,0 +1,70 @@
+"""The ACLs that an app's workers need, and with them `flowlog app reset` and `rebuild`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterable
+from typing import TYPE_CHECKING, Final
+
+from flowlog.acls import Acl, Operation, Pattern, Permission, Resource
+
+if TYPE_CHECKING:
+    from flowlog.streams.topology.topology import Topology
+
+_PLAIN_START: Final = re.compile(r"\^?((?:(?:[A-Za-z0-9_-]|\\[._-])(?![*?{]))*)")
+"""The characters at the start of a regular expression that stand for themselves, exactly once."""
+
+
+def app_acls(
+    app: str,
+    *,
+    principal: str,
+    host: str,
+    topics: Iterable[str] = (),
+    read_prefixes: Iterable[str] = (),
+    existing_topics: Container[str] = (),
+) -> list[Acl]:
+    """The entries for every version of the app of this name.
+
+    Args:
+        topics: those that the app names. Any of them may be the target of `ctx.send`.
+        read_prefixes: the starts of the names of topics that it reads through patterns.
+        existing_topics: the app need not create these.
+    """
+    own = f"{app}-", f"{app}."
+    grants = [
+        *((Resource.TOPIC, prefix, Pattern.PREFIXED, Operation.ALL) for prefix in own),
+        (Resource.GROUP, app, Pattern.LITERAL, Operation.ALL),
+        (Resource.GROUP, f"{app}.", Pattern.PREFIXED, Operation.ALL),
+        *((Resource.TRANSACTIONAL_ID, prefix, Pattern.PREFIXED, Operation.ALL) for prefix in own),
+    ]
+    reading = Operation.READ, Operation.DESCRIBE_CONFIGS
+    for topic in topics:
+        if not topic.startswith(own):
+            creating = () if topic in existing_topics else (Operation.CREATE,)
+            operations = *reading, Operation.WRITE, *creating
+            grants += ((Resource.TOPIC, topic, Pattern.LITERAL, one) for one in operations)
+    for prefix in read_prefixes:
+        grants += ((Resource.TOPIC, prefix, Pattern.PREFIXED, one) for one in reading)
+    return sorted(
+        {
+            Acl(resource, name, pattern, principal, host, operation, Permission.ALLOW)
+            for resource, name, pattern, operation in grants
+        }
+    )
+
+
+def named_topics(topology: Topology) -> set[str]:
+    return {topic.name for topic in topology.external_topics} | topology.dead_letter_topics
+
+
+def covering_prefix(regex: re.Pattern[str]) -> str | None:
+    """The prefix that matches the same names as `regex`; None if there is none.
+
+    A prefix that matched more would grant more than the app needs.
+    """
+    start = _PLAIN_START.match(regex.pattern)
+    assert start is not None
+    is_exact = regex.pattern[start.end() :] in (".*", ".+", ".*$", ".+$")
+    has_flags = regex.flags & (re.IGNORECASE | re.VERBOSE)
+    return start[1].replace("\\", "") if start[1] and is_exact and not has_flags else None
