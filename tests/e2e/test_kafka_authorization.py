@@ -21,6 +21,7 @@ from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
 
+REWRITES = bool(os.environ.get("FLOWLOG_REWRITE_TRANSCRIPTS"))
 PASSWORDS = " ".join(f'user_{user}="{user}"' for user in comparison.USERS)
 JAAS = f"org.apache.kafka.common.security.plain.PlainLoginModule required {PASSWORDS};"
 
@@ -69,6 +70,6 @@ def test_apache_kafka_takes_the_acl_commands_and_gives_the_recorded_answers(tmp_
 
         add_check_list_and_remove(acl, settle)
         found = anyio.run(ask_all)
-    if os.environ.get("FLOWLOG_REWRITE_TRANSCRIPTS"):
+    if REWRITES:
         comparison.record(found)
     assert found == comparison.recorded()
