@@ -23,6 +23,10 @@ COMMANDS: Final = {
         "flowlog.cli.demo",
         "Watch a month of real flights being counted by a Python function.",
     ),
+    "init": (
+        "flowlog.cli.init",
+        "Write a flowlog.toml; with --secure, all that a secured cluster needs.",
+    ),
     "broker": ("flowlog.cli.broker", "Run a broker until SIGTERM or Ctrl-C."),
     "worker": (
         "flowlog.cli.worker",
@@ -30,6 +34,10 @@ COMMANDS: Final = {
     ),
     "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
     "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
+    "doctor": (
+        "flowlog.cli.doctor.command",
+        "Check the installation, the connection, the cluster and APP, and say what to do.",
+    ),
     "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),
     "cluster": (
         "flowlog.cli.cluster",
