@@ -150,8 +150,6 @@ REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
         *_refused("flowlog has no Kerberos", "sasl.kerberos.*"),
         *_refused("flowlog has no delegation tokens", "delegation.token.*"),
         *_refused("flowlog's TLS and logins have no such setting", "ssl.*", "sasl.*"),
-        *_refused("flowlog has no ACLs", "authorizer.class.name", "super.users"),
-        *_refused("flowlog has no ACLs", "allow.everyone.if.no.acl.found", unless="true"),
         *_refused(
             "a listener has its own TLS and SASL settings and max.connections only, given at start",
             "listener.name.*",
