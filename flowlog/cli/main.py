@@ -28,6 +28,10 @@ COMMANDS: Final = {
         "flowlog.cli.worker",
         "Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C.",
     ),
+    "console": (
+        "flowlog.cli.console",
+        "Serve the web console for a cluster until SIGTERM or Ctrl-C.",
+    ),
     "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
     "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
     "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),

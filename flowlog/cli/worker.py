@@ -16,6 +16,7 @@ from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
+from flowlog.console.mount import MODE_VARIABLE, MODES
 from flowlog.errors import FlowlogError
 from flowlog.logs import say
 from flowlog.web.server import ALLOW_HOSTS, parse_http
@@ -39,6 +40,21 @@ allow_host_option = click.option(
     expose_value=False,
     callback=_allow_hosts,
     help="Also answer queries for this host name, as behind a proxy; * allows any.",
+)
+
+
+def _set_console(_context: click.Context, _option: click.Parameter, mode: str | None) -> None:
+    if mode:
+        os.environ[MODE_VARIABLE] = mode
+
+
+console_option = click.option(
+    "--console",
+    type=click.Choice(MODES),
+    envvar=MODE_VARIABLE,
+    expose_value=False,
+    callback=_set_console,
+    help="The web console. With auto, the default, it is read-only except on a loopback address.",
 )
 
 
@@ -76,6 +92,7 @@ class WorkerCommand(ProcessCommand):
     help=f"Where to answer queries (default {DEFAULT_HTTP}); PORT+ is that port or the next free one.",
 )
 @allow_host_option
+@console_option
 @click.option(
     "--standbys",
     is_flag=True,

@@ -26,7 +26,7 @@ from .errors import (
     code_of,
     topic_not_found,
 )
-from .settings import Address, ClientSettings, new_client
+from .settings import Address, ClientSettings, new_client, parse_bootstrap
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -95,6 +95,10 @@ class Cluster:
         """The same cluster with a short timeout, for requests that the caller can do without."""
         timeout_s = QUICK_TIMEOUT_S + self.connect_s
         return Cluster(dataclasses.replace(self.settings, timeout_s=timeout_s))
+
+    def known_addresses(self) -> tuple[Address, ...]:
+        """The brokers of the last metadata, or else the bootstrap addresses."""
+        return parse_bootstrap(",".join(self._brokers) or self.settings.bootstrap)
 
     def new_admin(self) -> Any:
         """Another AdminClient, not yet connected. It can start from any broker seen so far.

@@ -190,8 +190,8 @@ class Worker:
         tables = self._tables = RoutedTables(self)
         self._app.set_query_service(tables)
         if self._http_address is not None and self._server is None:
-            brokers = self._transport.settings.addresses()
-            server = self._server = HttpServer(self, tables, self._http_address, brokers)
+            settings = self._transport.settings
+            server = self._server = HttpServer(self, tables, self._http_address, settings)
             self.own_address = server.start()
             log.info("%s: serving queries at http://%s", self._name, server.address)
         session.committer.address = self.own_address

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flowlog.client.settings import Address
+from flowlog.client.settings import Address, ClientSettings
 from flowlog.web.server import ANY_ADDRESS, WebServer
 
 if TYPE_CHECKING:
@@ -21,25 +21,33 @@ class HttpServer:
     """Listens at once, serves between `start` and `stop`."""
 
     def __init__(
-        self, worker: Worker, tables: RoutedTables, address: str, brokers: Sequence[Address]
+        self, worker: Worker, tables: RoutedTables, address: str, settings: ClientSettings
     ) -> None:
         """Listen.
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
-            brokers: used to find a local address that other workers can reach.
+            settings: for the console, and to find a local address that other workers can reach.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
         """
+        from flowlog.console.mount import MountedConsole, chosen_mode
+
+        mode = chosen_mode()
         self._server = WebServer(address)
         host, port = self._server.host, self._server.port
         if host in ANY_ADDRESS:
-            host = _own_host(brokers) or host
+            host = _own_host(settings.addresses()) or host
         self.address = str(Address(host, port))
         self._worker = worker
         self._tables = tables
         self._events: ChangeEvents | None = None
+        self._console: MountedConsole | None = None
+        if mode != "off":
+            self._console = MountedConsole(
+                settings, mode=mode, host=self._server.host, workers=[self.address]
+            )
 
     def start(self) -> str:
         """Serve; return HOST:PORT."""
@@ -48,13 +56,18 @@ class HttpServer:
         from .http_routes import build_asgi
 
         self._events = ChangeEvents(lambda: self._worker.connect())
-        self._server.start(build_asgi(self._worker, self._tables, self._events))
+        routes = build_asgi(self._worker, self._tables, self._events)
+        if self._console is not None:
+            routes.router.default = self._console
+        self._server.start(routes)
         return self.address
 
     def stop(self) -> None:
         """Finish in-flight requests, then close."""
         if self._events is not None:
             self._events.close()
+        if self._console is not None:
+            self._console.close()
         self._server.stop()
 
     def close_socket(self) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.cli.main import main
+from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.queries import http_routes
 from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.web.guard import URL_BYTES_MAX
@@ -36,7 +37,7 @@ def serving():
             partition_count=box.partition_count,
             query_refusal_reason=lambda: None,
         )
-        server = HttpServer(worker, box.tables, "127.0.0.1:0", [])
+        server = HttpServer(worker, box.tables, "127.0.0.1:0", ClientSettings("127.0.0.1:1"))
         try:
             yield server.start()
         finally:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flowlog.client.settings import Address
+from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.streams.runtime.queries.http_server import HttpServer
 from flowlog.web.server import listen
@@ -40,7 +40,7 @@ def test_a_port_that_is_bound_and_not_listened_at_is_found_free_by_nobody_else()
 
 def test_a_worker_at_all_addresses_tells_one_that_others_reach() -> None:
     nobody: Any = None
-    server = HttpServer(nobody, nobody, "0.0.0.0:0", [Address("127.0.0.1", 9092)])
+    server = HttpServer(nobody, nobody, "0.0.0.0:0", ClientSettings("127.0.0.1:9092"))
     server.stop()
     host, _, port = server.address.rpartition(":")
     assert (host, port != "0") == ("127.0.0.1", True)

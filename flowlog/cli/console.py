@@ -1,0 +1,45 @@
+"""`flowlog console`: the console for any Kafka cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from . import options
+from .exits import ExitCode
+from .worker import WorkerCommand, allow_host_option
+
+DEFAULT_HTTP: Final = "127.0.0.1:6060+"
+
+
+@click.command("console", cls=WorkerCommand)
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    default=DEFAULT_HTTP,
+    show_default=True,
+    help="Where to serve it; PORT+ is that port or the next free one.",
+)
+@allow_host_option
+@click.option(
+    "--allow-changes/--read-only",
+    default=None,
+    help="By default, changes are allowed only on a loopback address.",
+)
+def command(http: str, allow_changes: bool | None) -> int:
+    """Serve the web console for a cluster until SIGTERM or Ctrl-C.
+
+    It shows topics, groups, brokers and transactions of any Kafka cluster, and the flowlog apps that
+    run on it.
+    """
+    from flowlog.console.mount import serving
+    from flowlog.streams.runtime.process import stop_event
+
+    cluster = options.current().cluster()
+    cluster.admin  # noqa: B018 - a wrong address or login fails here, not in the browser
+    mode = {None: "auto", True: "read-write", False: "read-only"}[allow_changes]
+    with stop_event() as stop, serving(cluster.settings, http, mode=mode) as url:
+        print(f"console at {url}", flush=True)
+        stop.wait()
+    return ExitCode.OK

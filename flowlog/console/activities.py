@@ -1,0 +1,73 @@
+"""What the apps' workers report. It is read when a page asks, and shared between pages."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.activity.reading import TIMEOUT_S, activity_of
+from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.streams.runtime.admin.inventory import members_of
+from flowlog.streams.runtime.kafka.positions import decode_position
+
+from .sample import GroupSample, Sample
+from .workers import ask_worker
+
+SHARED_S: Final = 1.0
+"""A reading serves all pages for so long."""
+SPAN_S: Final = 7.0
+"""Rates cover at most this time."""
+
+
+class Activities:
+    """Thread-safe. Its methods raise `ClientError` if the cluster does not respond."""
+
+    def __init__(self, cluster: Cluster, workers: Sequence[str]) -> None:
+        """`workers`: see `MountedConsole`."""
+        self._cluster = cluster
+        self._workers = workers
+        self._readings: dict[str, list[tuple[float, AppActivity]]] = {}
+        self._locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+
+    def apps(self, sample: Sample) -> dict[str, GroupSample]:
+        """The groups that are apps. One without a commit is known only through its worker."""
+        own = set()
+        for address in self._workers:
+            with suppress(FlowlogError, ValueError, KeyError, TypeError):
+                settings = self._cluster.settings
+                answer = ask_worker(settings, address, "/v1/topology", timeout_s=TIMEOUT_S)
+                own.add(json.loads(answer)["app"])
+        return {
+            name: one for name, one in sample.read_groups().items() if one.is_app or name in own
+        }
+
+    def group_of(self, sample: Sample, app: str) -> GroupSample:
+        """Raises APP_NOT_FOUND."""
+        group = sample.read_groups().get(app)
+        if group is None or not (group.is_app or app in self.apps(sample)):
+            hint = "an app is listed once a worker has committed a record"
+            raise FlowlogError(f"no app {app!r}", code="APP_NOT_FOUND", hint=hint)
+        return group
+
+    def read(self, group: GroupSample) -> AppActivity:
+        """The first reading in a while has no rates."""
+        app = group.summary.group_id
+        with self._locks[app]:
+            now_s = time.monotonic()
+            kept = [one for one in self._readings.get(app, ()) if now_s - one[0] < SPAN_S]
+            if kept and now_s - kept[-1][0] < SHARED_S:
+                return kept[-1][1]
+            members = members_of(self._cluster, app)
+            commits = (group.commits or {}).values() if members else ()
+            positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
+            before = kept[0][1] if kept else None
+            activity = activity_of(app, members, positions, before, self._workers)
+            self._readings[app] = [*kept, (time.monotonic(), activity)]
+            return activity

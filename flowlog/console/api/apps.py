@@ -1,0 +1,89 @@
+"""Apps: their workers, topology, tasks and errors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
+
+from msgspec import structs
+
+from flowlog.streams.runtime.activity.report import Graph
+from flowlog.streams.runtime.activity.summary import AppActivity
+
+from ..context import Context
+from ..endpoints import Count, Limit, Name, paged
+from ..sample import GroupSample
+from .groups import group_history, group_row
+
+THREADS: Final = 8
+
+
+def read_all(context: Context, groups: Iterable[GroupSample]) -> list[AppActivity]:
+    """Side by side, as a worker that does not respond takes seconds."""
+    with ThreadPoolExecutor(THREADS, "flowlog-console") as pool:
+        return list(pool.map(context.activities.read, groups))
+
+
+def list_apps(
+    context: Context, search: str = "", offset: Count = 0, limit: Limit = 50
+) -> dict[str, Any]:
+    apps = context.activities.apps(context.sampler.latest())
+    matching = [group for name, group in apps.items() if search.casefold() in name.casefold()]
+    shown, page = paged(matching, offset, limit)
+    pairs = zip(shown, read_all(context, shown), strict=True)
+    return {"apps": [app_row(context, *pair) for pair in pairs], **page}
+
+
+def app_row(context: Context, group: GroupSample, activity: AppActivity) -> dict[str, Any]:
+    """`rate`: the records per second that the app reads of its input topics."""
+    inputs = [topic.name for topic in activity.graph.topics if topic.role == "input"]
+    rates = activity.topic_rates
+    return {
+        **group_row(context, group),
+        "state": _state(activity),
+        "worker_count": len(activity.workers),
+        "rate": sum(rates.get(topic, 0.0) for topic in inputs) if rates else None,
+        "busiest_step": activity.busiest_step,
+        "last_error_ms": activity.errors[0].at_ms if activity.errors else None,
+    }
+
+
+def _state(activity: AppActivity) -> str:
+    reports = [worker.report for worker in activity.workers if worker.report is not None]
+    if not activity.workers:
+        return "stopped"
+    if any(worker.status == "unreachable" for worker in activity.workers):
+        return "unreachable"
+    if any(task.state == "restoring" for report in reports for task in report.tasks):
+        return "restoring"
+    return "not ready" if any(report.unready_reason for report in reports) else "running"
+
+
+def show_app(context: Context, name: Name) -> dict[str, Any]:
+    """`activity` is an `AppActivity`. `topic_flows` has rates and lags for the topics of its graph."""
+    sample = context.sampler.latest()
+    group = context.activities.group_of(sample, name)
+    activity = context.activities.read(group)
+    workers = tuple(  # Each report repeats the graph and its errors.
+        structs.replace(
+            one, report=one.report and structs.replace(one.report, graph=Graph(), errors=())
+        )
+        for one in activity.workers
+    )
+    read = {part.topic for part in group.lags}
+    flows = [
+        {
+            "name": topic.name,
+            "read": activity.topic_rates.get(topic.name),
+            "written": sample.rates.get(topic.name),
+            "lag": group.lag(topic.name)[0] if topic.name in read else None,
+        }
+        for topic in activity.graph.topics
+    ]
+    return {
+        **app_row(context, group, activity),
+        "activity": structs.replace(activity, workers=workers),
+        "topic_flows": flows,
+        "history": group_history(context, name),
+    }

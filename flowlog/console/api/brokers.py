@@ -1,0 +1,127 @@
+"""Brokers, the replicas on them, and the metadata quorum."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from flowlog.client.cluster_admin import Broker, QuorumState
+from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.log_dirs import describe_log_dirs
+from flowlog.errors import FlowlogError
+
+from ..context import Context
+from ..endpoints import Count, Limit, paged
+from ..sample import Sample
+
+T = TypeVar("T")
+
+
+def list_brokers(context: Context) -> dict[str, Any]:
+    """`quorum` is null if it has no leader, or if the cluster does not tell: see `has_quorum`."""
+    sample = context.sampler.latest()
+    state = sample.state
+    return {
+        "cluster_id": state.cluster_id,
+        "brokers": _broker_rows(sample),
+        "partition_count": len(state.partitions),
+        "offline": sum(one.leader is None for one in state.partitions),
+        "under_replicated": sum(len(one.in_sync) < len(one.replicas) for one in state.partitions),
+        "moving": len(state.moves),
+        "has_quorum": sample.has_quorum,
+        "quorum": state.quorum and _quorum(state.quorum, sample.at_ms),
+    }
+
+
+def _broker_rows(sample: Sample) -> list[dict[str, Any]]:
+    state = sample.state
+    leaders = Counter(one.leader for one in state.partitions)
+    replicas = Counter(node for one in state.partitions for node in one.replicas)
+    in_sync = Counter(node for one in state.partitions for node in one.in_sync)
+    known: dict[int, Broker | None] = dict.fromkeys(
+        replicas
+    )  # Not every cluster lists absent ones.
+    known |= {broker.node_id: broker for broker in state.brokers}
+    return [
+        {
+            "id": node,
+            "address": broker and str(broker.address),
+            "rack": broker and broker.rack,
+            "is_away": broker is None or broker.is_away,
+            "is_controller": state.quorum is not None and state.quorum.leader == node,
+            "leaders": leaders[node],
+            "replicas": replicas[node],
+            "out_of_sync": replicas[node] - in_sync[node],
+        }
+        for node, broker in sorted(known.items())
+    ]
+
+
+def _quorum(quorum: QuorumState, now_ms: int) -> dict[str, Any]:
+    members = [
+        {
+            "id": one.node_id,
+            "role": "leader" if is_leader else "voter" if one.is_voter else "observer",
+            "end_offset": one.end_offset,
+            "lag": one.end_offset and max(0, quorum.high_watermark - one.end_offset),
+            "silent_seconds": one.fetched_ms and max(0, now_ms - one.fetched_ms) / 1000,
+            "is_away": not is_leader and one.is_away(now_ms),
+        }
+        for one in quorum.members
+        for is_leader in [one.is_voter and one.node_id == quorum.leader]
+    ]
+    return {**quorum._asdict(), "members": members}
+
+
+def show_broker(context: Context, id: int) -> dict[str, Any]:
+    """`directories` and `settings` are null if the broker does not tell; `refusals` say why."""
+    sample = context.sampler.latest()
+    row = next((one for one in _broker_rows(sample) if one["id"] == id), None)
+    if row is None:
+        raise FlowlogError(f"no broker {id}", code="NOT_FOUND")
+    refusals: list[str] = []
+
+    def ask(call: Callable[[Broker], T]) -> T | None:
+        for broker in sample.state.brokers:
+            if broker.node_id == id and not broker.is_away:
+                try:
+                    return call(broker)
+                except FlowlogError as error:
+                    refusals.append(str(error))
+        return None
+
+    folders = ask(lambda broker: describe_log_dirs(context.settings, broker.address, {}))
+    return {
+        **row,
+        "directories": folders and [{**one._asdict(), "sizes": None} for one in folders],
+        "settings": ask(lambda _: describe_settings(context.cluster, ResourceKind.BROKER, str(id))),
+        "refusals": refusals,
+    }
+
+
+def list_replicas(
+    context: Context,
+    search: str = "",
+    broker: int | None = None,
+    offset: Count = 0,
+    limit: Limit = 50,
+) -> dict[str, Any]:
+    """Offline partitions come first, then those with a replica that is not in sync."""
+    state, folded = context.sampler.latest().state, search.casefold()
+    moves = {(move.topic, move.partition): move for move in state.moves}
+    matching = sorted(
+        (
+            one
+            for one in state.partitions
+            if folded in one.topic.casefold() and (broker is None or broker in one.replicas)
+        ),
+        key=lambda one: (
+            one.leader is not None,
+            len(one.in_sync) >= len(one.replicas),
+            one.topic.startswith("__"),
+        ),
+    )
+    shown, page = paged(matching, offset, limit)
+    rows = [{**one._asdict(), "is_moving": (one.topic, one.partition) in moves} for one in shown]
+    return {"partitions": rows, **page}

@@ -1,0 +1,138 @@
+"""Consumer groups, their lag, and resets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Literal
+
+from msgspec import Struct
+
+from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
+from flowlog.client.group_offsets import OffsetMove
+from flowlog.client.groups import describe_group
+from flowlog.client.offsets import Partition
+from flowlog.client.positions import parse_position
+from flowlog.clock import SystemClock
+from flowlog.streams.runtime.admin import group_reset
+
+from ..context import Context
+from ..endpoints import Change, Count, Limit, Name, PartitionNumber, paged
+from ..sample import GroupSample
+
+
+def group_row(context: Context, group: GroupSample) -> dict[str, Any]:
+    """What every list says of a group."""
+    name, (lag, lag_seconds) = group.summary.group_id, group.lag()
+    return {
+        "name": name,
+        "state": group.summary.state,
+        "type": group.summary.type,
+        "is_app": group.is_app,
+        "topics": sorted({part.topic for part in group.commits or ()}),
+        "rate": group.rate,
+        "lag": lag,
+        "lag_seconds": lag_seconds,
+        "trend": context.sampler.trend(("lag", name)),
+    }
+
+
+def group_history(context: Context, name: str) -> dict[str, Any]:
+    return context.sampler.chart(**{kind: (kind, name) for kind in ("lag", "lag_seconds", "read")})
+
+
+def list_groups(
+    context: Context,
+    search: str = "",
+    sort: Literal["name", "state", "rate", "lag", "lag_seconds"] = "name",
+    descending: bool = False,
+    offset: Count = 0,
+    limit: Limit = 50,
+) -> dict[str, Any]:
+    folded, known = search.casefold(), context.sampler.latest().read_groups()
+    groups = [one for name, one in known.items() if folded in name.casefold()]
+    orders: Mapping[str, Any] = {
+        "name": lambda one: one.summary.group_id.casefold(),
+        "state": lambda one: one.summary.state,
+        "rate": lambda one: one.rate or 0.0,
+        "lag": lambda one: one.lag()[0] or 0,
+        "lag_seconds": lambda one: one.lag()[1] or 0.0,
+    }
+    shown, page = paged(sorted(groups, key=orders[sort], reverse=descending), offset, limit)
+    return {"groups": [group_row(context, group) for group in shown], **page}
+
+
+def show_group(context: Context, name: Name) -> dict[str, Any]:
+    detail = describe_group(context.cluster, name)
+    group = context.sampler.latest().groups.get(name) or GroupSample(detail, None, {}, None)
+    readers = {part: member for member in detail.members for part in member.partitions}
+    partitions = [
+        {
+            "topic": part.topic,
+            "partition": part.number,
+            "committed_offset": lag and lag.committed_offset,
+            "end_offset": lag and lag.end_offset,
+            "lag": lag and lag.records,
+            "lag_seconds": lag and lag.seconds,
+            "member_id": readers[part].member_id if part in readers else None,
+        }
+        for part in sorted({*group.lags, *readers, *(group.commits or ())})
+        for lag in [group.lags.get(part)]
+    ]
+    return {
+        **group_row(context, group),
+        "state": detail.state,
+        "assignor": detail.assignor,
+        "coordinator": detail.coordinator,
+        "members": detail.members,
+        "partitions": partitions,
+        "history": group_history(context, name),
+    }
+
+
+class PlannedMove(Struct, frozen=True, forbid_unknown_fields=True):
+    topic: Name
+    partition: PartitionNumber
+    current_offset: Count | None
+    new_offset: Count
+
+
+def reset(
+    context: Context,
+    name: Name,
+    to: str,
+    topics: tuple[Name, ...] = (),
+    plan: tuple[PlannedMove, ...] | None = None,
+) -> Change:
+    """`to` is a position as in `flowlog groups reset`.
+
+    Send back the `plan` that was shown: its offsets are committed, even if the log has grown since.
+    It is refused if the group's offsets have changed.
+    """
+    cluster = context.cluster
+    position = parse_position(to, now_ms=SystemClock().now_ms())
+    members = describe_group(cluster, name).members
+    group_reset.refuse_app(cluster, name)
+    if members:
+        raise ClientError(f"cannot reset {name!r}: it has members", code=GROUP_NOT_EMPTY)
+    moves = group_reset.plan_group_reset(cluster, name, position, topics)
+    if plan is not None:
+        current = {move.partition: move.current for move in moves}
+        moves = tuple(
+            OffsetMove(Partition(one.topic, one.partition), one.current_offset, one.new_offset)
+            for one in plan
+        )
+        if {move.partition: move.current for move in moves} != current:
+            message = f"the offsets of {name!r} have changed since the plan was made"
+            raise ClientError(message, code="PLAN_OUTDATED", hint="make a new plan")
+
+    def apply() -> str:
+        group_reset.reset_group(cluster, name, moves)
+        return f"Reset the offsets of {name}."
+
+    options = ["--to", to, *(word for topic in topics for word in ("-t", topic)), "--execute"]
+    return Change(
+        f"Moving {name} {group_reset.effect_of(cluster, moves)}.",
+        context.command("groups reset", name, options=options),
+        apply,
+        [PlannedMove(m.partition.topic, m.partition.number, m.current, m.new) for m in moves],
+    )

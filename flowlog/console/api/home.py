@@ -1,0 +1,127 @@
+"""The first page: whether all is well, and if not, where to look."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, Literal, NamedTuple
+
+from flowlog.client.cluster_admin import Problem
+from flowlog.streams.runtime.activity.summary import AppActivity
+
+from ..context import Context
+from ..sample import GroupSample, Sample
+from .apps import app_row, read_all
+from .groups import group_row
+from .topics import is_internal
+
+ROWS: Final = 5
+APPS_MAX: Final = 50
+"""Of so many apps the workers are asked."""
+BEHIND_S: Final = 60
+RECENT_MS: Final = 600_000
+_OF_PARTITIONS: Final = {"offline": "no leader", "under-replicated": "a replica out of sync"}
+
+
+class Finding(NamedTuple):
+    """A problem. `page` and `name` say where the console shows more."""
+
+    severity: Literal["error", "warning"]
+    text: str
+    detail: str
+    page: str
+    name: str = ""
+
+
+def home(context: Context) -> dict[str, Any]:
+    sample = context.sampler.latest()
+    apps = {} if sample.groups_error else context.activities.apps(sample)
+    asked = list(apps.values())[:APPS_MAX]
+    activities = read_all(context, asked)
+    findings = [*_of_cluster(sample.problems), *_of_groups(sample, apps)]
+    findings += [found for one in activities for found in _of_workers(one, sample.at_ms)]
+    findings.sort(key=lambda one: one.severity != "error")
+    behind = [group for group in sample.groups.values() if group.lag()[0]]
+    behind.sort(key=lambda group: (group.lag()[1] or 0.0, group.lag()[0]), reverse=True)
+    busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
+    busy.sort(key=lambda topic: -sample.rates[topic])
+    return {
+        "health": findings[0].severity if findings else "ok",
+        "verdict": _verdict(sample, findings),
+        "problems": [one._asdict() for one in findings[:50]],
+        "broker_count": sum(not broker.is_away for broker in sample.state.brokers),
+        "topic_count": sum(not is_internal(name) for name in sample.catalog.topics),
+        "partition_count": len(sample.state.partitions),
+        "group_count": None if sample.groups_error else len(sample.groups),
+        "apps": [app_row(context, *pair) for pair in zip(asked, activities, strict=True)][:ROWS],
+        "lags": [group_row(context, group) for group in behind[:ROWS]],
+        "topics": [
+            {"name": t, "rate": sample.rates[t], "trend": context.sampler.trend(("written", t))}
+            for t in busy[:ROWS]
+        ],
+        "history": context.sampler.chart(written=("written", ""), read=("all_read", "")),
+    }
+
+
+def _verdict(sample: Sample, findings: Sequence[Finding]) -> str:
+    if len(findings) > 1:
+        return f"{findings[0].text}, and there {_are(len(findings) - 1, 'more problem')}."
+    if findings:
+        return f"{findings[0].text}."
+    count = len(sample.state.brokers)
+    brokers = "the broker is" if count == 1 else f"all {count} brokers are"
+    return f"All is well: {brokers} up, and every partition is in sync."
+
+
+def _are(count: int, noun: str) -> str:
+    return f"is 1 {noun}" if count == 1 else f"are {count:,} {noun}s"
+
+
+def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
+    """The partitions with one kind of problem make one finding."""
+    partitions: defaultdict[str, list[Problem]] = defaultdict(list)
+    for one in problems:
+        if one.problem in _OF_PARTITIONS:
+            partitions[one.problem].append(one)
+        elif one.problem == "no-controller":
+            yield Finding("error", "The cluster has no controller", one.detail, "brokers")
+        elif one.problem == "unreadable":
+            yield Finding("error", f"The {one.subject} cannot be read", one.detail, "brokers")
+        elif one.problem == "broker-away":
+            yield Finding("error", f"{one.subject.capitalize()} is down", one.detail, "brokers")
+        else:
+            text = f"{one.subject.capitalize()} is missing from the quorum"
+            yield Finding("warning", text, one.detail, "brokers")
+    for kind, (first, *more) in partitions.items():
+        subject = f"{len(more) + 1:,} partitions have" if more else "1 partition has"
+        yield Finding(
+            "error" if kind == "offline" else "warning",
+            f"{subject} {_OF_PARTITIONS[kind]}",
+            f"{first.subject}: {first.detail}",
+            "brokers",
+        )
+
+
+def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Finding]:
+    """A plain group without members is no problem: many are left over, or run now and then."""
+    for name, group in sample.groups.items():
+        records, seconds = group.lag()
+        noun, page = ("The app", "apps") if name in apps else ("The group", "groups")
+        waiting = f"There {_are(records or 0, 'unread record')}."
+        if name in apps and not group.has_members and records:
+            yield Finding("warning", f"{noun} {name} has no worker", waiting, page, name)
+        elif group.has_members and seconds is not None and seconds >= BEHIND_S:
+            text = f"{noun} {name} is {seconds / 60:,.0f} min behind"
+            yield Finding("warning", text, waiting, page, name)
+
+
+def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
+    app = activity.app
+    for worker in activity.workers:
+        if worker.status == "unreachable":
+            text = f"A worker of {app} cannot be reached"
+            yield Finding("warning", text, worker.problem, "apps", app)
+    for error in activity.errors[:1]:
+        if now_ms - error.at_ms < RECENT_MS:
+            text = f"The step {error.step} of {app} has failed lately"
+            yield Finding("warning", text, error.error, "errors", app)

@@ -1,0 +1,124 @@
+"""An app's dead letters: list, replay and drop, as `flowlog dlq` does."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final
+
+from msgspec import Meta
+
+from flowlog.client.offsets import Partition, offset_ranges
+from flowlog.errors import FlowlogError
+from flowlog.streams.dead_letters import Letter, select
+from flowlog.streams.runtime.admin.inventory import members_of
+from flowlog.streams.runtime.admin.letters import AppLetters
+from flowlog.streams.topology.names import dlq_topic
+
+from ..context import Context
+from ..endpoints import Change, Count, Limit, Name, paged
+
+OFFSETS_MAX: Final = 50_000
+"""A letter's state is known only when all are read, and they must fit into memory."""
+REPLAY_WAIT_S: Final = 5.0
+
+Ids = Annotated[tuple[Name, ...], Meta(min_length=1, max_length=500)]
+
+
+def list_letters(
+    context: Context, app: Name, settled: bool = False, offset: Count = 0, limit: Limit = 50
+) -> dict[str, Any]:
+    """Newest first. `settled`: also those that were replayed or dropped."""
+    letters = _letters_of(context, app).read()[::-1]
+    wanted = [letter for letter in letters if settled or not letter.is_settled]
+    shown, page = paged(wanted, offset, limit)
+    rows = [
+        {
+            **_plan_row(letter),
+            "note": letter.note,
+            "origin": letter.origin,
+            "can_replay": not (letter.is_settled or letter.obstacle),
+            "is_settled": letter.is_settled,
+            "traceback": letter.field("stacktrace"),
+            "record": context.decoder.document(letter.record),
+        }
+        for letter in shown
+    ]
+    return {"letters": rows, "hidden": len(letters) - len(wanted), **page}
+
+
+def replay(context: Context, app: Name, ids: Ids) -> Change:
+    store, letters = _chosen(context, app, ids)
+    if blocked := next((letter for letter in letters if letter.obstacle), None):
+        message = f"{blocked.id} cannot be replayed: {blocked.obstacle}"
+        raise FlowlogError(message, code="LETTER_NOT_REPLAYED")
+
+    def apply() -> str:
+        store.ask([letter for letter in letters if letter.state != "waiting"], "waiting")
+        wait_s = REPLAY_WAIT_S if members_of(context.cluster, app) else 0.0
+        return _outcome(store.outcomes(letters, wait_s))
+
+    summary = (
+        f"This gives {_count(letters)} to the step that failed, once."
+        " A record that fails again becomes a new letter."
+    )
+    command = _command(context, "replay", store, letters)
+    return Change(summary, command, apply, [_plan_row(letter) for letter in letters])
+
+
+def drop(context: Context, app: Name, ids: Ids) -> Change:
+    store, letters = _chosen(context, app, ids)
+
+    def apply() -> str:
+        store.ask(letters, "dropped")
+        return _outcome(store.outcomes(letters))
+
+    summary = f"This drops {_count(letters)} for good. A dropped letter cannot be replayed."
+    command = _command(context, "drop", store, letters)
+    return Change(summary, command, apply, [_plan_row(letter) for letter in letters])
+
+
+def _letters_of(context: Context, app: str) -> AppLetters:
+    """Only a running worker can name a dead-letter topic other than `<app>-dlq`."""
+    group = context.activities.group_of(context.sampler.latest(), app)
+    graph, known = context.activities.read(group).graph, context.catalog.recent().topics
+    named = {dlq_topic(app), *(one.name for one in graph.topics if one.role == "dead_letters")}
+    store = AppLetters(context.cluster, app, None, named & known.keys())
+    parts = [Partition(t, one.partition) for t in store.topics for one in known.get(t, ())]
+    count = sum(one.record_count for one in offset_ranges(context.cluster, parts).values())
+    if count > OFFSETS_MAX:
+        raise FlowlogError(
+            f"{app} has up to {count:,} dead letters; the console lists {OFFSETS_MAX:,} at most",
+            code="TOO_MANY_LETTERS",
+            hint="search the dead-letter topic, or use the command line",
+            try_command=_command(context, "list", store, []),
+        )
+    return store
+
+
+def _chosen(context: Context, app: str, ids: tuple[str, ...]) -> tuple[AppLetters, list[Letter]]:
+    store = _letters_of(context, app)
+    letters = select(store.read(), ids)
+    if done := next((letter for letter in letters if letter.is_settled), None):
+        raise FlowlogError(f"{done.id} is already {done.state}", code="PLAN_OUTDATED")
+    return store, letters
+
+
+def _command(context: Context, verb: str, store: AppLetters, letters: list[Letter]) -> str:
+    topics = [] if store.topics == [dlq_topic(store.app)] else store.topics
+    options = [word for topic in topics for word in ("--topic", topic)]
+    return context.command(f"dlq {verb}", store.app, *(one.id for one in letters), options=options)
+
+
+def _plan_row(letter: Letter) -> dict[str, str]:
+    return {"id": letter.id, "state": letter.state, "step": letter.step, "error": letter.error}
+
+
+def _count(letters: list[Letter]) -> str:
+    return f"{len(letters):,} dead letter{'s' * (len(letters) != 1)}"
+
+
+def _outcome(letters: list[Letter]) -> str:
+    """As in "2 dead letters replayed; 1 dead letter waiting for a worker."."""
+    words = {"waiting": "waiting for a worker", "refused": "refused by a worker"}
+    states = sorted({letter.state for letter in letters})
+    counts = (_count([one for one in letters if one.state == state]) for state in states)
+    return "; ".join(f"{n} {words.get(s, s)}" for n, s in zip(counts, states, strict=True)) + "."

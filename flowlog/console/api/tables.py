@@ -1,0 +1,96 @@
+"""The apps' tables. A worker's answer is passed on as it is, so no number in it changes."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from msgspec import structs
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.runtime.activity.summary import AppActivity
+from flowlog.web.events import KEEP_ALIVE_S
+
+from ..context import Context
+from ..endpoints import Feed, Limit, Name
+from ..workers import ask_worker, open_worker, read_events
+from .apps import read_all
+
+QUERY_S: Final = 10.0
+"""Longer than a worker waits for a partition that is moving, so that its error arrives."""
+
+
+def list_tables(context: Context) -> dict[str, Any]:
+    """`silent` names the apps whose tables are not known, as no worker answers."""
+    activities = read_all(context, context.activities.apps(context.sampler.latest()).values())
+    return {
+        "tables": [
+            {"app": one.app, **structs.asdict(table)}
+            for one in activities
+            for table in one.graph.tables
+        ],
+        "silent": [one.app for one in activities if not _addresses(one)],
+    }
+
+
+def scan(
+    context: Context,
+    app: Name,
+    table: Name,
+    prefix: str = "",
+    since: str = "",
+    after: str = "",
+    limit: Limit = 50,
+) -> bytes:
+    query = _query(prefix=prefix, since=since, after=after, limit=str(limit))
+    return _ask(context, app, f"{_path(table)}?{query}")
+
+
+def look_up(
+    context: Context,
+    app: Name,
+    table: Name,
+    key: str = "",
+    key_base64: bytes | None = None,
+    since: str = "",
+    after: str = "",
+) -> bytes:
+    name = quote(key if key_base64 is None else key_base64, safe="")
+    return _ask(context, app, f"{_path(table)}/{name}?{_query(since=since, after=after)}")
+
+
+def follow(context: Context, app: Name, table: Name, last_id: str = "") -> Feed:
+    """The worker's feed, without a snapshot. It ends with the worker, and the browser resumes it."""
+    headers = {"accept": "text/event-stream"} | ({"last-event-id": last_id} if last_id else {})
+    address, path = _worker_of(context, app), f"{_path(table)}/changes"
+    with open_worker(
+        context.settings, address, path, timeout_s=2 * KEEP_ALIVE_S, headers=headers
+    ) as response:
+        yield from read_events(response)
+
+
+def _ask(context: Context, app: str, path: str) -> bytes:
+    return ask_worker(context.settings, _worker_of(context, app), path, timeout_s=QUERY_S)
+
+
+def _worker_of(context: Context, app: str) -> str:
+    """Any worker answers for all."""
+    activity = context.activities.read(context.activities.group_of(context.sampler.latest(), app))
+    for address in _addresses(activity):
+        return address
+    reasons = "; ".join(sorted({worker.problem for worker in activity.workers}))
+    raise FlowlogError(
+        f"no worker of {app} answers queries", code="NOT_READY", hint=reasons or "start a worker"
+    )
+
+
+def _addresses(activity: AppActivity) -> list[str]:
+    return [worker.address for worker in activity.workers if worker.status == "ok"]
+
+
+def _path(table: str) -> str:
+    return f"/v1/tables/{quote(table, safe='')}"
+
+
+def _query(**parameters: str) -> str:
+    return urlencode({name: text for name, text in parameters.items() if text})

@@ -1,0 +1,177 @@
+"""Topics. The list comes from memory; sizes are asked for afterwards, for the rows on the page."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import Meta
+
+from flowlog.client import topics as admin
+from flowlog.client.cluster_admin import PartitionState
+from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.log_dirs import describe_log_dirs
+from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
+from flowlog.client.settings import parse_property
+from flowlog.errors import FlowlogError
+from flowlog.streams.topology.names import RESET_SUFFIX, dlq_topic, name_and_version
+
+from ..context import Context
+from ..endpoints import Change, Count, Limit, Name, paged
+
+_OF_APPS: Final = ("-changelog", "-repartition", "-dlq-replays", ".versions", RESET_SUFFIX)
+
+
+def is_internal(topic: str) -> bool:
+    """Whether brokers or apps keep it for themselves."""
+    return topic.startswith("__") or topic.endswith(_OF_APPS)
+
+
+def list_topics(
+    context: Context,
+    search: str = "",
+    internal: bool = False,
+    sort: Literal["name", "partitions", "rate"] = "name",
+    descending: bool = False,
+    offset: Count = 0,
+    limit: Limit = 50,
+) -> dict[str, Any]:
+    topics, sample = context.catalog.recent().topics, context.sampler.peek()
+    rates, folded = sample.rates if sample else {}, search.casefold()
+    matching = [name for name in topics if folded in name.casefold()]
+    names = [name for name in matching if internal or not is_internal(name)]
+    orders: Mapping[str, Any] = {
+        "name": str.casefold,
+        "partitions": lambda name: len(topics[name]),
+        "rate": lambda name: rates.get(name, 0.0),
+    }
+    shown, page = paged(sorted(names, key=orders[sort], reverse=descending), offset, limit)
+    rows = [
+        {**_summary(name, topics[name]), "rate": rates.get(name)}
+        | {"trend": context.sampler.trend(("written", name))}
+        for name in shown
+    ]
+    return {"topics": rows, "hidden": len(matching) - len(names), **page}
+
+
+def _summary(name: str, partitions: Sequence[PartitionState | admin.PartitionDetail]) -> Any:
+    return {
+        "name": name,
+        "is_internal": is_internal(name),
+        "partition_count": len(partitions),
+        "replication_factor": min((len(one.replicas) for one in partitions), default=0),
+        "offline": sum(one.leader is None for one in partitions),
+        "under_replicated": sum(len(one.in_sync) < len(one.replicas) for one in partitions),
+    }
+
+
+def sizes(
+    context: Context, name: Annotated[tuple[Name, ...], Meta(max_length=500)] = ()
+) -> dict[str, Any]:
+    """By topic: `records`, an upper bound, and `size_bytes` of one replica. None if unknown."""
+    known = context.catalog.recent().topics
+    topics = {topic: known[topic] for topic in name if topic in known}
+    online = [t for t, parts in topics.items() if all(one.leader is not None for one in parts)]
+    parts = [Partition(topic, one.partition) for topic in online for one in topics[topic]]
+    records: Counter[str] = Counter()
+    for part, bounds in offset_ranges(context.cluster, parts).items():
+        records[part.topic] += bounds.record_count
+    size_bytes: Counter[str] = Counter()
+    for part, size in _partition_sizes(context, parts).items():
+        size_bytes[part.topic] += size
+    rows = [{"name": t, "records": records.get(t), "size_bytes": size_bytes.get(t)} for t in topics]
+    return {"topics": rows}
+
+
+def _partition_sizes(context: Context, parts: Collection[Partition]) -> dict[Partition, int]:
+    """Of the largest replica. Empty if a broker does not tell, as the sums would be too low."""
+    numbers: dict[str, list[int]] = {}
+    for part in parts:
+        numbers.setdefault(part.topic, []).append(part.number)
+    found: dict[Partition, int] = {}
+    with suppress(FlowlogError):
+        for broker in context.catalog.recent().brokers if parts else ():
+            for folder in describe_log_dirs(context.settings, broker.address, numbers):
+                found |= {p: max(size, found.get(p, 0)) for p, size in folder.sizes.items()}
+        return found
+    return {}
+
+
+def show_topic(context: Context, name: Name) -> dict[str, Any]:
+    """`groups` is None until the first sample. `letters_of`: the app whose dead letters it has."""
+    detail, sample = admin.describe_topic(context.cluster, name), context.sampler.peek()
+    led = [Partition(name, one.number) for one in detail.partitions if one.range]
+    stable, size_bytes = last_stable_offsets(context.cluster, led), _partition_sizes(context, led)
+    partitions = [
+        {
+            "partition": one.number,
+            "leader": one.leader,
+            "replicas": one.replicas,
+            "in_sync": one.in_sync,
+            "start_offset": one.range and one.range.start,
+            "end_offset": one.range and one.range.end,
+            "stable_offset": stable.get(Partition(name, one.number)),
+            "size_bytes": size_bytes.get(Partition(name, one.number)),
+        }
+        for one in detail.partitions
+    ]
+    groups = sample and [
+        {"name": group_id, "state": group.summary.state, "is_app": group.is_app}
+        | dict(zip(("lag", "lag_seconds"), group.lag(name), strict=True))
+        for group_id, group in sample.groups.items()
+        if any(part.topic == name for part in group.commits or ())
+    ]
+    apps = [app for app, group in sample.groups.items() if group.is_app] if sample else []
+    owners = [app for app in apps if dlq_topic(app) == name]
+    return {
+        **_summary(name, detail.partitions),
+        "topic_id": detail.topic_id,
+        "rate": sample and sample.rates.get(name),
+        "partitions": partitions,
+        "groups": groups,
+        "letters_of": max(owners, key=name_and_version, default=None),
+        "history": context.sampler.chart(written=("written", name)),
+    }
+
+
+def settings(context: Context, name: Name) -> dict[str, Any]:
+    return {"settings": describe_settings(context.cluster, ResourceKind.TOPIC, name)}
+
+
+def create(
+    context: Context,
+    name: Name,
+    partitions: Annotated[int, Meta(ge=1, lt=2**31)] | None = None,
+    replication_factor: Annotated[int, Meta(ge=1, lt=2**15)] | None = None,
+    settings: tuple[Name, ...] = (),
+) -> Change:
+    """`settings`: each as KEY=VALUE. The broker checks the topic before anyone is asked."""
+    values = dict(map(parse_property, settings))
+    topic = admin.NewTopic(name, partitions or -1, replication_factor or -1, values)
+    admin.create_topic(context.cluster, topic, validate_only=True)
+    options: list[object] = ["-p", partitions] if partitions else []
+    options += ["-r", replication_factor] if replication_factor else []
+    options += [word for key, value in values.items() for word in ("-c", f"{key}={value}")]
+
+    def apply() -> str:
+        admin.create_topic(context.cluster, topic)
+        admin.with_new_topic(context.cluster, lambda: admin.describe_topic(context.cluster, name))
+        return f"Created the topic {name}."
+
+    command = context.command("topics create", name, options=options)
+    return Change(f"This creates the topic {name}.", command, apply)
+
+
+def delete(context: Context, name: Name) -> Change:
+    ranges = [one.range for one in admin.describe_deletable(context.cluster, name).partitions]
+    count = sum(one.record_count for one in ranges if one)
+    records = f"up to {count:,}" if all(ranges) else "an unknown number of"
+
+    def apply() -> str:
+        admin.delete_topic(context.cluster, name)
+        return f"Deleted the topic {name}."
+
+    summary = f"This deletes the topic {name} with {records} records. It cannot be undone."
+    return Change(summary, context.command("topics delete", name), apply)

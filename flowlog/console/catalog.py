@@ -1,0 +1,83 @@
+"""The cluster's brokers, topics and partitions. Reading them all is costly, so they are shared."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_admin import Broker, PartitionState
+from flowlog.client.settings import Address
+
+INTERVAL_MIN_S: Final = 2.0
+INTERVAL_MAX_S: Final = 60.0
+PARTITIONS_PER_S: Final = 500
+"""How many partitions the console asks about per second, on average."""
+
+
+@dataclass(frozen=True, slots=True)
+class Catalog:
+    """`topics` are sorted by name. `brokers` are those that run."""
+
+    cluster_id: str
+    brokers: tuple[Broker, ...]
+    topics: Mapping[str, tuple[PartitionState, ...]]
+    read_s: float
+
+    def partitions(self) -> Iterator[PartitionState]:
+        return (partition for topic in self.topics.values() for partition in topic)
+
+    @property
+    def interval_s(self) -> float:
+        """How long to wait before reading it again: longer for a larger cluster."""
+        count = sum(map(len, self.topics.values()))
+        return min(max(INTERVAL_MIN_S, count / PARTITIONS_PER_S), INTERVAL_MAX_S)
+
+
+class CatalogCache:
+    """Its methods raise `ClientError` if the cluster does not respond."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._last: Catalog | None = None
+        self._lock = threading.Lock()
+
+    def recent(self) -> Catalog:
+        """While the sampler runs, it keeps the catalog recent, and this call does not wait."""
+        last = self._last
+        if last is not None and time.monotonic() - last.read_s < 2 * last.interval_s:
+            return last
+        return self.read()
+
+    def read(self) -> Catalog:
+        """Ask the cluster. Callers at the same time share one request."""
+        asked_s = time.monotonic()
+        with self._lock:
+            if self._last is None or self._last.read_s < asked_s:
+                self._last = _read(self._cluster)
+            return self._last
+
+    def forget(self) -> None:
+        with self._lock:
+            self._last = None
+
+
+def _read(cluster: Cluster) -> Catalog:
+    metadata = cluster.metadata()
+    brokers = sorted(
+        Broker(one.id, Address(one.host, one.port), None, False)
+        for one in metadata.brokers.values()
+    )
+    topics = {
+        name: tuple(
+            PartitionState(
+                name, number, p.leader if p.leader >= 0 else None, tuple(p.replicas), tuple(p.isrs)
+            )
+            for number, p in sorted(metadata.topics[name].partitions.items())
+        )
+        for name in sorted(metadata.topics)
+    }
+    return Catalog(metadata.cluster_id or "", tuple(brokers), topics, time.monotonic())

@@ -1,0 +1,61 @@
+"""How the console shows a record's bytes. Pages, the search and downloads all use it."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import Any, Final
+
+from flowlog.client.records import ReceivedRecord
+
+PREVIEW_LENGTH: Final = 2000
+"""Of a key, value or header in a list, in characters or bytes."""
+PREVIEW_HEADERS: Final = 50
+
+
+class Decoder:
+    """Text stays text, so that the browser rounds no number in it."""
+
+    def text(self, data: bytes) -> tuple[str, str | None]:
+        """The name of the format, and the bytes as text; None if they are not text."""
+        try:
+            return "text", data.decode()
+        except UnicodeDecodeError:
+            return "binary", None
+
+    def field(self, data: bytes | None, *, whole: bool) -> dict[str, Any] | None:
+        """`format`, `size_bytes`, `is_cut`, and `text` or `base64`."""
+        if data is None:
+            return None
+        form, text = self.text(data)
+        limit = None if whole else PREVIEW_LENGTH
+        is_cut = not whole and len(data if text is None else text) > PREVIEW_LENGTH
+        field: dict[str, Any] = {"format": form, "size_bytes": len(data), "is_cut": is_cut}
+        if text is not None:
+            field["text"] = text[:limit]
+        if form != "text":
+            field["base64"] = b64encode(data[:limit]).decode()
+        return field
+
+    def document(self, record: ReceivedRecord, *, whole: bool = False) -> dict[str, Any]:
+        """The record for a page. Unless it is `whole`, long parts are cut, and `is_cut` says so."""
+        kept = record.headers if whole else record.headers[:PREVIEW_HEADERS]
+        key, value = (self.field(data, whole=whole) for data in (record.key, record.value))
+        headers = [(name, self.field(data, whole=whole)) for name, data in kept]
+        fields = [key, value, *(field for _, field in headers)]
+        return {
+            "topic": record.topic,
+            "partition": record.partition,
+            "offset": record.offset,
+            "timestamp_ms": record.timestamp_ms,
+            "key": key,
+            "value": value,
+            "headers": [{"name": name, "value": field} for name, field in headers],
+            "is_cut": len(kept) < len(record.headers) or any(f and f["is_cut"] for f in fields),
+        }
+
+    def contains(self, record: ReceivedRecord, folded: str) -> bool:
+        """Whether the key, the value or a header has this text, which is in `str.casefold` form."""
+        parts = [record.key, record.value, *(data for _, data in record.headers)]
+        texts = [self.text(data)[1] or data.decode(errors="replace") for data in parts if data]
+        texts += [name for name, _ in record.headers]
+        return any(folded in text.casefold() for text in texts)

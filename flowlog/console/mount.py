@@ -1,0 +1,96 @@
+"""The console as an HTTP port serves it. It costs nothing until the first request."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final
+
+from flowlog.errors import ConfigError
+from flowlog.web.server import WebServer
+
+if TYPE_CHECKING:
+    from starlette.types import Receive, Scope, Send
+
+    from flowlog.client.settings import ClientSettings
+
+    from .app import Console
+
+MODE_VARIABLE: Final = "FLOWLOG_CONSOLE"
+MODES: Final = ("auto", "read-only", "read-write", "off")
+"""With "auto", only a browser on this machine may make changes, and only on a loopback port."""
+
+
+def chosen_mode() -> str:
+    """The mode in the environment, which also reaches child processes.
+
+    Raises:
+        ConfigError: it is none of `MODES`.
+    """
+    mode = os.environ.get(MODE_VARIABLE) or "auto"
+    if mode not in MODES:
+        raise ConfigError(f"{MODE_VARIABLE}={mode} is not a mode", hint=f"use {', '.join(MODES)}")
+    return mode
+
+
+class MountedConsole:
+    """An ASGI app for `/`, `/console/*` and `/api/v1/*`. Serve it behind `flowlog.web.guard`."""
+
+    def __init__(
+        self, settings: ClientSettings, *, mode: str, host: str, workers: Sequence[str] = ()
+    ) -> None:
+        """Nothing connects yet.
+
+        Args:
+            host: the IP address at which the port listens.
+            workers: addresses of workers to ask, besides those that the apps' commits name.
+        """
+        assert mode != "off", "a console that is off is not mounted"
+        self._settings = settings
+        self._mode = "read-only" if mode == "auto" and not ip_address(host).is_loopback else mode
+        self._workers = workers
+        self._console: Console | None = None
+        self._lock = threading.Lock()
+        self._closing = threading.Event()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        import anyio.to_thread
+
+        console = self._console or await anyio.to_thread.run_sync(self._load)
+        await console(scope, receive, send)
+
+    def close(self) -> None:
+        """End the sampler and the endless responses. Call it before the server stops."""
+        self._closing.set()
+
+    def _load(self) -> Console:
+        from .app import Console
+        from .context import Context
+
+        with self._lock:
+            if self._console is None:
+                context = Context(self._settings, self._mode, self._workers, self._closing)
+                self._console = Console(context)
+            return self._console
+
+
+@contextmanager
+def serving(
+    settings: ClientSettings, address: str, *, mode: str, workers: Sequence[str] = ()
+) -> Iterator[str]:
+    """Serve a console on a port of its own, in a thread. The block gets its URL.
+
+    Raises:
+        ConfigError: the address cannot be read or is taken.
+    """
+    server = WebServer(address)
+    console = MountedConsole(settings, mode=mode, host=server.host, workers=workers)
+    try:
+        server.start(console)
+        yield server.url
+    finally:
+        console.close()
+        server.stop()

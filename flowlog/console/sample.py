@@ -1,0 +1,181 @@
+"""One look at a cluster: its replicas, the rate of each topic, and how far each group is."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
+from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.group_offsets import first_unread
+from flowlog.client.groups import GroupSummary, list_groups
+from flowlog.client.many_commits import Commits, commits_of_groups
+from flowlog.client.offsets import OffsetRange, Partition, end_offsets, start_offsets
+from flowlog.clock import SystemClock
+from flowlog.errors import FlowlogError
+
+from .catalog import Catalog
+
+APP_COMMIT = '{"flowlog":'
+
+
+@dataclass(frozen=True, slots=True)
+class Lag:
+    """A group in one partition. `seconds` is None where the broker cannot tell."""
+
+    committed_offset: int | None
+    end_offset: int
+    records: int
+    seconds: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class GroupSample:
+    """`commits` is None if they cannot be read. `rate`: offsets committed per second."""
+
+    summary: GroupSummary
+    commits: Commits | None
+    lags: Mapping[Partition, Lag]
+    rate: float | None
+
+    @property
+    def is_app(self) -> bool:
+        return any(one.metadata.startswith(APP_COMMIT) for one in (self.commits or {}).values())
+
+    @property
+    def has_members(self) -> bool:
+        return self.summary.state not in ("empty", "dead")
+
+    def lag(self, topic: str | None = None) -> tuple[int | None, float | None]:
+        """The records and the longest wait, in one topic or in all; None if that is unknown."""
+        lags = [lag for part, lag in self.lags.items() if topic in (None, part.topic)]
+        if self.commits is None or (self.commits and not lags):
+            return None, None
+        waits = [lag.seconds for lag in lags if lag.seconds is not None]
+        longest_s = max(waits, default=0.0) if len(waits) == len(lags) else None
+        return sum(lag.records for lag in lags), longest_s
+
+
+@dataclass(slots=True)
+class Sample:
+    """What could not be read is missing, and is among the `problems`.
+
+    has_quorum: whether the cluster describes its quorum to this client.
+    rates: by topic, in offsets per second. Transaction markers have offsets too.
+    """
+
+    at_ms: int
+    catalog: Catalog
+    state: ClusterState
+    has_quorum: bool = False
+    ends: Mapping[Partition, int] = field(default_factory=dict)
+    ends_s: float = 0.0
+    rates: Mapping[str, float] = field(default_factory=dict)
+    groups: Mapping[str, GroupSample] = field(default_factory=dict)
+    groups_error: FlowlogError | None = None
+    problems: list[Problem] = field(default_factory=list)
+
+    def read_groups(self) -> Mapping[str, GroupSample]:
+        """`groups`, or the error that kept them from being listed: an empty list would be wrong."""
+        if self.groups_error is not None:
+            raise self.groups_error.with_traceback(None)
+        return self.groups
+
+
+def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sample:
+    """Rates cover the time since `before`."""
+    partitions = tuple(catalog.partitions())
+    state = ClusterState(catalog.cluster_id, None, catalog.brokers, partitions, ())
+    sample = Sample(SystemClock().now_ms(), catalog, state)
+    with _part(sample, "brokers"):
+        _read_quorum(cluster, sample)
+    sample.problems += [
+        problem
+        for problem in sample.state.problems(SystemClock().now_ms())
+        if sample.has_quorum or problem.problem != "no-controller"
+    ]
+    summaries: Collection[GroupSummary] = ()
+    commits: Mapping[str, Commits] = {}
+    with _part(sample, "groups") as errors:  # Before the ends, so that no commit is past them.
+        summaries = list_groups(cluster)
+        commits = commits_of_groups(cluster, [one.group_id for one in summaries])
+    sample.groups_error = errors[0] if errors and not summaries else None
+    led = [Partition(one.topic, one.partition) for one in partitions if one.leader is not None]
+    lags: Mapping[str, Mapping[Partition, Lag]] = {}
+    with _part(sample, "offsets"):
+        sample.ends, sample.ends_s = end_offsets(cluster, led), time.monotonic()
+        lags = _lags(cluster, sample, commits)
+    span_s = sample.ends_s - before.ends_s if before and before.ends and sample.ends else 0.0
+    if before and span_s:
+        sample.rates = {t: count / span_s for t, count in _growth(before.ends, sample.ends).items()}
+    groups = {}
+    for summary in summaries:
+        name = summary.group_id
+        old = before.groups[name].commits if before and name in before.groups else None
+        rate = _read_rate(old, commits.get(name), span_s)
+        groups[name] = GroupSample(summary, commits.get(name), lags.get(name, {}), rate)
+    sample.groups = groups
+    return sample
+
+
+@contextmanager
+def _part(sample: Sample, subject: str) -> Iterator[list[FlowlogError]]:
+    """A part of the sample that may fail alone."""
+    errors: list[FlowlogError] = []
+    try:
+        yield errors
+    except FlowlogError as error:
+        errors.append(error)
+        sample.problems.append(Problem("unreadable", subject, str(error)))
+
+
+def _read_quorum(cluster: Cluster, sample: Sample) -> None:
+    """ZooKeeper clusters and hosted ones refuse these requests, which is no problem."""
+    try:
+        with closing(ClusterAdmin(cluster.settings)) as admin:
+            sample.state, sample.has_quorum = admin.describe(sample.state.partitions), True
+    except FlowlogError as error:
+        if isinstance(error, ClientError) and is_transient(error):
+            raise
+
+
+def _lags(
+    cluster: Cluster, sample: Sample, commits: Mapping[str, Commits]
+) -> dict[str, dict[Partition, Lag]]:
+    """For each group, all partitions of the topics in which it has committed."""
+    parts_of: dict[str, list[Partition]] = {}
+    for part in sample.ends:
+        parts_of.setdefault(part.topic, []).append(part)
+    read = {
+        group: [part for topic in {p.topic for p in own} for part in parts_of.get(topic, ())]
+        for group, own in commits.items()
+    }
+    starts = start_offsets(cluster, {part for parts in read.values() for part in parts})
+    lags: dict[str, dict[Partition, Lag]] = {group: {} for group in read}
+    for group, parts in read.items():
+        for part in sorted(parts):
+            commit, end = commits[group].get(part), sample.ends[part]
+            offset = None if commit is None else commit.offset
+            unread = first_unread(offset, OffsetRange(min(starts[part], end), end))
+            lags[group][part] = Lag(offset, end, end - unread, None if unread < end else 0.0)
+    return lags
+
+
+def _growth(old: Mapping[Partition, int], new: Mapping[Partition, int]) -> Counter[str]:
+    """By topic, how far the offsets have advanced. One that went back counts as none."""
+    counts: Counter[str] = Counter()
+    for part, offset in new.items():
+        if part in old:
+            counts[part.topic] += max(0, offset - old[part])
+    return counts
+
+
+def _read_rate(old: Commits | None, new: Commits | None, span_s: float) -> float | None:
+    if old is None or new is None or not span_s:
+        return None
+    offsets = ({part: commit.offset for part, commit in one.items()} for one in (old, new))
+    return _growth(*offsets).total() / span_s

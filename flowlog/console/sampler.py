@@ -1,0 +1,138 @@
+"""The one thread that watches the cluster for all open pages, while someone has looked lately."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from math import inf
+from typing import Any, Final
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.clock import SystemClock
+from flowlog.errors import FlowlogError
+
+from .catalog import INTERVAL_MIN_S, CatalogCache
+from .history import History, Key
+from .sample import Sample, take_sample
+
+log: Final = logging.getLogger("flowlog.console")
+
+IDLE_S: Final = 600.0
+"""It stops this long after the last request."""
+FIRST_RATE_S: Final = 1.0
+WAIT_S: Final = 25.0
+TREND_POINTS: Final = 40
+_LOOK_S: Final = 0.25
+
+
+class Sampler:
+    """Thread-safe. A sample is never changed once it is handed out."""
+
+    def __init__(self, cluster: Cluster, catalog: CatalogCache, closing: threading.Event) -> None:
+        self.error: FlowlogError | None = None
+        """Why the last sample failed."""
+        self._cluster = cluster
+        self._catalog = catalog
+        self._closing = closing
+        self._history = History()
+        self._changed = threading.Condition()
+        self._sample: Sample | None = None
+        self._thread: threading.Thread | None = None
+        self._looked_s = -inf
+        self._wanted = 0
+        """Counts the calls of `forget`. A sample that began before one is not handed out."""
+
+    def peek(self) -> Sample | None:
+        """The last sample, if there is one yet. It keeps the sampler running."""
+        with self._changed:
+            self._looked_s = time.monotonic()
+            if self._thread is None:
+                self._thread = threading.Thread(
+                    target=self._run, name="flowlog-console", daemon=True
+                )
+                self._thread.start()
+            return self._sample
+
+    def latest(self) -> Sample:
+        """Like `peek`, but it waits for the first sample.
+
+        Raises:
+            FlowlogError: the cluster does not respond.
+        """
+        with self._changed:
+            self.peek()
+            self._changed.wait_for(lambda: self._sample or self.error, WAIT_S)
+            if self._sample is None:
+                error = self.error or ClientError("the cluster is slow to respond", code=TIMED_OUT)
+                raise error.with_traceback(None)
+            return self._sample
+
+    def forget(self) -> None:
+        """Take the next sample at once, and let readers wait for it."""
+        with self._changed:
+            self._sample = None
+            self._wanted += 1
+            self._changed.notify_all()
+
+    def chart(self, **series: Key) -> dict[str, Any]:
+        """`times`, and the last hour of each series under the name of its argument."""
+        with self._changed:
+            values = {name: self._history.values(key) for name, key in series.items()}
+            return {"times": self._history.times(), **values}
+
+    def trend(self, key: Key) -> list[float | None]:
+        """The last few values, for a sparkline."""
+        with self._changed:
+            return self._history.values(key, TREND_POINTS)
+
+    def _run(self) -> None:
+        before: Sample | None = None
+        while True:
+            wanted, pause_s = self._wanted, INTERVAL_MIN_S
+            outcome = self._take(before)
+            sample = outcome if isinstance(outcome, Sample) else None
+            if sample is not None:
+                pause_s = sample.catalog.interval_s if before else FIRST_RATE_S
+            with self._changed:
+                self.error = outcome if isinstance(outcome, FlowlogError) else None
+                self._sample = before = sample
+                if wanted != self._wanted:
+                    self._sample = None
+                self._history.add(SystemClock().now_ms(), _numbers(sample) if sample else {})
+                self._changed.notify_all()
+                if not self._pause(pause_s, wanted):
+                    self._history.add(SystemClock().now_ms(), {})
+                    self._thread = self._sample = self.error = None
+                    return
+
+    def _take(self, before: Sample | None) -> Sample | FlowlogError:
+        try:
+            return take_sample(self._cluster, self._catalog.read(), before)
+        except FlowlogError as error:
+            return error
+        except Exception as error:  # The pages must say so, and the next sample may succeed.
+            log.exception("cannot sample the cluster")
+            return FlowlogError(f"{type(error).__name__}: {error}", code="INTERNAL")
+
+    def _pause(self, pause_s: float, wanted: int) -> bool:
+        """Wait for the next sample's turn; False if there is to be none."""
+        end_s = time.monotonic() + pause_s
+        while not self._closing.is_set() and time.monotonic() - self._looked_s < IDLE_S:
+            if wanted != self._wanted or (left_s := end_s - time.monotonic()) <= 0:
+                return True
+            self._changed.wait(min(left_s, _LOOK_S))
+        return False
+
+
+def _numbers(sample: Sample) -> dict[Key, float | None]:
+    numbers: dict[Key, float | None] = {("written", t): rate for t, rate in sample.rates.items()}
+    for name, group in sample.groups.items():
+        numbers["lag", name], numbers["lag_seconds", name] = group.lag()
+        numbers["read", name] = group.rate
+    if sample.rates:
+        own = (rate for topic, rate in sample.rates.items() if not topic.startswith("__"))
+        numbers["written", ""] = sum(own)
+        numbers["all_read", ""] = sum(group.rate or 0.0 for group in sample.groups.values())
+    return numbers

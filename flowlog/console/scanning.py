@@ -1,0 +1,135 @@
+"""Finds a page of records in a topic, forwards or backwards, in a bounded time.
+
+A log can only be read forwards. So each partition is read in windows, which grow while they are
+quick and find too little. A scan returns the ranges that are left, and the next one continues there:
+no record is shown twice or passed over.
+"""
+
+from __future__ import annotations
+
+import heapq
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final
+
+from flowlog.client.consuming import RecordReader
+from flowlog.client.errors import TIMED_OUT, ClientError
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.records import ReceivedRecord
+
+BUDGET_S: Final = 2.0
+"""No new window is begun after this time."""
+QUICK_S: Final = 0.25
+GROWTH: Final = 4
+POLL_S: Final = 0.01
+"""A poll waits for a full batch."""
+
+Ranges = Mapping[Partition, OffsetRange]
+Document = dict[str, Any]
+
+
+@dataclass(slots=True)
+class Page:
+    """`records` are in the order of the scan. `left`: the offsets that a later page covers."""
+
+    records: list[Document] = field(default_factory=list)
+    left: dict[Partition, OffsetRange] = field(default_factory=dict)
+    scanned_count: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Scan:
+    """`show` turns a record that `matches` into a document with its `partition` and `offset`."""
+
+    reader: RecordReader
+    matches: Callable[[ReceivedRecord], bool]
+    show: Callable[[ReceivedRecord], Document]
+    limit: int
+    backwards: bool
+    timeout_s: float
+
+    def page(self, ranges: Ranges, budget_s: float = BUDGET_S) -> Page:
+        """Up to `limit` records, merged by timestamp. Each partition keeps its own order.
+
+        Raises:
+            ClientError: a window cannot be read within the time limit.
+        """
+        page = Page(left={part: one for part, one in ranges.items() if one.record_count > 0})
+        found: dict[Partition, list[Document]] = {part: [] for part in page.left}
+        started_s, size = time.monotonic(), self.limit
+        while wanted := [p for p in page.left if len(found[p]) < self.limit]:
+            round_s = time.monotonic()
+            windows = {part: self._window(page.left[part], size) for part in wanted}
+            for part, documents in self._read(windows, page).items():
+                found[part] += documents
+                self._advance(page, part, windows[part])
+            if time.monotonic() - started_s >= budget_s:
+                break
+            size *= GROWTH if time.monotonic() - round_s < QUICK_S else 1
+        merged = heapq.merge(
+            *found.values(), key=lambda one: one["timestamp_ms"], reverse=self.backwards
+        )
+        page.records = list(islice(merged, self.limit))
+        self._give_back(page, ranges, found)
+        return page
+
+    def _window(self, left: OffsetRange, size: int) -> OffsetRange:
+        if self.backwards:
+            return OffsetRange(max(left.start, left.end - size), left.end)
+        return OffsetRange(left.start, min(left.end, left.start + size))
+
+    def _advance(self, page: Page, part: Partition, window: OffsetRange) -> None:
+        left = page.left[part]
+        if window == left:
+            del page.left[part]
+        elif self.backwards:
+            page.left[part] = OffsetRange(left.start, window.start)
+        else:
+            page.left[part] = OffsetRange(window.end, left.end)
+
+    def _give_back(
+        self, page: Page, ranges: Ranges, found: Mapping[Partition, list[Document]]
+    ) -> None:
+        """The next page begins at each partition's first match that is not on this one."""
+        shown = {(one["partition"], one["offset"]) for one in page.records}
+        for part, documents in found.items():
+            offsets = (one["offset"] for one in documents)
+            offset = next((o for o in offsets if (part.number, o) not in shown), None)
+            if offset is not None and self.backwards:
+                page.left[part] = OffsetRange(ranges[part].start, offset + 1)
+            elif offset is not None:
+                page.left[part] = OffsetRange(offset, ranges[part].end)
+
+    def _read(self, windows: Ranges, page: Page) -> dict[Partition, list[Document]]:
+        """The first matches of each window, in the order of the scan.
+
+        One more than the limit is kept, so that the next page knows where to begin.
+        """
+        kept: dict[Partition, deque[Document]] = {p: deque(maxlen=self.limit + 1) for p in windows}
+        unfinished = {part.number: part for part in windows}
+        for part in windows:
+            self.reader.resume_partition(part)
+        self.reader.assign({part: window.start for part, window in windows.items()})
+        deadline_s = time.monotonic() + self.timeout_s
+        while unfinished:
+            if time.monotonic() > deadline_s:
+                part = min(unfinished.values())
+                hint = "search one partition, or ask for fewer records"
+                raise ClientError(f"cannot read {part} in time", code=TIMED_OUT, hint=hint)
+            for item in self.reader.poll(POLL_S):
+                number = item.number if isinstance(item, Partition) else item.partition
+                if number not in unfinished:
+                    continue
+                part = unfinished[number]
+                window, documents = windows[part], kept[part]
+                if isinstance(item, ReceivedRecord) and item.offset < window.end:
+                    page.scanned_count += 1
+                    has_room = self.backwards or len(documents) <= self.limit
+                    if has_room and item.offset >= window.start and self.matches(item):
+                        documents.append(self.show(item))
+                if isinstance(item, Partition) or item.offset >= window.end - 1:
+                    self.reader.stop_partition(unfinished.pop(number))
+        return {p: list(reversed(one) if self.backwards else one) for p, one in kept.items()}

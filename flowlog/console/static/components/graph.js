@@ -1,0 +1,127 @@
+// An app's topology. The boxes are HTML, so they can be links; only the edges are SVG.
+
+import { Graph, layout } from "../vendor/dagre.js";
+import * as format from "../lib/format.js";
+import { href } from "../lib/router.js";
+import { classes, html, useMemo, useRef, useState, useWidth } from "../lib/ui.js";
+import { Button, Icon } from "./basics.js";
+
+const STEP = { width: 176, height: 68 };
+const TOPIC = { width: 164, height: 48 };
+const REPARTITION = { width: 30, height: 30 };
+const SCALE_MIN = 0.7;
+const ZOOM_STEP = 1.25;
+
+function arrange(graph, rankdir) {
+  const drawing = new Graph();
+  drawing.setGraph({ rankdir, nodesep: 22, ranksep: rankdir === "LR" ? 36 : 30, marginx: 24, marginy: 24 });
+  for (const step of graph.steps) drawing.setNode(step.id, { ...STEP });
+  for (const topic of graph.topics) {
+    drawing.setNode(topic.id, { ...(topic.role === "repartition" ? REPARTITION : TOPIC) });
+  }
+  for (const edge of graph.edges) drawing.setEdge(edge.source, edge.target, {});
+  layout(drawing);
+  return drawing;
+}
+
+/** A curve from the side of one box to the side of the next, or along dagre's points in a cycle. */
+function pathOf(drawing, edge) {
+  const [from, to] = [drawing.node(edge.source), drawing.node(edge.target)];
+  const { points } = drawing.edge(edge.source, edge.target);
+  const [along, size] = drawing.graph().rankdir === "LR" ? ["x", "width"] : ["y", "height"];
+  if (to[along] <= from[along]) return `M${points.map(({ x, y }) => `${x},${y}`).join("L")}`;
+  const side = (node, sign) => ({ x: node.x, y: node.y, [along]: node[along] + (sign * node[size]) / 2 });
+  const stops = [side(from, 1), ...points.slice(2, -2), side(to, -1)];
+  const curves = stops.slice(1).map((stop, index) => {
+    const middle = (stop[along] + stops[index][along]) / 2;
+    const handles = [{ ...stops[index], [along]: middle }, { ...stop, [along]: middle }, stop];
+    return `C${handles.map(({ x, y }) => `${x},${y}`).join(" ")}`;
+  });
+  return `M${stops[0].x},${stops[0].y}${curves.join("")}`;
+}
+
+function Step({ app, step, numbers, isBusiest, hasErrors, isTable, style }) {
+  const tag = isTable ? "a" : "div";
+  const width = `${(numbers?.busy_share ?? 0) * 100}%`;
+  return html`<${tag} class=${classes("node step", isBusiest && "busiest")} style=${style}
+    href=${isTable ? href(["tables", app, step.name]) : null} title="${step.name} (${step.kind})">
+    <span class="node-title">
+      <${Icon} name=${isBusiest ? "flame" : isTable ? "table-2" : "workflow"} /><b>${step.name}</b>
+      ${hasErrors && html`<span class="bad" title="It has failed"><${Icon} name="circle-alert" /></span>`}
+    </span>
+    <span class="node-numbers">
+      <span>${format.rate(numbers?.rates.processed)}</span><span>${format.percent(numbers?.busy_share)} busy</span>
+    </span>
+    <span class="track"><span class=${isBusiest ? "warn" : ""} style=${{ width }} /></span>
+  <//>`;
+}
+
+function Topic({ topic, flow, style }) {
+  const link = href(["topics", topic.name]);
+  if (topic.role === "repartition") {
+    const label = `${topic.name}: ${format.rate(flow.read)}`;
+    return html`<a class="node repartition" style=${style} href=${link} title=${label} aria-label=${label}>
+      <${Icon} name="arrow-left-right" />
+    </a>`;
+  }
+  return html`<a class="node topic ${topic.role}" style=${style} href=${link} title=${topic.name}>
+    <span class="node-title"><${Icon} name="layers" /><b>${topic.name}</b></span>
+    <span class="node-numbers">
+      <span>${format.rate(flow.read ?? flow.written)}</span>
+      <span>${flow.lag > 0 ? `lag ${format.short(flow.lag)}` : topic.role.replace("_", " ")}</span>
+    </span>
+  </a>`;
+}
+
+/** It runs left to right if that fits, and else top to bottom. */
+export function Topology({ activity, flows }) {
+  const { app, graph } = activity;
+  const frame = useRef();
+  const room = useWidth(frame);
+  const [zoom, setZoom] = useState(1);
+  const [across, down] = useMemo(() => [arrange(graph, "LR"), arrange(graph, "TB")], [JSON.stringify(graph)]);
+  const drawing = across.graph().width * SCALE_MIN <= room ? across : down;
+  const { width, height } = drawing.graph();
+  const scale = Math.max(SCALE_MIN, Math.min(1, room / width)) * zoom;
+
+  const numbers = new Map(activity.steps.map((one) => [one.name, one]));
+  const flowOf = new Map(flows.map((one) => [one.name, one]));
+  const rates = new Map([
+    ...graph.steps.map((one) => [one.id, numbers.get(one.name)?.rates.processed]),
+    ...graph.topics.map((one) => [one.id, flowOf.get(one.name).read ?? flowOf.get(one.name).written]),
+  ]);
+  function place(id) {
+    const box = drawing.node(id);
+    const sides = { left: box.x - box.width / 2, top: box.y - box.height / 2, width: box.width, height: box.height };
+    return Object.fromEntries(Object.entries(sides).map(([name, pixels]) => [name, `${pixels}px`]));
+  }
+
+  return html`<div class="topology">
+    <div class="canvas" ref=${frame}>
+      ${room > 0 &&
+      html`<div class="drawing" style=${{ width: `${width}px`, height: `${height}px`, zoom: scale }}>
+        <svg width=${width} height=${height} aria-hidden="true">
+          <marker id="arrow" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="5" markerHeight="5" orient="auto">
+            <path d="M0 0L8 4L0 8z" />
+          </marker>
+          ${graph.edges.map((edge) => {
+            const isFlowing = !edge.is_lookup && rates.get(edge.source) > 0 && rates.get(edge.target) > 0;
+            const names = classes("edge", edge.is_lookup && "lookup", isFlowing && "flowing");
+            return html`<path class=${names} d=${pathOf(drawing, edge)} marker-end="url(#arrow)" />`;
+          })}
+        </svg>
+        ${graph.topics.map((one) => html`<${Topic} topic=${one} flow=${flowOf.get(one.name)} style=${place(one.id)} />`)}
+        ${graph.steps.map(
+          (one) => html`<${Step} app=${app} step=${one} numbers=${numbers.get(one.name)} style=${place(one.id)}
+            isBusiest=${one.name === activity.busiest_step}
+            hasErrors=${activity.errors.some((error) => error.step === one.name)}
+            isTable=${graph.tables.some((table) => table.name === one.name)} />`,
+        )}
+      </div>`}
+    </div>
+    <div class="zoom">
+      <${Button} icon="zoom-out" label="Zoom out" disabled=${scale < 0.3} onClick=${() => setZoom(zoom / ZOOM_STEP)} />
+      <${Button} icon="zoom-in" label="Zoom in" disabled=${scale > 1.5} onClick=${() => setZoom(zoom * ZOOM_STEP)} />
+    </div>
+  </div>`;
+}

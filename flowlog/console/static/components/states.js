@@ -1,0 +1,44 @@
+// What a page shows in place of its data: while it loads, if there is none, and after an error.
+
+import { sentence } from "../lib/format.js";
+import { html } from "../lib/ui.js";
+import { Button, Command, Icon } from "./basics.js";
+
+const ICONS = { good: "circle-check", warn: "triangle-alert", bad: "circle-alert", info: "circle-alert" };
+
+export function Loading() {
+  return html`<div class="loading" role="status" aria-label="Loading"><span /><span /><span /></div>`;
+}
+
+export function Empty({ icon = "inbox", title, command, children }) {
+  return html`<div class="empty">
+    <span class="halo"><${Icon} name=${icon} /></span>
+    <h3>${title}</h3>
+    ${children && html`<p>${children}</p>`} ${command && html`<${Command} text=${command} />`}
+  </div>`;
+}
+
+export function Notice({ tone = "info", icon = ICONS[tone], action, children }) {
+  return html`<div class="notice ${tone}" role=${tone === "bad" ? "alert" : null}>
+    <${Icon} name=${icon} />
+    <div>${children}</div>
+    ${action}
+  </div>`;
+}
+
+export function Failure({ error, retry, children }) {
+  const action = retry && html`<${Button} icon="refresh-cw" onClick=${retry}>Try again<//>`;
+  return html`<${Notice} tone="bad" action=${action}>
+    <strong>${sentence(error.message)}</strong>
+    ${error.hint && html`<p>${sentence(error.hint)}</p>`}
+    ${error.try && html`<p>Try <code>${error.try}</code></p>`} ${children}
+  <//>`;
+}
+
+/** Calls its child with the data of `useApi`, once there is any. */
+export function Loaded({ from, children: show }) {
+  const { data, error, reload } = from;
+  return html`${error &&
+  html`<${Failure} error=${error} retry=${reload}>${data && html`<p>What you see is out of date.</p>`}<//>`}
+  ${data ? show(data) : !error && html`<${Loading} />`}`;
+}

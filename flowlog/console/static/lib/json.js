@@ -1,0 +1,62 @@
+// Users' JSON is handled as tokens. JSON.parse would round 64-bit numbers, reorder numeric keys,
+// drop repeated ones, and refuse the NaN that Python writes.
+
+const TOKEN = /"[^"\\]*(?:\\[^][^"\\]*)*"?|[{}[\]:,]|[^\s{}[\]:,"]+/g;
+const NOT_FINITE = /^(NaN|-?Infinity)$/;
+const INDENT_MAX = 40;
+
+const tokensOf = (text) => text.match(TOKEN) ?? [];
+const depthChange = (token) => (token === "{" || token === "[") - (token === "}" || token === "]");
+
+function kindOf(token, next) {
+  if (token.startsWith('"')) return next === ":" ? "name" : "string";
+  if (/^[-\dNI]/.test(token)) return "number";
+  return /^[a-z]/.test(token) ? "literal" : "mark";
+}
+
+/** The value as JavaScript has it, with rounded numbers; undefined if the text is not JSON. */
+export function parseRoughly(text) {
+  try {
+    return JSON.parse(text.replace(TOKEN, (token) => (NOT_FINITE.test(token) ? "null" : token)));
+  } catch {
+    return undefined;
+  }
+}
+
+/** Pairs of kind and text, with white space for one line or for several. */
+export function layOut(text, { indented }) {
+  const tokens = tokensOf(text);
+  const pieces = [];
+  let depth = 0;
+  tokens.forEach((token, index) => {
+    const [last, change] = [tokens[index - 1], depthChange(token)];
+    const follows = depthChange(last) > 0;
+    if (change < 0) depth--;
+    if (indented && (last === "," || follows !== change < 0)) {
+      pieces.push(["mark", `\n${"  ".repeat(Math.min(Math.max(depth, 0), INDENT_MAX))}`]);
+    } else if (last === ":" || last === ",") {
+      pieces.push(["mark", " "]);
+    }
+    if (change > 0) depth++;
+    pieces.push([kindOf(token, tokens[index + 1]), token]);
+  });
+  return pieces;
+}
+
+/** Parse a worker's answer. Each `value` of a row stays JSON text. */
+export function parseRows(text) {
+  const tokens = tokensOf(text);
+  const parts = [];
+  for (let index = 0; index < tokens.length; ) {
+    if (tokens[index - 2] !== '"value"' || tokens[index - 1] !== ":") {
+      parts.push(tokens[index++]);
+      continue;
+    }
+    const start = index;
+    for (let depth = 0; index === start || (depth > 0 && index < tokens.length); ) {
+      depth += depthChange(tokens[index++]);
+    }
+    parts.push(JSON.stringify(tokens.slice(start, index).join("")));
+  }
+  return JSON.parse(parts.join(""));
+}

@@ -1,0 +1,158 @@
+// One app: its topology and steps, tasks, workers, errors and dead letters.
+
+import { Badge, Card, Link, Meter, Page, State, Stats, Tabs, Waited } from "../components/basics.js";
+import { Topology } from "../components/graph.js";
+import { RecordLink } from "../components/record.js";
+import { Empty, Loaded, Notice } from "../components/states.js";
+import { Table } from "../components/table.js";
+import { Value } from "../components/values.js";
+import { useApi } from "../lib/api.js";
+import * as format from "../lib/format.js";
+import { html } from "../lib/ui.js";
+import { LagCharts } from "./group.js";
+import { Letters } from "./letters.js";
+
+const words = (name) => name.replaceAll("_", " ");
+
+function NoReport({ app }) {
+  const problems = [...new Set(app.activity.workers.map((worker) => worker.problem))];
+  return html`<${Card}>
+    <${Empty} icon="workflow" title=${problems.length ? "No worker answers" : "No worker is running"}>
+      ${problems.length ? `${format.sentence(problems.join("; "))}.` : "Its workers report the topology, tasks and errors."}
+    <//>
+  <//>`;
+}
+
+function Busiest({ activity }) {
+  const step = activity.steps.find((one) => one.name === activity.busiest_step);
+  if (!step) return null;
+  const each = step.record_s && `, and ${format.duration(step.record_s)} for each record`;
+  return html`<${Notice} tone=${step.busy_share >= 0.5 ? "warn" : "info"} icon="flame">
+    The busiest step is <strong class="busiest-step">${step.name}</strong>.
+    ${" "}It takes ${format.percent(step.busy_share)} of the time${each}.
+  <//>`;
+}
+
+function Steps({ app }) {
+  const { activity } = app;
+  if (activity.graph.topics.length === 0) return html`<${NoReport} app=${app} />`;
+  const kinds = new Map(activity.graph.steps.map((step) => [step.name, step.kind]));
+  const leftOut = (step) => Object.entries(step.outcomes).filter(([name]) => name !== "processed");
+  const columns = [
+    { title: "Step", grow: true, cell: (step) => html`<b>${step.name}</b>` },
+    { title: "Kind", optional: true, cell: (step) => html`<${Badge}>${kinds.get(step.name) ?? "read topic"}<//>` },
+    {
+      title: "Left out",
+      optional: true,
+      cell: (step) => leftOut(step).map(([name, count]) => html`<${Badge} tone="warn">${words(name)} ${format.count(count)}<//>`),
+    },
+    { title: "Records", number: true, optional: true, hint: "Since the workers started", cell: (step) => format.count(step.outcomes.processed) },
+    { title: "Rate", number: true, cell: (step) => format.rate(step.rates.processed) },
+    { title: "Per record", number: true, optional: true, cell: (step) => format.duration(step.record_s || null) },
+    {
+      title: "Busy",
+      number: true,
+      cell: (step) => html`<${Meter} share=${step.busy_share} tone=${step.name === activity.busiest_step && "warn"} />`,
+    },
+  ];
+  return html`<${Busiest} activity=${activity} />
+    <${Card}><${Topology} activity=${activity} flows=${app.topic_flows} /><//>
+    <${Card} title="Steps"><${Table} columns=${columns} rows=${activity.steps} /><//>`;
+}
+
+function progressOf(task) {
+  if (task.state !== "restoring") return task.waits_for ? `Waits for ${task.waits_for}` : html`<span class="muted">Waits for nothing</span>`;
+  const total = task.restored + task.remaining;
+  return html`<span class="row"><${Meter} share=${total ? task.restored / total : 0} />${format.count(task.remaining)} records to restore</span>`;
+}
+
+const TASK_COLUMNS = [
+  { title: "Task", cell: (task) => html`<code class="nowrap">${task.id}</code>` },
+  { title: "State", cell: (task) => html`<${State} of=${task.state} />` },
+  { title: "Reads", optional: true, cell: (task) => task.topics.map((topic) => html`<div><${Link} to=${["topics", topic]} /></div>`) },
+  { title: "Progress", grow: true, cell: progressOf },
+  { title: "Records", number: true, optional: true, cell: (task) => format.count(task.records) },
+  { title: "Stream time", number: true, optional: true, cell: (task) => format.time(task.stream_time_ms) },
+  { title: "Worker", optional: true, cell: (task) => html`<code class="nowrap">${task.worker}</code>` },
+];
+
+function workerState({ status, report }) {
+  if (report) return report.unready_reason ? "not ready" : "running";
+  return status === "no_http" ? "no HTTP port" : status;
+}
+
+const ofReport = (title, show) => ({ title, number: true, optional: true, cell: ({ report }) => (report ? show(report) : format.UNKNOWN) });
+const WORKER_COLUMNS = [
+  {
+    title: "Worker",
+    grow: true,
+    cell: (worker) => html`<code>${worker.address || worker.host}</code><p class="note">${worker.problem || worker.report?.unready_reason}</p>`,
+  },
+  { title: "State", cell: (worker) => html`<${State} of=${workerState(worker)} />` },
+  ofReport("Up for", (report) => format.duration(report.uptime_s)),
+  ofReport("Tasks", (report) => report.tasks.length),
+  ofReport("Standbys", (report) => report.standbys),
+  ofReport("Commit time", (report) => format.duration(report.commits ? report.commit_s / report.commits : null)),
+  ofReport("Rebalances", (report) => format.count(report.rebalances)),
+  ofReport("Rollbacks", (report) => format.count(report.rollbacks)),
+  { title: "Busy", number: true, cell: (worker) => html`<${Meter} share=${worker.busy_share} />` },
+];
+
+const ERROR_COLUMNS = [
+  { title: "Time", optional: true, cell: (error) => html`<span class="nowrap">${format.time(error.at_ms)}</span>` },
+  { title: "Step", cell: (error) => html`<b class="nowrap">${error.step}</b>` },
+  { title: "Error", grow: true, cell: (error) => html`<code class="preview">${error.error}</code>` },
+  { title: "Outcome", optional: true, cell: (error) => html`<${State} of=${words(error.outcome)} />` },
+];
+
+function errorDetail(error) {
+  const field = (text) => (text == null ? null : { text });
+  return html`<div class="stack">
+    <pre class="block">${error.error}${error.place && `\nat ${error.place}`}</pre>
+    <div class="key-value">
+      <${Value} title="Key" field=${field(error.key)} missing="no key" /><${Value} title="Value" field=${field(error.value)} />
+    </div>
+    ${error.offset != null && html`<p class="muted">The whole record: <${RecordLink} ...${error} /></p>`}
+  </div>`;
+}
+
+function App({ app, query }) {
+  const { workers, errors } = app.activity;
+  const tasks = workers.flatMap((worker) => worker.report?.tasks.map((task) => ({ ...task, worker: worker.address })) ?? []);
+  const silent = workers.filter((worker) => !worker.report).length;
+  const table = (props, title) =>
+    silent === workers.length && props.rows.length === 0
+      ? html`<${NoReport} app=${app} />`
+      : html`<${Card}><${Table} ...${props} empty=${html`<${Empty} icon="circle-check" title=${title} />`} /><//>`;
+  const errorKey = (error) => JSON.stringify([error.at_ms, error.step, error.topic, error.partition, error.offset]);
+  return html`<${Stats} items=${[
+      ["Input", format.rate(app.rate)],
+      ["Lag", format.count(app.lag)],
+      ["Behind", html`<${Waited} of=${app} />`],
+      ["Workers", app.worker_count],
+      ["Tasks", silent === workers.length ? format.UNKNOWN : tasks.length],
+      ["Tables", silent === workers.length ? format.UNKNOWN : app.activity.graph.tables.length],
+    ]} />
+    ${silent > 0 && silent < workers.length &&
+    html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`}
+    <${Tabs} path=${["apps", app.name]} current=${query.tab} tabs=${[
+      { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} />` },
+      { id: "tasks", title: "Tasks", show: () => table({ columns: TASK_COLUMNS, rows: tasks }, "No tasks yet") },
+      { id: "workers", title: "Workers", show: () => table({ columns: WORKER_COLUMNS, rows: workers }) },
+      { id: "lag", title: "Lag", show: () => html`<${LagCharts} group=${app} /><p><${Link} to=${["groups", app.name]}>Lag by partition<//></p>` },
+      {
+        id: "errors",
+        title: "Errors",
+        count: errors.length,
+        show: () => table({ columns: ERROR_COLUMNS, rows: errors, rowKey: errorKey, detail: errorDetail }, "No step has failed since the workers started"),
+      },
+      { id: "letters", title: "Dead letters", show: () => html`<${Letters} app=${app.name} query=${query} />` },
+    ]} />`;
+}
+
+export function AppPage({ names: [name], query }) {
+  const app = useApi("app", { name });
+  return html`<${Page} title=${name} parents=${[["Apps", ["apps"]]]} badges=${app.data && html`<${State} of=${app.data.state} />`}>
+    <${Loaded} from=${app}>${(data) => html`<${App} app=${data} query=${query} />`}<//>
+  <//>`;
+}

@@ -1,0 +1,83 @@
+// Health in one sentence, rates, the largest lags, and open problems.
+
+import { Card, Icon, Link, Page, State, Stats, Waited } from "../components/basics.js";
+import { Chart, Sparkline } from "../components/chart.js";
+import { Empty, Loaded } from "../components/states.js";
+import { Table } from "../components/table.js";
+import { useApi } from "../lib/api.js";
+import * as format from "../lib/format.js";
+import { href } from "../lib/router.js";
+import { html } from "../lib/ui.js";
+import { BusiestStep, NoApps } from "./apps.js";
+import { GroupLink } from "./groups.js";
+
+const HEALTH = { ok: ["good", "circle-check"], warning: ["warn", "triangle-alert"], error: ["bad", "circle-alert"] };
+const trend = { title: "", optional: true, cell: (one) => html`<${Sparkline} values=${one.trend} />` };
+
+const APP_COLUMNS = [
+  { title: "App", grow: true, cell: (app) => html`<${Link} to=${["apps", app.name]} />` },
+  { title: "State", cell: (app) => html`<${State} of=${app.state} />` },
+  { title: "Busiest step", optional: true, cell: (app) => html`<${BusiestStep} app=${app} />` },
+  { title: "Workers", number: true, optional: true, cell: (app) => app.worker_count },
+  { title: "Input", number: true, cell: (app) => format.rate(app.rate) },
+  { title: "Behind", number: true, optional: true, cell: (app) => html`<${Waited} of=${app} />` },
+];
+const LAG_COLUMNS = [
+  { title: "Group", grow: true, cell: (group) => html`<${GroupLink} group=${group} />` },
+  trend,
+  { title: "Lag", number: true, cell: (group) => format.count(group.lag) },
+  { title: "Behind", number: true, cell: (group) => html`<${Waited} of=${group} />` },
+];
+const TOPIC_COLUMNS = [
+  { title: "Topic", grow: true, cell: (topic) => html`<${Link} to=${["topics", topic.name]} />` },
+  trend,
+  { title: "Written", number: true, cell: (topic) => format.rate(topic.rate) },
+];
+
+function Problem({ severity, text, detail, page, name }) {
+  const link = page === "errors" ? href(["apps", name], { tab: "errors" }) : href(name ? [page, name] : [page]);
+  const [tone, icon] = HEALTH[severity];
+  return html`<li>
+    <a href=${link}>
+      <span class=${tone}><${Icon} name=${icon} /></span>
+      <div><b>${text}</b><p>${detail}</p></div>
+      <${Icon} name="chevron-right" />
+    </a>
+  </li>`;
+}
+
+function Overview({ home }) {
+  const [tone, icon] = HEALTH[home.health];
+  const { times, written, read } = home.history;
+  return html`<section class="card health">
+      <div class="verdict ${tone}"><span class="halo"><${Icon} name=${icon} /></span><h2>${home.verdict}</h2></div>
+      ${home.problems.length > 0 &&
+      html`<ul class="problems" aria-label="Open problems">${home.problems.map((one) => html`<${Problem} ...${one} />`)}</ul>`}
+    </section>
+    <${Stats} items=${[
+      ["Written", format.rate(written.at(-1))],
+      ["Read by groups", format.rate(read.at(-1))],
+      ["Brokers", format.count(home.broker_count)],
+      ["Topics", format.count(home.topic_count)],
+      ["Partitions", format.count(home.partition_count)],
+      ["Groups", format.count(home.group_count)],
+    ]} />
+    <${Card} title="Throughput" note="records and transaction markers">
+      <${Chart} times=${times} show=${format.rate}
+        series=${[{ label: "Written", values: written }, { label: "Read by groups", values: read }]} />
+    <//>
+    <${Card} title="Apps"><${Table} columns=${APP_COLUMNS} rows=${home.apps} empty=${html`<${NoApps} />`} /><//>
+    <div class="columns">
+      <${Card} title="Largest lags">
+        <${Table} columns=${LAG_COLUMNS} rows=${home.lags} empty=${html`<${Empty} icon="circle-check" title="No group is behind" />`} />
+      <//>
+      <${Card} title="Busiest topics">
+        <${Table} columns=${TOPIC_COLUMNS} rows=${home.topics} empty=${html`<${Empty} icon="layers" title="Nothing is being written" />`} />
+      <//>
+    </div>`;
+}
+
+export function HomePage() {
+  const home = useApi("home");
+  return html`<${Page} title="Home"><${Loaded} from=${home}>${(data) => html`<${Overview} home=${data} />`}<//><//>`;
+}

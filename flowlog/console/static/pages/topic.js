@@ -1,0 +1,97 @@
+// One topic: its records, partitions, readers and settings. Also the page of one record.
+
+import { Card, Page, State, Stats, Tabs, Waited } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { ChangeDialog, Opens } from "../components/dialogs.js";
+import { ProduceDialog, RecordDetail } from "../components/record.js";
+import { Settings } from "../components/settings.js";
+import { Empty, Loaded, Loading } from "../components/states.js";
+import { Table } from "../components/table.js";
+import { useApi } from "../lib/api.js";
+import * as format from "../lib/format.js";
+import { navigate } from "../lib/router.js";
+import { html, useState } from "../lib/ui.js";
+import { Replicas } from "./brokers.js";
+import { GroupLink } from "./groups.js";
+import { Letters } from "./letters.js";
+import { Records } from "./records.js";
+import { TopicBadges, UPPER_BOUND } from "./topics.js";
+
+const recordsIn = (one) => (one.end_offset == null ? null : one.end_offset - one.start_offset);
+const sum = (numbers) => (numbers.includes(null) ? null : numbers.reduce((total, one) => total + one, 0));
+
+const PARTITION_COLUMNS = [
+  { title: "Partition", cell: (one) => one.partition },
+  { title: "Replicas", grow: true, cell: (one) => html`<${Replicas} of=${one} />` },
+  { title: "Start", number: true, optional: true, cell: (one) => format.count(one.start_offset) },
+  {
+    title: "Stable",
+    number: true,
+    optional: true,
+    hint: "Where the oldest open transaction begins; readers of committed records stop here",
+    cell: (one) => format.count(one.stable_offset),
+  },
+  { title: "End", number: true, cell: (one) => format.count(one.end_offset) },
+  { title: "Records", number: true, optional: true, hint: UPPER_BOUND, cell: (one) => format.count(recordsIn(one)) },
+  { title: "Size", number: true, cell: (one) => format.bytes(one.size_bytes) },
+];
+const GROUP_COLUMNS = [
+  { title: "Group", grow: true, cell: (group) => html`<${GroupLink} group=${group} />` },
+  { title: "State", optional: true, cell: (group) => html`<${State} of=${group.state} />` },
+  { title: "Lag", number: true, cell: (group) => format.count(group.lag) },
+  { title: "Behind", number: true, cell: (group) => html`<${Waited} of=${group} />` },
+];
+
+function Partitions({ topic: { history, partitions } }) {
+  return html`<${Card} title="Throughput" note="records and transaction markers">
+      <${Chart} times=${history.times} series=${[{ label: "Written", values: history.written }]} show=${format.rate} />
+    <//>
+    <${Card}><${Table} columns=${PARTITION_COLUMNS} rows=${partitions} /><//>`;
+}
+
+function Readers({ groups }) {
+  const empty = html`<${Empty} icon="users" title="No group has committed an offset here" />`;
+  return html`<${Card}>${groups ? html`<${Table} columns=${GROUP_COLUMNS} rows=${groups} empty=${empty} />` : html`<${Loading} />`}<//>`;
+}
+
+function TopicSettings({ name, query }) {
+  const settings = useApi("topic/settings", { name }, { everyMs: 0 });
+  return html`<${Loaded} from=${settings}>${(data) => html`<${Settings} settings=${data.settings} query=${query} />`}<//>`;
+}
+
+export function TopicPage({ names: [name], query }) {
+  const loaded = useApi("topic", { name });
+  const [produced, setProduced] = useState(0);
+  const produce = (close) => html`<${ProduceDialog} topic=${name} partitionCount=${loaded.data?.partition_count}
+    onDone=${() => setProduced(produced + 1)} onClose=${close} />`;
+  const remove = (close) => html`<${ChangeDialog} title="Delete the topic" verb="Delete" tone="danger" typed=${name}
+    path="topics/delete" body=${() => ({ name })} onDone=${() => navigate(["topics"])} onClose=${close} />`;
+  const actions = loaded.data &&
+    html`<${Opens} icon="trash-2" dialog=${remove}>Delete<//><${Opens} tone="primary" icon="send" dialog=${produce}>Produce<//>`;
+  const show = (topic) => html`<${Stats} items=${[
+      ["Written", format.rate(topic.rate)],
+      ["Records, at most", format.count(sum(topic.partitions.map(recordsIn)))],
+      ["Size", format.bytes(sum(topic.partitions.map((one) => one.size_bytes)))],
+      ["Partitions", format.count(topic.partition_count)],
+      ["Replicas", topic.replication_factor],
+      ["Groups", format.count(topic.groups?.length)],
+    ]} />
+    <${Tabs} path=${["topics", name]} current=${query.tab} tabs=${[
+      { id: "records", title: "Records", show: () => html`<${Records} topic=${topic} query=${query} turn=${produced} />` },
+      topic.letters_of && { id: "letters", title: "Dead letters", show: () => html`<${Letters} app=${topic.letters_of} query=${query} />` },
+      { id: "partitions", title: "Partitions", show: () => html`<${Partitions} topic=${topic} />` },
+      { id: "groups", title: "Groups", show: () => html`<${Readers} groups=${topic.groups} />` },
+      { id: "settings", title: "Settings", show: () => html`<${TopicSettings} name=${name} query=${query} />` },
+    ]} />`;
+  return html`<${Page} title=${name} parents=${[["Topics", ["topics"]]]} actions=${actions}
+    badges=${loaded.data && html`<${TopicBadges} topic=${loaded.data} />`}>
+    <${Loaded} from=${loaded}>${show}<//>
+  <//>`;
+}
+
+export function RecordPage({ names: [topic, partition, offset] }) {
+  const record = useApi("record", { topic, partition, offset }, { everyMs: 0 });
+  return html`<${Page} title="Partition ${partition}, offset ${offset}" parents=${[["Topics", ["topics"]], [topic, ["topics", topic]]]}>
+    <${Loaded} from=${record}>${(data) => html`<${RecordDetail} record=${data} />`}<//>
+  <//>`;
+}

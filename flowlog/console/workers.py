@@ -1,0 +1,83 @@
+"""Requests to the HTTP port of an app's worker. The routes are those of `queries/http_routes`."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from typing import Final
+
+from flowlog.client.settings import ClientSettings
+from flowlog.errors import FlowlogError
+
+ANSWER_BYTES_MAX: Final = 64 << 20
+_CODES: Final = {400: "CONFIG", 404: "NOT_FOUND", 410: "WINDOWS_EXPIRED", 503: "NOT_READY"}
+
+
+@contextmanager
+def open_worker(
+    settings: ClientSettings,
+    address: str,
+    path: str,
+    *,
+    timeout_s: float,
+    headers: Mapping[str, str] | None = None,
+) -> Iterator[HTTPResponse]:
+    """A successful response to a GET request.
+
+    Raises:
+        FlowlogError: CANNOT_CONNECT, also while the body is read; or the worker's own error.
+    """
+    host, _, port = address.rpartition(":")
+    try:
+        with closing(HTTPConnection(host.strip("[]"), int(port), timeout=timeout_s)) as connection:
+            connection.request("GET", path, headers=dict(headers or {}))
+            with connection.getresponse() as response:
+                if response.status != 200:
+                    raise _refusal(address, response)
+                yield response
+    except (OSError, HTTPException, ValueError) as error:
+        message = f"the worker at {address} does not respond: {error}"
+        raise FlowlogError(message, code="CANNOT_CONNECT") from None
+
+
+def ask_worker(settings: ClientSettings, address: str, path: str, *, timeout_s: float) -> bytes:
+    """The whole body; see `open_worker`."""
+    with open_worker(settings, address, path, timeout_s=timeout_s) as response:
+        return response.read(ANSWER_BYTES_MAX)
+
+
+def read_events(response: HTTPResponse) -> Iterator[bytes]:
+    """Whole server-sent events, as they arrive. In between it yields nothing, once a second.
+
+    A read cannot be interrupted or repeated after a timeout, so it has a thread of its own.
+    """
+    pending = b""
+    with (
+        socket.socket(fileno=os.dup(response.fileno())) as connection,
+        ThreadPoolExecutor(1, "flowlog-console") as reader,
+    ):
+        try:
+            while True:
+                reading = reader.submit(response.read1, 1 << 20)
+                while not wait([reading], 1.0).done:
+                    yield b""
+                if not (data := reading.result()):
+                    return
+                events, end, pending = (pending + data).rpartition(b"\n\n")
+                yield events + end
+        finally:
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+
+
+def _refusal(address: str, response: HTTPResponse) -> FlowlogError:
+    message, hint = f"the worker at {address} answers with status {response.status}", ""
+    with suppress(ValueError, KeyError, TypeError):
+        fields = json.loads(response.read(65536))
+        message, hint = str(fields["error"]), str(fields.get("hint", ""))
+    return FlowlogError(message, code=_CODES.get(response.status, "BAD_ANSWER"), hint=hint)
