@@ -12,17 +12,21 @@ import shlex
 import signal
 import sys
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from flowlog.broker.cluster.joining import as_only_voter
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.config.listeners import PLAINTEXT, ListenerConfig
 from flowlog.broker.descriptors import raise_limit
 from flowlog.broker.peers import Address
 from flowlog.broker.server import BrokerServer
 from flowlog.errors import FlowlogError, first_cause
 from flowlog.logs import say
+
+if TYPE_CHECKING:
+    from flowlog.broker.metrics.http_port import HttpPort
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
@@ -50,7 +54,7 @@ def keep_large_buffers() -> None:
 logger = logging.getLogger(__name__)
 
 
-def run_broker(properties: Mapping[str, str]) -> int:
+def run_broker(properties: Mapping[str, str], *, http: HttpPort | None = None) -> int:
     """Serve until SIGTERM or SIGINT; return the exit code.
 
     Prints one line beginning with `ready` on standard error once it serves.
@@ -64,7 +68,7 @@ def run_broker(properties: Mapping[str, str]) -> int:
     raise_limit()
     options = {"use_uvloop": _has_uvloop()}
     try:
-        anyio.run(_serve, config, backend="asyncio", backend_options=options)
+        anyio.run(_serve, config, http, backend="asyncio", backend_options=options)
     except BaseExceptionGroup as group:
         cause = first_cause(group)
         if isinstance(cause, OSError):
@@ -86,7 +90,7 @@ def run_broker(properties: Mapping[str, str]) -> int:
     return 0
 
 
-async def _serve(config: BrokerConfig) -> None:
+async def _serve(config: BrokerConfig, http: HttpPort | None) -> None:
     """Serve until a signal arrives, even one that arrives while waiting for other nodes.
 
     When another broker joins a standalone one, that closes and opens again as a cluster.
@@ -104,14 +108,19 @@ async def _serve(config: BrokerConfig) -> None:
                     starting.cancel()
 
     watching = asyncio.create_task(wait_for_signal())
+    if http is not None:
+        http.start()
     try:
         while True:
             async with BrokerServer(config, on_join=must_close.set) as server:
                 starting = None
+                if http is not None:
+                    http.watch(server)
                 collect_garbage_rarely()
                 _announce(server.config, server)
                 await must_close.wait()
-                config = as_only_voter(config, Address(*server.address))
+                ports = {name: address.port for name, address in server.addresses.items()}
+                config = as_only_voter(config, ports)
             if is_stopping:
                 break
             logger.warning("another broker joins: this one reopens as a cluster, and stays one")
@@ -125,17 +134,26 @@ async def _serve(config: BrokerConfig) -> None:
             raise
     finally:
         watching.cancel()
+        if http is not None:
+            http.close()
 
 
 def _announce(config: BrokerConfig, server: BrokerServer) -> None:
-    host, port = server.address
-    if not ipaddress.ip_address(host.partition("%")[0]).is_loopback:
-        logger.warning(
-            "other machines can connect without authentication: anyone who reaches port %d can"
-            " read, change and delete everything",
-            port,
-        )
-    address = describe_address(config, host, port, here=server.bootstrap)
+    shown = []
+    for listener in sorted(config.listeners.values(), key=lambda one: not one.is_for_clients):
+        host, port = server.addresses[listener.name]
+        weakness = listener.security.weakness
+        if weakness and not ipaddress.ip_address(host.partition("%")[0]).is_loopback:
+            logger.warning(
+                "other machines can connect %s: anyone who reaches port %d can read, change and"
+                " delete everything%s",
+                weakness,
+                port,
+                " that ACLs allow" if config.properties.get("authorizer.class.name") else "",
+            )
+        is_named = len(config.listeners) > 1 or listener.security.protocol != PLAINTEXT
+        shown.append(describe_address(listener, host, port, is_named=is_named))
+    address = ", ".join(shown)
     folders = ", ".join(str(folder.absolute()) for folder in config.data_dirs)
     say(
         f"ready: broker {config.integer('node.id')} on {address}, data in {folders}; "
@@ -143,17 +161,16 @@ def _announce(config: BrokerConfig, server: BrokerServer) -> None:
     )
 
 
-def describe_address(config: BrokerConfig, host: str, port: int, *, here: str) -> str:
-    """Where the broker really listens, and where clients find it if that is not the same.
-
-    `here` is the address for clients on this machine.
-    """
-    shown = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    notes = []
+def describe_address(listener: ListenerConfig, host: str, port: int, *, is_named: bool) -> str:
+    """Where a listener really listens, and where clients find it if that is not the same."""
+    shown = str(Address(host, port))
+    names = dict.fromkeys((listener.name, listener.security.protocol))
+    notes = [": ".join(names)] if is_named else []
     if ipaddress.ip_address(host.partition("%")[0]).is_unspecified:
+        here = Address("::1" if ":" in host else "127.0.0.1", port)
         notes.append(f"every address of this machine, here {here}")
-    if (advertised := config.advertised) is not None:
-        notes.append(f"clients are told {advertised.host}:{advertised.port or port}")
+    if listener.advertised is not None:
+        notes.append(f"clients are told {listener.told(host, port)}")
     return f"{shown} ({'; '.join(notes)})" if notes else shown
 
 

@@ -24,10 +24,12 @@ from flowlog.config.file import (
     prefixed_variables,
 )
 from flowlog.errors import ConfigError
+from flowlog.logs import say
 from flowlog.text_files import EncodingError, read_text
 
 from . import options
 from .commands import ProcessCommand
+from .http_options import allow_host_option
 from .java_properties import parse_properties
 
 log: Final = logging.getLogger("flowlog.cli")
@@ -54,7 +56,7 @@ def broker_properties(
     from flowlog.broker.config.translation import translate
 
     from_file = {} if file is None else read_file(file, environ, profile)
-    return translate(from_file, prefixed_variables(environ, _PREFIX) | dict(given)).logged()
+    return translate(from_file, [*prefixed_variables(environ, _PREFIX).items(), *given]).logged()
 
 
 def read_file(path: Path, environ: Mapping[str, str], profile: str = "") -> dict[str, str]:
@@ -164,6 +166,14 @@ _ANY: Final = ("", "0.0.0.0", "::")
     help="Join the cluster that these nodes belong to.",
 )
 @click.option(
+    "--http",
+    metavar="HOST:PORT",
+    envvar="FLOWLOG_BROKER_HTTP",
+    show_envvar=True,
+    help="Serve /metrics, /livez and /readyz here; PORT+ is that port or the next free one.",
+)
+@allow_host_option
+@click.option(
     "--processes",
     type=click.IntRange(min=1),
     default=1,
@@ -188,6 +198,7 @@ def command(
     data_dir: str | None,
     voters: str | None,
     join: str | None,
+    http: str | None,
     processes: int,
     properties: tuple[str, ...],
     insecure: bool,
@@ -227,11 +238,18 @@ def command(
 
     if processes > 1:
         shown, secrets = options.split_secrets(properties)
-        return run_several(processes, settings, _repeated(file, shown, insecure=insecure), secrets)
+        repeated = _repeated(file, shown, insecure=insecure)
+        return run_several(processes, settings, repeated, secrets, http=http)
     from flowlog.broker.main import run_broker
 
     warn_if_started_alone(settings)
-    return run_broker(settings)
+    if not http:
+        return run_broker(settings)
+    from flowlog.broker.metrics.http_port import HttpPort
+
+    port = HttpPort(http, options.child_environment())
+    say(f"http: {port.url}")
+    return run_broker(settings, http=port)
 
 
 def _repeated(file: str | None, properties: Mapping[str, str], *, insecure: bool) -> list[str]:
@@ -258,9 +276,9 @@ def _flags(
     if node_id is not None:
         yield "node.id", str(node_id)
     if listen is not None:
-        yield "listeners", f"PLAINTEXT://{_address(listen)}"
+        yield "listeners", _address(listen)
     if advertise is not None:
-        yield "advertised.listeners", f"PLAINTEXT://{_address(advertise)}"
+        yield "advertised.listeners", _address(advertise)
     if data_dir is not None:
         yield "log.dirs", data_dir
     if voters is not None:
@@ -283,12 +301,14 @@ def refuse_open_listener(settings: Mapping[str, str]) -> None:
     Raises:
         ConfigError: a listener that other machines reach.
     """
-    for listener in settings.get("listeners", "").split(","):
-        host = listener.rpartition("://")[2].rpartition(":")[0].strip("[]")
-        if listener.strip() and not _is_loopback(host):
+    from flowlog.broker.config.listeners import read_listeners
+
+    for listener in read_listeners(settings).values():
+        if (weakness := listener.security.weakness) and not _is_loopback(listener.bound.host):
             raise ConfigError(
-                f"{listener.strip()} accepts remote connections without authentication",
-                hint="listen on 127.0.0.1, or add --insecure if the network is trusted",
+                f"{listener.bound} accepts remote connections {weakness}",
+                hint="listen on 127.0.0.1, use SASL_SSL or SSL with ssl.client.auth=required,"
+                " or add --insecure if the network is trusted",
             )
 
 

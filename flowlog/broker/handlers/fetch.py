@@ -112,7 +112,7 @@ def handle(request: FetchRequest, context: RequestContext) -> Fetched | Awaitabl
 async def _metadata_for_node(request: FetchRequest, context: RequestContext) -> Fetched:
     try:
         topics = await fetch_metadata(request, context)
-        return Fetched(topics=topics, endpoints=leader_endpoint(context.cluster))
+        return Fetched(topics=topics, endpoints=leader_endpoint(context))
     except KafkaError as error:
         return Fetched(error_code=error.error_code)
 
@@ -194,6 +194,8 @@ async def _check_repeated(
 
 
 def _changes(fetched: Fetched, session: FetchSession | None) -> Fetched:
+    for served in fetched.served:
+        served.partition.log.bytes_out += len(served.records)
     if session is not None:
         fetched.session_id = session.session_id
         fetched.topics = session.changes(fetched.topics)
