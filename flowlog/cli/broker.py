@@ -29,7 +29,7 @@ from flowlog.text_files import EncodingError, read_text
 
 from . import options
 from .commands import ProcessCommand
-from .http_options import allow_host_option
+from .http_options import allow_host_option, console_option
 from .java_properties import parse_properties
 
 log: Final = logging.getLogger("flowlog.cli")
@@ -170,9 +170,10 @@ _ANY: Final = ("", "0.0.0.0", "::")
     metavar="HOST:PORT",
     envvar="FLOWLOG_BROKER_HTTP",
     show_envvar=True,
-    help="Serve /metrics, /livez and /readyz here; PORT+ is that port or the next free one.",
+    help="Serve the console, /metrics, /livez and /readyz here; PORT+ is that port or the next free one.",
 )
 @allow_host_option
+@console_option
 @click.option(
     "--processes",
     type=click.IntRange(min=1),

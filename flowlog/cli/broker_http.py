@@ -1,5 +1,6 @@
 """The process that serves a broker's HTTP port. `broker.metrics.http_port` starts it.
 
+GET /           the console
 GET /metrics    the broker's metrics, for Prometheus
 GET /livez      200 while the broker starts or its event loop answers, else 503
 GET /readyz     200 once it serves clients and its replicas have caught up, else 503 with the reason
@@ -24,11 +25,13 @@ from prometheus_client.registry import Collector
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
-from starlette.routing import BaseRoute, Route, Router
+from starlette.routing import BaseRoute, Mount, Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
+from flowlog.client.resolving import resolve_settings
+from flowlog.console.mount import MountedConsole, chosen_mode
 from flowlog.logs import configure_logging
 from flowlog.web.metrics import metrics_route
 from flowlog.web.server import WebServer
@@ -49,7 +52,11 @@ def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[Ba
     Called once, when the broker serves. The first route that matches wins, so an app at
     `Mount("", app)` goes last. `stack` is closed before the server stops.
     """
-    return [Route("/", lambda _: RedirectResponse("metrics"))]
+    if (mode := chosen_mode()) == "off":
+        return [Route("/", lambda _: RedirectResponse("metrics"))]
+    console = MountedConsole(resolve_settings(bootstrap), mode=mode, host=server.host)
+    stack.callback(console.close)
+    return [Mount("", console)]
 
 
 class BrokerRoutes(Collector):

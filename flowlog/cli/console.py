@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Final
 
 import click
 
+from flowlog.logs import say
+
 from . import options
 from .exits import ExitCode
-from .worker import WorkerCommand, allow_host_option
+from .http_options import allow_host_option
+from .worker import WorkerCommand
 
 DEFAULT_HTTP: Final = "127.0.0.1:6060+"
 
@@ -40,6 +44,6 @@ def command(http: str, allow_changes: bool | None) -> int:
     cluster.admin  # noqa: B018 - a wrong address or login fails here, not in the browser
     mode = {None: "auto", True: "read-write", False: "read-only"}[allow_changes]
     with stop_event() as stop, serving(cluster.settings, http, mode=mode) as url:
-        print(f"console at {url}", flush=True)
+        say(f"console at {url}", to=sys.stdout)
         stop.wait()
     return ExitCode.OK

@@ -34,7 +34,7 @@ from . import options
 from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .http_options import allow_host_option
+from .http_options import allow_host_option, console_option
 
 RESCAN_MS: Final = 1_000
 
@@ -132,6 +132,7 @@ class Watcher:
     help=f"Where the app answers queries; PORT+ is that port or the next free one (default {DEFAULT_HTTP}).",
 )
 @allow_host_option
+@console_option
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
 def command(
     app: str | None,

@@ -15,7 +15,6 @@ from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
-from flowlog.console.mount import MODE_VARIABLE, MODES
 from flowlog.errors import FlowlogError
 from flowlog.logs import say
 from flowlog.web.server import parse_http
@@ -24,22 +23,7 @@ from . import options
 from .apps import load_app, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .http_options import allow_host_option
-
-
-def _set_console(_context: click.Context, _option: click.Parameter, mode: str | None) -> None:
-    if mode:
-        os.environ[MODE_VARIABLE] = mode
-
-
-console_option = click.option(
-    "--console",
-    type=click.Choice(MODES),
-    envvar=MODE_VARIABLE,
-    expose_value=False,
-    callback=_set_console,
-    help="The web console. With auto, the default, it is read-only except on a loopback address.",
-)
+from .http_options import allow_host_option, console_option
 
 
 class WorkerCommand(ProcessCommand):

@@ -77,7 +77,8 @@ def _fetch(wire: WireClient, address: Address, groups: list[str]) -> Iterator[tu
         if not group.error_code:
             commits = {
                 Partition(topic.name, row.partition_index): Commit(
-                    row.committed_offset, row.metadata or ""
+                    row.committed_offset,
+                    (row.metadata or "").removesuffix("\0"),  # confluent-kafka commits one too.
                 )
                 for topic in group.topics
                 for row in topic.partitions

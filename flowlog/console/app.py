@@ -34,7 +34,7 @@ class Console:
     """The ASGI app."""
 
     def __init__(self, context: Context) -> None:
-        self._context = context
+        self.context = context
         self._endpoints = Endpoints(context)
         routes = [
             Route("/", assets.serve),
@@ -53,11 +53,11 @@ class Console:
 
     async def _status(self, request: Request) -> Response:
         """What every page shows. It never waits for the cluster."""
-        sampler = self._context.sampler
+        sampler = self.context.sampler
         sample, error = sampler.peek(), sampler.error
         status = {
             "version": flowlog.__version__,
-            "bootstrap": self._context.settings.bootstrap,
+            "bootstrap": self.context.settings.bootstrap,
             "allows_changes": self._endpoints.allows_changes(request),
             "is_connected": sample is not None,
             "failure": error and error_document(error),

@@ -170,7 +170,9 @@ class _Parameters:
             (one.name, types[one.name], *(() if one.default is one.empty else (one.default,)))
             for one in list(inspect.signature(function).parameters.values())[1:]
         ]
-        self._lists = {name for name in types if get_origin(types[name]) is tuple}
+        self._lists = {
+            n for n, kind in get_type_hints(function).items() if get_origin(kind) is tuple
+        }
         self._type = msgspec.defstruct("Request", fields, kw_only=True, forbid_unknown_fields=True)
 
     def of_query(self, request: Request) -> dict[str, Any]:

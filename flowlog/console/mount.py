@@ -65,6 +65,8 @@ class MountedConsole:
     def close(self) -> None:
         """End the sampler and the endless responses. Call it before the server stops."""
         self._closing.set()
+        if self._console is not None:
+            self._console.context.sampler.wait_closed()
 
     def _load(self) -> Console:
         from .app import Console

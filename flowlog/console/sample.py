@@ -7,30 +7,37 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.group_offsets import first_unread
 from flowlog.client.groups import GroupSummary, list_groups
 from flowlog.client.many_commits import Commits, commits_of_groups
-from flowlog.client.offsets import OffsetRange, Partition, end_offsets, start_offsets
+from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.unread import Unread, unread_records
 from flowlog.clock import SystemClock
 from flowlog.errors import FlowlogError
 
 from .catalog import Catalog
 
-APP_COMMIT = '{"flowlog":'
+APP_COMMIT: Final = '{"flowlog":'
 
 
-@dataclass(frozen=True, slots=True)
-class Lag:
-    """A group in one partition. `seconds` is None where the broker cannot tell."""
+class Lag(NamedTuple):
+    """How far a group is behind; see `Unread`. None means unknown."""
 
-    committed_offset: int | None
-    end_offset: int
-    records: int
-    seconds: float | None
+    lag: int | None = None
+    lag_seconds: float | None = None
+    is_lower_bound: bool = False
+
+    @classmethod
+    def of(cls, unread: Collection[Unread]) -> Lag:
+        """The records of all these partitions, and the longest wait that is known."""
+        count = sum(one.count for one in unread)
+        waits = [one.waited_s for one in unread if one.count and one.waited_s is not None]
+        is_bound = any(one.count and (one.is_lower_bound or one.waited_s is None) for one in unread)
+        return cls(count, max(waits, default=None if count else 0.0), bool(waits) and is_bound)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +46,7 @@ class GroupSample:
 
     summary: GroupSummary
     commits: Commits | None
-    lags: Mapping[Partition, Lag]
+    lags: Mapping[Partition, Unread]
     rate: float | None
 
     @property
@@ -50,14 +57,10 @@ class GroupSample:
     def has_members(self) -> bool:
         return self.summary.state not in ("empty", "dead")
 
-    def lag(self, topic: str | None = None) -> tuple[int | None, float | None]:
-        """The records and the longest wait, in one topic or in all; None if that is unknown."""
-        lags = [lag for part, lag in self.lags.items() if topic in (None, part.topic)]
-        if self.commits is None or (self.commits and not lags):
-            return None, None
-        waits = [lag.seconds for lag in lags if lag.seconds is not None]
-        longest_s = max(waits, default=0.0) if len(waits) == len(lags) else None
-        return sum(lag.records for lag in lags), longest_s
+    def lag(self, topic: str | None = None) -> Lag:
+        """In one topic, or in all."""
+        unread = [one for part, one in self.lags.items() if topic in (None, part.topic)]
+        return Lag() if self.commits is None or (self.commits and not unread) else Lag.of(unread)
 
 
 @dataclass(slots=True)
@@ -105,7 +108,7 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
         commits = commits_of_groups(cluster, [one.group_id for one in summaries])
     sample.groups_error = errors[0] if errors and not summaries else None
     led = [Partition(one.topic, one.partition) for one in partitions if one.leader is not None]
-    lags: Mapping[str, Mapping[Partition, Lag]] = {}
+    lags: Mapping[str, Mapping[Partition, Unread]] = {}
     with _part(sample, "offsets"):
         sample.ends, sample.ends_s = end_offsets(cluster, led), time.monotonic()
         lags = _lags(cluster, sample, commits)
@@ -145,7 +148,7 @@ def _read_quorum(cluster: Cluster, sample: Sample) -> None:
 
 def _lags(
     cluster: Cluster, sample: Sample, commits: Mapping[str, Commits]
-) -> dict[str, dict[Partition, Lag]]:
+) -> dict[str, dict[Partition, Unread]]:
     """For each group, all partitions of the topics in which it has committed."""
     parts_of: dict[str, list[Partition]] = {}
     for part in sample.ends:
@@ -154,15 +157,18 @@ def _lags(
         group: [part for topic in {p.topic for p in own} for part in parts_of.get(topic, ())]
         for group, own in commits.items()
     }
-    starts = start_offsets(cluster, {part for parts in read.values() for part in parts})
-    lags: dict[str, dict[Partition, Lag]] = {group: {} for group in read}
-    for group, parts in read.items():
-        for part in sorted(parts):
-            commit, end = commits[group].get(part), sample.ends[part]
-            offset = None if commit is None else commit.offset
-            unread = first_unread(offset, OffsetRange(min(starts[part], end), end))
-            lags[group][part] = Lag(offset, end, end - unread, None if unread < end else 0.0)
-    return lags
+    offsets = {
+        group: {p: commits[group][p].offset if p in commits[group] else 0 for p in parts}
+        for group, parts in read.items()
+    }
+    positions = {position for own in offsets.values() for position in own.items()}
+    behind = {(part, offset) for part, offset in positions if offset < sample.ends[part]}
+    found = {(p, at): Unread(0, 0.0, False, sample.ends[p]) for p, at in positions - behind}
+    found |= unread_records(cluster, behind, now_ms=SystemClock().now_ms())
+    return {
+        group: {part: found[part, at] for part, at in own.items() if (part, at) in found}
+        for group, own in offsets.items()
+    }
 
 
 def _growth(old: Mapping[Partition, int], new: Mapping[Partition, int]) -> Counter[str]:

@@ -22,9 +22,12 @@ log: Final = logging.getLogger("flowlog.console")
 IDLE_S: Final = 600.0
 """It stops this long after the last request."""
 FIRST_RATE_S: Final = 1.0
+REST: Final = 4
+"""A pause is at least so many times as long as its sample took, up to `REST_MAX_S`."""
+REST_MAX_S: Final = 15.0
+STOP_WAIT_S: Final = 2.0
 WAIT_S: Final = 25.0
 TREND_POINTS: Final = 40
-_LOOK_S: Final = 0.25
 
 
 class Sampler:
@@ -48,7 +51,7 @@ class Sampler:
         """The last sample, if there is one yet. It keeps the sampler running."""
         with self._changed:
             self._looked_s = time.monotonic()
-            if self._thread is None:
+            if self._thread is None and not self._closing.is_set():
                 self._thread = threading.Thread(
                     target=self._run, name="flowlog-console", daemon=True
                 )
@@ -63,7 +66,7 @@ class Sampler:
         """
         with self._changed:
             self.peek()
-            self._changed.wait_for(lambda: self._sample or self.error, WAIT_S)
+            self._changed.wait_for(lambda: self._sample or self.error or not self._thread, WAIT_S)
             if self._sample is None:
                 error = self.error or ClientError("the cluster is slow to respond", code=TIMED_OUT)
                 raise error.with_traceback(None)
@@ -75,6 +78,14 @@ class Sampler:
             self._sample = None
             self._wanted += 1
             self._changed.notify_all()
+
+    def wait_closed(self) -> None:
+        """After `closing` is set: let a sample end, so that the process does not exit within one."""
+        with self._changed:
+            self._changed.notify_all()
+            thread = self._thread
+        if thread is not None:
+            thread.join(STOP_WAIT_S)
 
     def chart(self, **series: Key) -> dict[str, Any]:
         """`times`, and the last hour of each series under the name of its argument."""
@@ -91,10 +102,12 @@ class Sampler:
         before: Sample | None = None
         while True:
             wanted, pause_s = self._wanted, INTERVAL_MIN_S
+            started_s = time.monotonic()
             outcome = self._take(before)
             sample = outcome if isinstance(outcome, Sample) else None
             if sample is not None:
-                pause_s = sample.catalog.interval_s if before else FIRST_RATE_S
+                rest_s = min(REST * (time.monotonic() - started_s), REST_MAX_S)
+                pause_s = max(sample.catalog.interval_s, rest_s) if before else FIRST_RATE_S
             with self._changed:
                 self.error = outcome if isinstance(outcome, FlowlogError) else None
                 self._sample = before = sample
@@ -105,6 +118,7 @@ class Sampler:
                 if not self._pause(pause_s, wanted):
                     self._history.add(SystemClock().now_ms(), {})
                     self._thread = self._sample = self.error = None
+                    self._changed.notify_all()
                     return
 
     def _take(self, before: Sample | None) -> Sample | FlowlogError:
@@ -122,14 +136,14 @@ class Sampler:
         while not self._closing.is_set() and time.monotonic() - self._looked_s < IDLE_S:
             if wanted != self._wanted or (left_s := end_s - time.monotonic()) <= 0:
                 return True
-            self._changed.wait(min(left_s, _LOOK_S))
+            self._changed.wait(left_s)
         return False
 
 
 def _numbers(sample: Sample) -> dict[Key, float | None]:
     numbers: dict[Key, float | None] = {("written", t): rate for t, rate in sample.rates.items()}
     for name, group in sample.groups.items():
-        numbers["lag", name], numbers["lag_seconds", name] = group.lag()
+        numbers["lag", name], numbers["lag_seconds", name], _ = group.lag()
         numbers["read", name] = group.rate
     if sample.rates:
         own = (rate for topic, rate in sample.rates.items() if not topic.startswith("__"))

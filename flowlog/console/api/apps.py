@@ -77,7 +77,7 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
             "name": topic.name,
             "read": activity.topic_rates.get(topic.name),
             "written": sample.rates.get(topic.name),
-            "lag": group.lag(topic.name)[0] if topic.name in read else None,
+            "lag": group.lag(topic.name).lag if topic.name in read else None,
         }
         for topic in activity.graph.topics
     ]

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.group_offsets import OffsetMove
-from flowlog.client.groups import describe_group
+from flowlog.client.groups import GroupSummary, describe_group
 from flowlog.client.offsets import Partition
 from flowlog.client.positions import parse_position
 from flowlog.clock import SystemClock
@@ -17,12 +17,12 @@ from flowlog.streams.runtime.admin import group_reset
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, PartitionNumber, paged
-from ..sample import GroupSample
+from ..sample import GroupSample, Lag
 
 
 def group_row(context: Context, group: GroupSample) -> dict[str, Any]:
     """What every list says of a group."""
-    name, (lag, lag_seconds) = group.summary.group_id, group.lag()
+    name = group.summary.group_id
     return {
         "name": name,
         "state": group.summary.state,
@@ -30,8 +30,7 @@ def group_row(context: Context, group: GroupSample) -> dict[str, Any]:
         "is_app": group.is_app,
         "topics": sorted({part.topic for part in group.commits or ()}),
         "rate": group.rate,
-        "lag": lag,
-        "lag_seconds": lag_seconds,
+        **group.lag()._asdict(),
         "trend": context.sampler.trend(("lag", name)),
     }
 
@@ -54,8 +53,8 @@ def list_groups(
         "name": lambda one: one.summary.group_id.casefold(),
         "state": lambda one: one.summary.state,
         "rate": lambda one: one.rate or 0.0,
-        "lag": lambda one: one.lag()[0] or 0,
-        "lag_seconds": lambda one: one.lag()[1] or 0.0,
+        "lag": lambda one: one.lag().lag or 0,
+        "lag_seconds": lambda one: one.lag().lag_seconds or 0.0,
     }
     shown, page = paged(sorted(groups, key=orders[sort], reverse=descending), offset, limit)
     return {"groups": [group_row(context, group) for group in shown], **page}
@@ -63,20 +62,21 @@ def list_groups(
 
 def show_group(context: Context, name: Name) -> dict[str, Any]:
     detail = describe_group(context.cluster, name)
-    group = context.sampler.latest().groups.get(name) or GroupSample(detail, None, {}, None)
+    unsampled = GroupSample(GroupSummary(name, detail.state, detail.type), None, {}, None)
+    group = context.sampler.latest().groups.get(name, unsampled)
     readers = {part: member for member in detail.members for part in member.partitions}
+    commits = group.commits or {}
     partitions = [
         {
             "topic": part.topic,
             "partition": part.number,
-            "committed_offset": lag and lag.committed_offset,
-            "end_offset": lag and lag.end_offset,
-            "lag": lag and lag.records,
-            "lag_seconds": lag and lag.seconds,
+            "committed_offset": commits[part].offset if part in commits else None,
+            "end_offset": unread and unread.end_offset,
+            **(Lag.of([unread]) if unread else Lag())._asdict(),
             "member_id": readers[part].member_id if part in readers else None,
         }
-        for part in sorted({*group.lags, *readers, *(group.commits or ())})
-        for lag in [group.lags.get(part)]
+        for part in sorted({*group.lags, *readers, *commits})
+        for unread in [group.lags.get(part)]
     ]
     return {
         **group_row(context, group),

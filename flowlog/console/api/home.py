@@ -41,8 +41,8 @@ def home(context: Context) -> dict[str, Any]:
     findings = [*_of_cluster(sample.problems), *_of_groups(sample, apps)]
     findings += [found for one in activities for found in _of_workers(one, sample.at_ms)]
     findings.sort(key=lambda one: one.severity != "error")
-    behind = [group for group in sample.groups.values() if group.lag()[0]]
-    behind.sort(key=lambda group: (group.lag()[1] or 0.0, group.lag()[0]), reverse=True)
+    behind = [group for group in sample.groups.values() if group.lag().lag]
+    behind.sort(key=lambda group: (group.lag().lag_seconds or 0.0, group.lag().lag), reverse=True)
     busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
     busy.sort(key=lambda topic: -sample.rates[topic])
     return {
@@ -64,6 +64,8 @@ def home(context: Context) -> dict[str, Any]:
 
 
 def _verdict(sample: Sample, findings: Sequence[Finding]) -> str:
+    if findings and findings[0].severity == "warning":
+        return f"Every partition is available, but there {_are(len(findings), 'warning')}."
     if len(findings) > 1:
         return f"{findings[0].text}, and there {_are(len(findings) - 1, 'more problem')}."
     if findings:
@@ -105,7 +107,7 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
 def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Finding]:
     """A plain group without members is no problem: many are left over, or run now and then."""
     for name, group in sample.groups.items():
-        records, seconds = group.lag()
+        records, seconds, _ = group.lag()
         noun, page = ("The app", "apps") if name in apps else ("The group", "groups")
         waiting = f"There {_are(records or 0, 'unread record')}."
         if name in apps and not group.has_members and records:
@@ -123,5 +125,5 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
             yield Finding("warning", text, worker.problem, "apps", app)
     for error in activity.errors[:1]:
         if now_ms - error.at_ms < RECENT_MS:
-            text = f"The step {error.step} of {app} has failed lately"
+            text = f"The step {error.step} of {app} has failed in the last 10 minutes"
             yield Finding("warning", text, error.error, "errors", app)

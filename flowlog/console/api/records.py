@@ -133,9 +133,11 @@ class Text(Struct, frozen=True, forbid_unknown_fields=True):
     text: str = ""
     base64: bytes | None = None
 
-    @property
-    def data(self) -> bytes:
-        return self.text.encode() if self.base64 is None else self.base64
+
+def _data(given: Text | None) -> bytes | None:
+    if given is None:
+        return None
+    return given.text.encode() if given.base64 is None else given.base64
 
 
 class Header(Struct, frozen=True, forbid_unknown_fields=True):
@@ -153,8 +155,8 @@ def produce(
 ) -> Change:
     """One record. A `value` of null is a tombstone."""
     _partitions(context, topic, partition)
-    pairs = tuple((one.name, one.value and one.value.data) for one in headers)
-    record = OutgoingRecord(key and key.data, value and value.data, pairs, partition)
+    pairs = tuple((one.name, _data(one.value)) for one in headers)
+    record = OutgoingRecord(_data(key), _data(value), pairs, partition)
 
     def apply() -> str:
         deliveries: list[Delivery] = []

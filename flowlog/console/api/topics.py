@@ -119,7 +119,7 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
     ]
     groups = sample and [
         {"name": group_id, "state": group.summary.state, "is_app": group.is_app}
-        | dict(zip(("lag", "lag_seconds"), group.lag(name), strict=True))
+        | group.lag(name)._asdict()
         for group_id, group in sample.groups.items()
         if any(part.topic == name for part in group.commits or ())
     ]

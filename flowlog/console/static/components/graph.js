@@ -6,18 +6,18 @@ import { href } from "../lib/router.js";
 import { classes, html, useMemo, useRef, useState, useWidth } from "../lib/ui.js";
 import { Button, Icon } from "./basics.js";
 
-const STEP = { width: 176, height: 68 };
-const TOPIC = { width: 164, height: 48 };
 const REPARTITION = { width: 30, height: 30 };
 const SCALE_MIN = 0.7;
 const ZOOM_STEP = 1.25;
 
+const boxOf = (name, height) => ({ width: Math.min(Math.max(138, 52 + name.length * 7.2), 250), height });
+
 function arrange(graph, rankdir) {
   const drawing = new Graph();
-  drawing.setGraph({ rankdir, nodesep: 22, ranksep: rankdir === "LR" ? 36 : 30, marginx: 24, marginy: 24 });
-  for (const step of graph.steps) drawing.setNode(step.id, { ...STEP });
+  drawing.setGraph({ rankdir, nodesep: 22, ranksep: 28, marginx: 24, marginy: 24 });
+  for (const step of graph.steps) drawing.setNode(step.id, boxOf(step.name, 66));
   for (const topic of graph.topics) {
-    drawing.setNode(topic.id, { ...(topic.role === "repartition" ? REPARTITION : TOPIC) });
+    drawing.setNode(topic.id, topic.role === "repartition" ? { ...REPARTITION } : boxOf(topic.name, 48));
   }
   for (const edge of graph.edges) drawing.setEdge(edge.source, edge.target, {});
   layout(drawing);

@@ -16,7 +16,7 @@ export function RecordLink({ topic, partition, offset }) {
 }
 
 const HEADER_COLUMNS = [
-  { title: "Header", cell: (one) => html`<code>${one.name}</code>` },
+  { title: "Header", cell: (one) => html`<code class="header-name">${one.name}</code>` },
   {
     title: "Value",
     grow: true,

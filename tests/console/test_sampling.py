@@ -1,0 +1,87 @@
+"""The hour of history, and when the sampler runs."""
+
+import threading
+
+import pytest
+
+from flowlog.client.errors import ClientError
+from flowlog.client.unread import Unread
+from flowlog.console import sample, sampler
+from flowlog.console.catalog import CatalogCache
+from flowlog.console.history import KEPT_MS, History
+from flowlog.console.sample import Lag
+from flowlog.console.sampler import Sampler
+from tests.e2e.waiting import wait_until
+
+A, B = ("lag", "a"), ("lag", "b")
+
+
+def test_series_line_up_with_the_times_and_have_gaps():
+    history = History()
+    for at_ms, values in enumerate([{A: 1}, {A: None, B: 5}, {}, {A: 2}]):
+        history.add(at_ms, values)
+    assert history.values(A) == [1, None, None, 2]
+    assert history.values(B) == [None, 5, None, None]
+    assert history.values(A, last=2) == [None, 2]
+    assert history.values(("lag", "other")) == [None] * 4
+
+
+def test_only_an_hour_is_kept_and_a_deleted_group_is_forgotten():
+    history = History()
+    history.add(0, {A: 1, B: 1})
+    history.add(10, {A: 2})
+    history.add(KEPT_MS + 5, {A: 3})
+    assert (history.times(), history.values(A)) == ([10, KEPT_MS + 5], [2, 3])
+    assert B not in history._series
+
+
+def test_times_do_not_go_back_with_the_clock():
+    history = History()
+    history.add(10, {})
+    history.add(5, {})
+    assert history.times() == [10, 10]
+
+
+@pytest.mark.parametrize(
+    ("waits", "expected"),
+    [
+        pytest.param([(0, 0.0), (3, 7.0), (1, 2.0)], (4, 7.0, False), id="the longest wait"),
+        pytest.param([(0, 0.0), (3, None)], (3, None, False), id="unknown is not zero"),
+        pytest.param([(1, 2.0), (3, None)], (4, 2.0, True), id="partly known"),
+        pytest.param([(0, 0.0)], (0, 0.0, False), id="caught up"),
+    ],
+)
+def test_the_lag_of_several_partitions(waits, expected):
+    assert Lag.of([Unread(count, waited_s, False, 9) for count, waited_s in waits]) == expected
+
+
+@pytest.fixture
+def watching(cluster):
+    closing = threading.Event()
+    watcher = Sampler(cluster, CatalogCache(cluster), closing)
+    yield watcher
+    closing.set()
+    watcher.wait_closed()
+
+
+@pytest.mark.e2e
+def test_the_sampler_runs_only_while_someone_has_looked_lately(watching, monkeypatch):
+    assert watching._thread is None
+    monkeypatch.setattr(sampler, "FIRST_RATE_S", 0.01)
+    first = watching.latest()
+    with monkeypatch.context() as patch:
+        patch.setattr(sampler, "IDLE_S", 0)
+        wait_until(lambda: watching._thread is None, what="stopped")
+    assert watching.latest().at_ms > first.at_ms
+
+
+@pytest.mark.e2e
+def test_groups_that_cannot_be_listed_are_an_error_and_not_an_empty_list(watching, monkeypatch):
+    def refuse(_cluster):
+        raise ClientError("cannot list groups", code="NOT_ALLOWED")
+
+    monkeypatch.setattr(sample, "list_groups", refuse)
+    taken = watching.latest()
+    assert [(one.problem, one.subject) for one in taken.problems] == [("unreadable", "groups")]
+    with pytest.raises(ClientError, match="cannot list groups"):
+        taken.read_groups()
