@@ -68,6 +68,7 @@ class Activities:
             commits = (group.commits or {}).values() if members else ()
             positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
             before = kept[0][1] if kept else None
-            activity = activity_of(app, members, positions, before, self._workers)
+            access = self._cluster.settings.http
+            activity = activity_of(app, members, positions, before, self._workers, access=access)
             self._readings[app] = [*kept, (time.monotonic(), activity)]
             return activity

@@ -59,6 +59,7 @@ class Console:
             "version": flowlog.__version__,
             "bootstrap": self.context.settings.bootstrap,
             "allows_changes": self._endpoints.allows_changes(request),
+            "has_login": self.context.settings.http.has_token,
             "is_connected": sample is not None,
             "failure": error and error_document(error),
         }

@@ -38,10 +38,11 @@ class Context:
     def command(self, verb: str, *arguments: object, options: Sequence[object] = ()) -> str:
         """A `flowlog` command for this cluster, quoted for a POSIX shell.
 
-        It has no `-X` properties, which may be secret.
+        It always names the brokers, as the shell's default may be another cluster. It has no `-X`
+        properties, which may be secret.
         """
         names = [str(argument) for argument in arguments]
-        flags = [*map(str, options), *self.settings.option.split(maxsplit=1)]
+        flags = [*map(str, options), "-b", self.settings.bootstrap]
         has_dash = any(name.startswith("-") for name in names)
         words = [*flags, "--", *names] if has_dash else [*names, *flags]
-        return f"flowlog {verb} {shlex.join(words)}".rstrip()
+        return f"flowlog {verb} {shlex.join(words)}"

@@ -6,10 +6,10 @@ import os
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from flowlog.errors import ConfigError
+from flowlog.ports import is_loopback
 from flowlog.web.server import WebServer
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class MountedConsole:
         """
         assert mode != "off", "a console that is off is not mounted"
         self._settings = settings
-        self._mode = "read-only" if mode == "auto" and not ip_address(host).is_loopback else mode
+        self._mode = "read-only" if mode == "auto" and not is_loopback(host) else mode
         self._workers = workers
         self._console: Console | None = None
         self._lock = threading.Lock()
@@ -88,7 +88,7 @@ def serving(
     Raises:
         ConfigError: the address cannot be read or is taken.
     """
-    server = WebServer(address)
+    server = WebServer(address, access=settings.http)
     console = MountedConsole(settings, mode=mode, host=server.host, workers=workers)
     try:
         server.start(console)

@@ -7,12 +7,13 @@ import os
 import socket
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from contextlib import contextmanager, suppress
+from http.client import HTTPException, HTTPResponse
 from typing import Final
 
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
+from flowlog.web.client import open_request
 
 ANSWER_BYTES_MAX: Final = 64 << 20
 _CODES: Final = {400: "CONFIG", 404: "NOT_FOUND", 410: "WINDOWS_EXPIRED", 503: "NOT_READY"}
@@ -32,14 +33,13 @@ def open_worker(
     Raises:
         FlowlogError: CANNOT_CONNECT, also while the body is read; or the worker's own error.
     """
-    host, _, port = address.rpartition(":")
     try:
-        with closing(HTTPConnection(host.strip("[]"), int(port), timeout=timeout_s)) as connection:
-            connection.request("GET", path, headers=dict(headers or {}))
-            with connection.getresponse() as response:
-                if response.status != 200:
-                    raise _refusal(address, response)
-                yield response
+        with open_request(
+            settings.http, address, "GET", path, headers=headers, timeout_s=timeout_s
+        ) as response:
+            if response.status != 200:
+                raise _refusal(address, response)
+            yield response
     except (OSError, HTTPException, ValueError) as error:
         message = f"the worker at {address} does not respond: {error}"
         raise FlowlogError(message, code="CANNOT_CONNECT") from None

@@ -72,6 +72,11 @@ function Connection({ status: { data, error } }) {
   </div>`;
 }
 
+async function logOut() {
+  await fetch("logout", { method: "POST", redirect: "manual" });
+  location.reload();
+}
+
 function NotFound() {
   return html`<${Page} title="Not found"><div class="card"><${Empty} icon="search" title="There is no such page" /></div><//>`;
 }
@@ -121,6 +126,7 @@ function Console() {
           <span class="when-light"><${Icon} name="moon" /></span><span class="when-dark"><${Icon} name="sun" /></span>
         </button>
         <${Button} tone="quiet optional" icon="keyboard" label="Keyboard shortcuts" onClick=${() => setShowsHelp(true)} />
+        ${status.data?.has_login && html`<${Button} tone="quiet" icon="log-out" label="Log out" onClick=${logOut} />`}
       </div>
     </aside>
     <main class="stack">

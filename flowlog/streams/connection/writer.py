@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from flowlog.client.errors import TIMED_OUT, ClientError, client_error
+from flowlog.client.errors import TIMED_OUT, ClientError, writing_error
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings, new_client
 
@@ -151,7 +151,7 @@ class Writer:
     def _error_of(self, error: Any, topic: str) -> ClientError:
         if error.fatal() or error.name() in ("_FATAL", "_PURGE_QUEUE", "_PURGE_INFLIGHT"):
             error = self._fatal = self._fatal or error
-        failure = client_error(error, f"write to {topic!r}")
+        failure = writing_error(error, topic)
         if failure.code != TIMED_OUT:
             return failure
         return ClientError(

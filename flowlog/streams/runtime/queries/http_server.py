@@ -27,7 +27,8 @@ class HttpServer:
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
-            settings: for the console, and to find a local address that other workers can reach.
+            settings: for the console. The way to its brokers also gives a local address that other
+                workers can reach.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
@@ -35,22 +36,23 @@ class HttpServer:
         from flowlog.console.mount import MountedConsole, chosen_mode
 
         mode = chosen_mode()
-        self._server = WebServer(address)
+        self._server = WebServer(address, access=settings.http)
         host, port = self._server.host, self._server.port
         if host in ANY_ADDRESS:
             host = _own_host(settings.addresses()) or host
-        self.address = str(Address(host, port))
+        self.url = f"{settings.http.scheme}://{Address(host, port)}"
         self._worker = worker
         self._tables = tables
         self._events: ChangeEvents | None = None
+        self._address = self.url.removeprefix("http://")
         self._console: MountedConsole | None = None
         if mode != "off":
             self._console = MountedConsole(
-                settings, mode=mode, host=self._server.host, workers=[self.address]
+                settings, mode=mode, host=self._server.host, workers=[self._address]
             )
 
     def start(self) -> str:
-        """Serve; return HOST:PORT."""
+        """Serve; return HOST:PORT, after `https://` with TLS."""
         from flowlog.streams.connection.events import ChangeEvents
 
         from .http_routes import build_asgi
@@ -60,7 +62,7 @@ class HttpServer:
         if self._console is not None:
             routes.router.default = self._console
         self._server.start(routes)
-        return self.address
+        return self._address
 
     def stop(self) -> None:
         """Finish in-flight requests, then close."""

@@ -42,7 +42,7 @@ def test_a_worker_at_all_addresses_tells_one_that_others_reach() -> None:
     nobody: Any = None
     server = HttpServer(nobody, nobody, "0.0.0.0:0", ClientSettings("127.0.0.1:9092"))
     server.stop()
-    host, _, port = server.address.rpartition(":")
+    host, _, port = server.url.removeprefix("http://").rpartition(":")
     assert (host, port != "0") == ("127.0.0.1", True)
 
 
