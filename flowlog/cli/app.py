@@ -16,7 +16,7 @@ from flowlog.text_files import data_path
 
 from . import options
 from .app_rebuild import rebuild_command, warn_of_deleted_records
-from .apps import load_app
+from .apps import is_code, load_app
 from .commands import Group, confirm
 from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
@@ -157,7 +157,7 @@ def reset_command(
     begin = parse_position(position, now_ms=now_ms)
     if begin.anchor not in (Anchor.START, Anchor.END, Anchor.TIME):
         raise ConfigError(f"--to {position}: an app begins at start, end or @TIME")
-    if not _is_code(app) and begin.anchor is not Anchor.START:
+    if not is_code(app) and begin.anchor is not Anchor.START:
         raise ConfigError(
             f"--to {position} needs the app's code to find its input topics",
             hint="give APP as module:attr or file.py",
@@ -230,10 +230,6 @@ def _skipped_input(cluster: Any, plan: ResetPlan) -> str:
     return f", and skips up to {plural(count, 'input record')}" if count else ""
 
 
-def _is_code(app: str) -> bool:
-    return ":" in app or app.endswith(".py")
-
-
 def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
     """The application id, and the topology if the app's code is given.
 
@@ -243,7 +239,7 @@ def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
     from flowlog.streams.runtime.kafka.version_log import VersionLog
     from flowlog.streams.topology.names import application_id
 
-    if not _is_code(app):
+    if not is_code(app):
         return application_id(app, VersionLog(cluster, app).refresh().live), None
     topology = with_current_matches(cluster, load_app(app).topology())
     return topology.app, topology

@@ -57,6 +57,7 @@ COMMANDS: Final = {
     ),
     "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
+    "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs; grant an app what it needs."),
     "state": ("flowlog.cli.state", "Query a running app's tables."),
     "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
     "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),

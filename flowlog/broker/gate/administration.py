@@ -1,0 +1,48 @@
+"""Rules of the APIs for settings, folders and users that the general kinds cannot express."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flowlog.acls import CLUSTER_NAME, Operation, Resource
+from flowlog.broker.controller.image import ResourceType
+from flowlog.wire import messages
+
+from .refusals import refused_rows
+from .rules import Call, Rule, each_row
+
+
+def config_resource(row: Any) -> tuple[Resource, str]:
+    """The resource whose ACLs guard these settings."""
+    if row.resource_type == ResourceType.TOPIC:
+        return Resource.TOPIC, row.resource_name
+    if row.resource_type == ResourceType.GROUP:
+        return Resource.GROUP, row.resource_name
+    return Resource.CLUSTER, CLUSTER_NAME
+
+
+def configs(operation: Operation) -> Rule:
+    """Each row needs the operation on its topic or group, or else on the cluster."""
+    return each_row(lambda call, row: call.error(operation, *config_resource(row)))
+
+
+def alter_replica_log_dirs(call: Call) -> Any:
+    """Alter on the cluster. The response is not grouped by folder, as the request is."""
+    error = call.error(Operation.ALTER, Resource.CLUSTER, CLUSTER_NAME)
+    if error is None:
+        return call.proceed()
+    topics = [topic for folder in call.request.dirs for topic in folder.topics]
+    path = ("results", "partitions")
+    rows = refused_rows(call.api, topics, error, inner=("partitions",), path=path)
+    return messages.alter_replica_log_dirs.AlterReplicaLogDirsResponse(results=tuple(rows))
+
+
+def alter_user_scram_credentials(call: Call) -> Any:
+    """Alter on the cluster. The response has one row for each user of either list."""
+    error = call.error(Operation.ALTER, Resource.CLUSTER, CLUSTER_NAME)
+    if error is None:
+        return call.proceed()
+    users = sorted({row.name for row in (*call.request.deletions, *call.request.upsertions)})
+    rows = refused_rows(call.api, users, error, inner=(), path=("results",))
+    m = messages.alter_user_scram_credentials
+    return m.AlterUserScramCredentialsResponse(results=tuple(rows))

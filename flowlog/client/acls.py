@@ -1,0 +1,117 @@
+"""Reads and changes the ACLs of any Kafka cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from kio.schema.errors import ErrorCode
+
+from flowlog.acls import Acl, AclFilter
+from flowlog.wire import messages
+
+from .cluster_admin import ClusterAdmin
+from .errors import NOT_ALLOWED, ClientError
+from .settings import Address
+from .wire_client import check
+
+METADATA, DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_CONFIGS = 3, 29, 30, 31, 32
+VERSIONS: Final = (1, 3)
+BROKER: Final = 4
+AT_ONCE: Final = 1000
+SUPER_USERS, ALLOW_EVERYONE = "super.users", "allow.everyone.if.no.acl.found"
+
+
+class AuthorizerSettings(NamedTuple):
+    """A broker's settings that decide besides the ACLs; None where it does not tell."""
+
+    super_users: frozenset[str] | None = None
+    allows_if_no_entries: bool | None = None
+
+
+class AclAdmin(ClusterAdmin):
+    """All calls raise `ClientError`."""
+
+    def acls(self) -> list[Acl]:
+        """Every entry, sorted by resource."""
+        request = messages.describe_acls.DescribeAclsRequest(**_filter_fields(AclFilter()))
+        response = self._call(DESCRIBE_ACLS, VERSIONS, request)
+        _check(response, "list the ACLs", needs="Describe")
+        return sorted(
+            Acl(
+                resource.resource_type,
+                resource.resource_name,
+                resource.pattern_type,
+                row.principal,
+                row.host,
+                row.operation,
+                row.permission_type,
+            )
+            for resource in response.resources
+            for row in resource.acls
+        )
+
+    def add(self, acls: Sequence[Acl]) -> None:
+        """Adding an entry that exists changes nothing."""
+        m = messages.create_acls
+        rows = [acl._asdict() for acl in acls]
+        for row in rows:
+            row["resource_pattern_type"] = row.pop("pattern_type")
+        request = m.CreateAclsRequest(creations=[m.AclCreation(**row) for row in rows])
+        results = self._call(CREATE_ACLS, VERSIONS, request).results
+        for acl, result in zip(acls, results, strict=True):
+            _check(result, f"add the ACL '{acl}'", needs="Alter")
+
+    def remove(self, acls: Sequence[Acl]) -> None:
+        """Remove exactly these entries."""
+        m = messages.delete_acls
+        for start in range(0, len(acls), AT_ONCE):
+            part = acls[start : start + AT_ONCE]
+            filters = [m.DeleteAclsFilter(**_filter_fields(AclFilter(*acl))) for acl in part]
+            response = self._call(DELETE_ACLS, VERSIONS, m.DeleteAclsRequest(filters=filters))
+            for acl, result in zip(part, response.filter_results, strict=True):
+                for outcome in result, *result.matching_acls:
+                    _check(outcome, f"remove the ACL '{acl}'", needs="Alter")
+
+    def authorizer_settings(self) -> AuthorizerSettings:
+        """Those of one broker. Apache Kafka hides them, and flowlog asks for DescribeConfigs."""
+        listing = self._call(METADATA, (1, 9), messages.metadata.MetadataRequest(topics=()))
+        broker, m = listing.brokers[0], messages.describe_configs
+        resource = m.DescribeConfigsResource(
+            resource_type=BROKER,
+            resource_name=str(broker.node_id),
+            configuration_keys=(SUPER_USERS, ALLOW_EVERYONE),
+        )
+        request = m.DescribeConfigsRequest(resources=(resource,))
+        response = self._wire.call(
+            Address(broker.host, broker.port), DESCRIBE_CONFIGS, (1, 4), request
+        )
+        values = {row.name: row.value for row in response.results[0].configs}
+        users, is_open = values.get(SUPER_USERS), values.get(ALLOW_EVERYONE)
+        return AuthorizerSettings(
+            None if users is None else frozenset(map(str.strip, users.split(";"))),
+            None if is_open is None else is_open.strip().lower() == "true",
+        )
+
+
+def _filter_fields(wanted: AclFilter) -> dict[str, Any]:
+    return {
+        name if name in ("operation", "permission_type") else f"{name}_filter": value
+        for name, value in wanted._asdict().items()
+    }
+
+
+def _check(outcome: Any, action: str, *, needs: str) -> None:
+    if outcome.error_code == ErrorCode.security_disabled:
+        raise ClientError(
+            f"cannot {action}: the cluster has no authorizer, so every client may do everything",
+            code="NO_AUTHORIZER",
+            hint="set authorizer.class.name and super.users on every broker",
+        )
+    if outcome.error_code == ErrorCode.cluster_authorization_failed:
+        raise ClientError(
+            f"cannot {action}: not allowed",
+            code=NOT_ALLOWED,
+            hint=f"log in as a super user, or as one with {needs} on the cluster",
+        )
+    check(outcome.error_code, action, outcome.error_message)
