@@ -23,7 +23,7 @@ from . import options
 from .apps import load_app, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .http_options import allow_host_option
+from .http_options import allow_host_option, console_option
 
 
 class WorkerCommand(ProcessCommand):
@@ -60,6 +60,7 @@ class WorkerCommand(ProcessCommand):
     help=f"Where to answer queries (default {DEFAULT_HTTP}); PORT+ is that port or the next free one.",
 )
 @allow_host_option
+@console_option
 @click.option(
     "--standbys",
     is_flag=True,

@@ -27,11 +27,15 @@ class HttpServer:
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
-            settings: the way to its brokers gives a local address that other workers can reach.
+            settings: for the console. The way to its brokers also gives a local address that other
+                workers can reach.
 
         Raises:
             ConfigError: the address cannot be read or is taken.
         """
+        from flowlog.console.mount import MountedConsole, chosen_mode
+
+        mode = chosen_mode()
         self._server = WebServer(address, access=settings.http)
         host, port = self._server.host, self._server.port
         if host in ANY_ADDRESS:
@@ -40,6 +44,12 @@ class HttpServer:
         self._worker = worker
         self._tables = tables
         self._events: ChangeEvents | None = None
+        self._address = self.url.removeprefix("http://")
+        self._console: MountedConsole | None = None
+        if mode != "off":
+            self._console = MountedConsole(
+                settings, mode=mode, host=self._server.host, workers=[self._address]
+            )
 
     def start(self) -> str:
         """Serve; return HOST:PORT, after `https://` with TLS."""
@@ -48,13 +58,18 @@ class HttpServer:
         from .http_routes import build_asgi
 
         self._events = ChangeEvents(lambda: self._worker.connect())
-        self._server.start(build_asgi(self._worker, self._tables, self._events))
-        return self.url.removeprefix("http://")
+        routes = build_asgi(self._worker, self._tables, self._events)
+        if self._console is not None:
+            routes.router.default = self._console
+        self._server.start(routes)
+        return self._address
 
     def stop(self) -> None:
         """Finish in-flight requests, then close."""
         if self._events is not None:
             self._events.close()
+        if self._console is not None:
+            self._console.close()
         self._server.stop()
 
     def close_socket(self) -> None:
