@@ -46,6 +46,15 @@ def test_the_broker_benchmark_prints_its_table() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+def test_the_broker_benchmark_runs_with_tls_a_login_and_acls() -> None:
+    table = _run("benchmarks.broker", "--secure", "--only", "1024 B, 1 partition")
+
+    assert "acks=all: consume |" in table
+    assert "acks=all: fetch |" in table
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
 def test_the_benchmark_of_worker_metrics_prints_their_cost() -> None:
     assert "metrics cost" in _run("benchmarks.worker_metrics")
 
