@@ -12,7 +12,7 @@ import tempfile
 import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -43,6 +43,7 @@ class Broker:
     Listens on loopback, on a free port unless `port` is given. Data go to a temporary folder that
     is deleted afterwards, unless `data_dir` names one to keep. `properties` are broker settings in
     Kafka's spelling. A program that ends without closing it waits until its logs are closed.
+    With `http` (HOST:PORT), a child process serves metrics and health at `http_url`.
     """
 
     def __init__(
@@ -51,7 +52,9 @@ class Broker:
         port: int = 0,
         data_dir: str | Path | None = None,
         properties: Mapping[str, str] | None = None,
+        http: str | None = None,
     ) -> None:
+        self._http = http
         self._data_dir = data_dir
         self._properties = {
             **DEV_PROPERTIES,
@@ -67,6 +70,13 @@ class Broker:
         if not self._bootstrap:
             raise FlowlogError("the broker was not started", code="NOT_STARTED")
         return self._bootstrap
+
+    @property
+    def http_url(self) -> str:
+        """Where the running broker serves HTTP, as `http://host:port`."""
+        if self._thread is None or not self._thread.http_url:
+            raise FlowlogError("the broker was not started with http=", code="NOT_STARTED")
+        return self._thread.http_url
 
     def start(self) -> Self:
         """Start the broker and return once it is serving.
@@ -130,7 +140,7 @@ class Broker:
     def _start_thread(self) -> _BrokerThread:
         if self._thread is not None:
             raise FlowlogError("the broker is already running", code="ALREADY_STARTED")
-        self._thread = thread = _BrokerThread(self._properties, self._data_dir)
+        self._thread = thread = _BrokerThread(self._properties, self._data_dir, self._http)
         thread.start()
         return thread
 
@@ -155,8 +165,12 @@ def data_folder(chosen: str | Path | None) -> AbstractContextManager[str | Path]
 class _BrokerThread(threading.Thread):
     """One run of a broker."""
 
-    def __init__(self, properties: Mapping[str, str], data_dir: str | Path | None) -> None:
+    def __init__(
+        self, properties: Mapping[str, str], data_dir: str | Path | None, http: str | None
+    ) -> None:
         super().__init__(name="flowlog-broker")
+        self._http = http
+        self.http_url = ""
         self.serves: Future[str] = Future()
         """Resolves to the broker's address, or to its startup error."""
         self.ended: Future[None] = Future()
@@ -197,7 +211,16 @@ class _BrokerThread(threading.Thread):
 
     async def _serve(self, folder: str) -> None:
         config = BrokerConfig.from_properties({"log.dirs": folder, **self._properties})
-        async with BrokerServer(config) as server:
+        async with AsyncExitStack() as stack:
+            server = await stack.enter_async_context(BrokerServer(config))
+            if self._http is not None:
+                from flowlog.broker.metrics.http_port import HttpPort
+
+                port = HttpPort(self._http, {})
+                port.start()
+                stack.callback(port.close)
+                port.watch(server)
+                self.http_url = port.url
             self.serves.set_result(server.bootstrap)
             await self._stop_requested.wait()
             # When its server closes, asyncio leaks sockets that it has accepted but not yet set up

@@ -129,7 +129,12 @@ class Watcher:
 @click.option(
     "--http",
     metavar="HOST:PORT",
-    help=f"Where the app answers queries; PORT+ is that port or the next free one (default {DEFAULT_HTTP}).",
+    help=f"Where the app, or without APP the broker, serves HTTP; PORT+ is that port or the next free one (default {DEFAULT_HTTP}).",
+)
+@click.option(
+    "--broker-http",
+    metavar="HOST:PORT",
+    help="Where the broker serves its metrics beside an app; more brokers take the following ports.",
 )
 @allow_host_option
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
@@ -140,20 +145,24 @@ def command(
     brokers: int,
     properties: tuple[str, ...],
     http: str | None,
+    broker_http: str | None,
     no_reload: bool,
 ) -> int:
     """Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.
 
     Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
-    if http is not None and app is None:
-        raise click.UsageError("--http is where APP answers queries, and there is no APP")
+    if app is None:
+        if http is not None and broker_http is not None:
+            raise click.UsageError("without APP, --http and --broker-http are the same port")
+        http, broker_http = None, broker_http or http or DEFAULT_HTTP
     target = None if app is None else parse_target(app)
     session = DevSession(
         port=port,
         data_dir=None if data_dir is None else Path(data_dir),
         broker_count=brokers,
         settings=dict(parse_property(text) for text in properties),
+        broker_http=broker_http,
     )
     session.http = "" if http is None else _free_address(http)
     with stop_signals(session.events):
@@ -240,6 +249,7 @@ def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> 
     """What runs where, and three commands to try."""
     kept = "temporary, deleted at the end" if session.is_temporary else "kept"
     rows = [("kafka", session.bootstrap), ("data", f"{session.data_dir} ({kept})")]
+    rows += [("http", url) for url in sorted(session.broker_urls)]
     if app is not None:
         folder = watched if watched is None or watched.is_dir() else watched.parent
         rows.append(("app", app))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import click
 
-from flowlog.web.server import ALLOW_HOSTS
+from flowlog.web.server import ALLOW_HOSTS, join_address, parse_http
 
 
 def _allow_hosts(_context: click.Context, _option: click.Parameter, names: Sequence[str]) -> None:
@@ -24,3 +24,11 @@ allow_host_option = click.option(
     callback=_allow_hosts,
     help="Also answer HTTP requests for this host name, as behind a proxy; * allows any.",
 )
+
+
+def http_arguments(first: str | None, number: int) -> list[str]:
+    """The `--http` of the broker with this number, counted from 0."""
+    if not first:
+        return ["--http", ""]  # Overrides the environment.
+    host, port, takes_next = parse_http(first)
+    return ["--http", join_address(host, port and port + number) + "+" * takes_next]

@@ -49,6 +49,10 @@ COMMANDS: Final = {
     "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
     "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),
     "topology": ("flowlog.cli.topology", "Show an app's graph without connecting anywhere."),
+    "monitoring": (
+        "flowlog.cli.monitoring.command",
+        "Print alert rules for Prometheus, or a dashboard for Grafana.",
+    ),
     "errors": ("flowlog.cli.errors", "Explain an error code, or list all codes."),
 }
 

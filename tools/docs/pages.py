@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from . import cli_page, errors_page, http_page, python_page, settings_page
+from . import cli_page, errors_page, http_page, metrics_page, python_page, settings_page
 
 ROOT: Final = Path(__file__).parents[2]
 NOTICE: Final = "<!-- Written by scripts/docs. Change its source, not this page. -->"
@@ -18,6 +18,7 @@ def generated() -> dict[str, str]:
         "docs/reference/cli.md": cli_page.blocks(),
         "docs/reference/settings.md": settings_page.blocks(),
         "docs/reference/http.md": http_page.blocks(),
+        "docs/reference/metrics.md": metrics_page.blocks(),
         "docs/reference/errors.md": errors_page.blocks(),
     }
     return {name: "\n\n".join(filter(None, [*b, NOTICE])) + "\n" for name, b in blocks.items()}

@@ -26,7 +26,7 @@ class Metric(NamedTuple):
 
 def _metric(name: str, help: str, *labels: str) -> Metric:
     """The end of the name gives the kind."""
-    if name.endswith("_duration_seconds"):
+    if name.endswith(("_duration_seconds", "_delay_seconds")):
         return Metric(f"flowlog_{name}", "histogram", labels, help)
     return Metric(
         f"flowlog_{name}", "counter" if name.endswith("_total") else "gauge", labels, help
@@ -62,7 +62,7 @@ METRICS: Final = (
     _metric("log_dirs_offline", "Data directories that have failed."),
     _metric("fsync_duration_seconds", "Time to flush a log to the disk."),
     _metric("request_duration_seconds", "Time from handling a request to its response. Includes waits for replicas, records and group members.", "api"),
-    _metric("event_loop_delay_duration_seconds", "How late a timer of the event loop runs. Every request is delayed as much."),
+    _metric("event_loop_delay_seconds", "How late a timer of the event loop runs. Every request is delayed as much."),
     _metric("connections", "Open connections of clients and other brokers."),
     _metric("broker_cpu_seconds_total", "Processor time of the broker's process. Its event loop can use one core."),
 )

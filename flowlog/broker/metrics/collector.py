@@ -93,7 +93,7 @@ class Collector:
         found["broker_info"] = [(identity, 1)]
         found["elections_total"] = _labelled(self._elections)
         found["fsync_duration_seconds"] = [_histogram(self._node.group_commit.durations)]
-        found["event_loop_delay_duration_seconds"] = [_histogram(self._delays)]
+        found["event_loop_delay_seconds"] = [_histogram(self._delays)]
         found["request_duration_seconds"] = [
             _histogram(durations, api_name(key)) for key, durations in self._requests.items()
         ]

@@ -12,6 +12,7 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO, Final, Self
 
+from flowlog.cli.http_options import http_arguments
 from flowlog.errors import FlowlogError
 from flowlog.logs import text_lines
 from flowlog.ports import free_port, free_ports
@@ -46,6 +47,7 @@ class DevSession:
         broker_count: int = 1,
         settings: Mapping[str, str] | None = None,
         output: IO[bytes] | None = None,
+        broker_http: str | None = None,
     ) -> None:
         """Nothing starts yet.
 
@@ -55,11 +57,14 @@ class DevSession:
             broker_count: with three or more no record is lost when one of them is killed.
             settings: broker settings that override `DEV_SETTINGS`.
             output: where the worker's output goes; this process's own unless given.
+            broker_http: the first broker's HTTP address; none if None.
         """
         self.events: Events = SimpleQueue()
         self.is_temporary = data_dir is None
         self.bootstrap = ""
         self.http = ""
+        self.broker_urls: list[str] = []
+        self._broker_http = broker_http
         self.worker: Child | None = None
         self._port = port
         self._settings = {**DEV_SETTINGS, **(settings or {})}
@@ -138,7 +143,8 @@ class DevSession:
                 name = f"broker-{node}"
                 arguments = [*self._broker_arguments(name, port), "--node-id", str(node)]
                 self._arguments[name] = [*arguments, "--voters", addresses]
-        for name in self._arguments:
+        for number, (name, arguments) in enumerate(self._arguments.items()):
+            arguments += http_arguments(self._broker_http, number)
             self.start_broker(name)
         self.bootstrap = ",".join(self._wait_ready() for _ in self._arguments)
 
@@ -186,6 +192,8 @@ class DevSession:
                 raise broker_failed(lines, self._port)
             if isinstance(event, ChildLine):
                 lines += text_lines(event.text)
+                if lines[-1].startswith("http: "):
+                    self.broker_urls.append(lines[-1].removeprefix("http: "))
                 if lines[-1].startswith("ready"):
                     return address_in(lines[-1]) or f"127.0.0.1:{self._port}"
         raise FlowlogError(

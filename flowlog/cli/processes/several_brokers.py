@@ -11,10 +11,10 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Final
 
+from flowlog.cli.http_options import http_arguments
 from flowlog.errors import ConfigError
 from flowlog.logs import relay, say, text_lines
 from flowlog.ports import free_range
-from flowlog.web.server import join_address, parse_http
 
 from .children import Child, ChildLine, Events, stop_signals
 from .supervisor import Supervisor
@@ -74,14 +74,6 @@ def run_several(
         return Supervisor(
             start, count, events, say=say, on_line=on_line, stops_first_last=True
         ).run()
-
-
-def http_arguments(first: str | None, number: int) -> list[str]:
-    """The `--http` of the broker with this number, counted from 0."""
-    if not first:
-        return ["--http", ""]  # Overrides the environment.
-    host, port, takes_next = parse_http(first)
-    return ["--http", join_address(host, port and port + number) + "+" * takes_next]
 
 
 def plan_brokers(count: int, settings: Mapping[str, str]) -> list[list[str]]:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.group_offsets import PartitionLag, group_lag
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
@@ -182,7 +183,8 @@ class Worker:
                 self._stop_queries()
 
     def _serve_queries(self, session: Session) -> None:
-        self.owners = Owners(self._transport.cluster.quick(), self._name, session.topology)
+        self._quick_cluster = self._transport.cluster.quick()
+        self.owners = Owners(self._quick_cluster, self._name, session.topology)
         session.committer.on_commit = self.owners.renew_lease
         self._session = session
         if self._http_address is not None:
@@ -234,6 +236,10 @@ class Worker:
     def report(self) -> WorkerReport:
         """What it is doing. Time is sampled only in a worker with an HTTP port."""
         return self._reporter.report(self._session)
+
+    def lags(self) -> tuple[PartitionLag, ...]:
+        """The whole app's lag. Blocks while it asks the cluster; raises ClientError."""
+        return group_lag(self._quick_cluster, self._name, now_ms=self.now_ms(), read_timeout_s=1.0)
 
     def member_id(self) -> str:
         """This worker's id in the app's group."""

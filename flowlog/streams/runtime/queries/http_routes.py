@@ -309,10 +309,13 @@ class _Routes:
     @cached_property
     def _metrics(self) -> Route:
         """Made at the first scrape: importing prometheus-client would delay the worker's start."""
+        from flowlog.streams.runtime.activity.lag import LagCollector
         from flowlog.streams.runtime.activity.metrics import worker_registry
         from flowlog.web.metrics import metrics_route
 
-        return metrics_route(worker_registry(self._worker.report))
+        registry = worker_registry(self._worker.report)
+        registry.register(LagCollector(self._worker.topology.app, self._worker.lags))
+        return metrics_route(registry)
 
     def health(self, _request: Request) -> Response:
         if self._worker.is_stuck():

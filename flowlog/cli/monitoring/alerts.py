@@ -1,0 +1,182 @@
+"""The alert rules. They depend on no job name: a target is known by the metrics that it had."""
+
+from __future__ import annotations
+
+import json
+from typing import Final, Literal, NamedTuple
+
+
+class Alert(NamedTuple):
+    """It fires once `expression` has had a result for `duration`. `remedy` is one line."""
+
+    name: str
+    severity: Literal["critical", "warning"]
+    duration: str
+    expression: str
+    summary: str
+    remedy: str
+
+
+def quantile(share: float, histogram: str, *, by: str, over: str = "5m", only: str = "") -> str:
+    """PromQL for a quantile of a histogram. `only`: a label matcher, in braces."""
+    return (
+        f"histogram_quantile({share}, sum by (le, {by}) (rate({histogram}_bucket{only}[{over}])))"
+    )
+
+
+ALERTS: Final = (
+    Alert(
+        "FlowlogBrokerDown",
+        "critical",
+        "1m",
+        "up == 0 and on (job, instance) last_over_time(flowlog_broker_ready[7d])",
+        "Broker {{ $labels.instance }} does not answer.",
+        "Read the end of its log, and start it again with the same data directory.",
+    ),
+    Alert(
+        "FlowlogBrokerFenced",
+        "warning",
+        "5m",
+        "max by (job) (flowlog_brokers_fenced) > 0",
+        "{{ $value }} broker(s) are down or cut off.",
+        "`flowlog cluster info` names them. Start them, or unregister those that are gone for good.",
+    ),
+    Alert(
+        "FlowlogNoController",
+        "critical",
+        "1m",
+        "max by (job) (flowlog_controller_active) == 0",
+        "No broker is the active controller.",
+        "Start a majority of the voters, and check that they reach each other.",
+    ),
+    Alert(
+        "FlowlogPartitionsOffline",
+        "critical",
+        "1m",
+        "max by (job) (flowlog_partitions_offline) > 0",
+        "{{ $value }} partition(s) cannot be read or written.",
+        "`flowlog cluster health` names them. Start their brokers; look for `storage.damage` in the logs.",
+    ),
+    Alert(
+        "FlowlogUnderMinIsr",
+        "critical",
+        "1m",
+        "sum by (job) (flowlog_partitions_under_min_isr) > 0",
+        "{{ $value }} partition(s) refuse writes with acks=all.",
+        "Bring back the brokers that `flowlog cluster health` names.",
+    ),
+    Alert(
+        "FlowlogUnderReplicated",
+        "warning",
+        "10m",
+        "sum by (job) (flowlog_partitions_under_replicated) > 0",
+        "{{ $value }} partition(s) have a replica out of sync.",
+        "Restart no other broker. Check the disk, network and throttle of the one that is behind.",
+    ),
+    Alert(
+        "FlowlogUncleanElection",
+        "critical",
+        "0m",
+        'increase(flowlog_elections_total{clean="false"}[15m]) > 0',
+        "A replica that was out of sync became a leader.",
+        "Acknowledged records may be lost. Find the partition in the controller's log, and send them again.",
+    ),
+    Alert(
+        "FlowlogLogDirOffline",
+        "critical",
+        "0m",
+        "flowlog_log_dirs_offline > 0",
+        "A data directory of {{ $labels.instance }} has failed.",
+        "Its log has the cause under `storage.offline`. Repair or replace the disk, and restart the broker.",
+    ),
+    Alert(
+        "FlowlogDiskFilling",
+        "warning",
+        "5m",
+        "flowlog_disk_free_bytes / flowlog_disk_size_bytes < 0.15",
+        "Under 15% of {{ $labels.dir }} on {{ $labels.instance }} is free.",
+        "Lower the retention of the topics with the largest `flowlog_log_size_bytes`, or add space.",
+    ),
+    Alert(
+        "FlowlogSlowDisk",
+        "warning",
+        "10m",
+        quantile(0.99, "flowlog_fsync_duration_seconds", by="job, instance") + " > 1",
+        "Flushes on {{ $labels.instance }} take over a second.",
+        "Check the disk's health, its limits, and what else writes to it.",
+    ),
+    Alert(
+        "FlowlogBrokerOverloaded",
+        "warning",
+        "10m",
+        quantile(0.99, "flowlog_event_loop_delay_seconds", by="job, instance") + " > 0.1",
+        "Requests to {{ $labels.instance }} wait over 100 ms for their turn.",
+        "Let producers send larger batches (`linger.ms`), or add brokers: each uses one core.",
+    ),
+    Alert(
+        "FlowlogHangingTransaction",
+        "warning",
+        "5m",
+        "flowlog_transactions_late > 0",
+        "A transaction on {{ $labels.instance }} is open past every timeout.",
+        "Find it with `flowlog txn find-hanging`, and end it with `flowlog txn abort`.",
+    ),
+    Alert(
+        "FlowlogGroupLagging",
+        "warning",
+        "5m",
+        "max by (job, group, topic) (flowlog_group_lag_seconds) > 300",
+        "Records of {{ $labels.topic }} have waited over 5 minutes for {{ $labels.group }}.",
+        "`flowlog groups describe` shows whether it has members. For an app, `flowlog app top` names the slow step.",
+    ),
+    Alert(
+        "FlowlogWorkerDown",
+        "warning",
+        "2m",
+        "up == 0 and on (job, instance) last_over_time(flowlog_stream_ready[7d])",
+        "Worker {{ $labels.instance }} does not answer.",
+        "Its log ends with an error code; `flowlog errors CODE` has the remedy. Start it again.",
+    ),
+    Alert(
+        "FlowlogAppStopped",
+        "critical",
+        "2m",
+        "group by (app) (last_over_time(flowlog_stream_ready[1d]))"
+        " unless group by (app) (flowlog_stream_ready)",
+        "No worker of {{ $labels.app }} is running.",
+        "`flowlog app describe` says what keeps it from starting. If you retired it, the alert ends after a day.",
+    ),
+    Alert(
+        "FlowlogWorkerNotReady",
+        "warning",
+        "15m",
+        "flowlog_stream_ready == 0",
+        "Worker {{ $labels.instance }} of {{ $labels.app }} is not ready.",
+        "Its `/readyz` gives the reason. A restore is progressing if `flowlog_stream_restore_remaining_records` falls.",
+    ),
+    Alert(
+        "FlowlogDeadLetters",
+        "warning",
+        "0m",
+        'sum by (app, step) (increase(flowlog_stream_records_total{outcome="dead_letters"}[15m])) > 0',
+        "Step {{ $labels.step }} of {{ $labels.app }} has new dead letters.",
+        "See them with `flowlog dlq list`, fix the cause, then run `flowlog dlq replay`.",
+    ),
+)
+
+
+def rules_file() -> str:
+    """The rules in YAML, of which JSON's strings are a part."""
+    lines = ["groups:", "  - name: flowlog", "    rules:"]
+    for alert in ALERTS:
+        lines += [
+            f"      - alert: {alert.name}",
+            f"        expr: {json.dumps(alert.expression)}",
+            f"        for: {alert.duration}",
+            "        labels:",
+            f"          severity: {alert.severity}",
+            "        annotations:",
+            f"          summary: {json.dumps(alert.summary)}",
+            f"          description: {json.dumps(alert.remedy)}",
+        ]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,86 @@
+"""A broker's snapshots, taken on its own event loop."""
+
+import asyncio
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.metrics import collector, group_lag, slices
+from flowlog.broker.metrics.catalogue import METRICS, OTHER
+from flowlog.broker.metrics.collector import Collector
+from flowlog.broker.server import BrokerServer
+from flowlog.client.groups import alter_offsets
+from flowlog.client.offsets import Partition
+from flowlog.client.topics import NewTopic, create_topic, delete_topic
+from tests.e2e.scraping import cluster_of
+
+pytestmark = [pytest.mark.anyio, pytest.mark.e2e]
+
+
+def use(server):
+    """Seven records in the first of a's two partitions, of which one group has read three."""
+    cluster = cluster_of(server)
+    for name in "abc":
+        create_topic(cluster, NewTopic(name, 2))
+    producer = Producer({"bootstrap.servers": server.bootstrap, "linger.ms": 0})
+    for size in 10, 10, 10, 10, 100_000, 10, 10:  # Small requests take a path of their own.
+        producer.produce("a", bytes(size), partition=0)
+        assert producer.flush(60) == 0
+    consumer = Consumer({"bootstrap.servers": server.bootstrap, "group.id": "none"})
+    consumer.assign([TopicPartition("a", 0, 0)])
+    assert len(consumer.consume(7, 60)) == 7
+    consumer.close()
+    alter_offsets(cluster, "readers", {Partition("a", 0): 3, Partition("b", 0): 0})
+    return cluster
+
+
+@pytest.fixture
+async def server(tmp_path):
+    properties = {
+        "log.dirs": str(tmp_path),
+        "listeners": "PLAINTEXT://127.0.0.1:0",
+        "offsets.topic.num.partitions": "1",
+    }
+    async with BrokerServer(BrokerConfig.from_properties(properties)) as server:
+        server.metrics = Collector(server)
+        server.client = await asyncio.to_thread(use, server)
+        yield server
+        server.metrics.close()
+
+
+async def test_a_snapshot_has_the_whole_catalogue_and_counts_once(server):
+    for _ in range(2):
+        snapshot = await server.metrics.snapshot()
+        assert snapshot.keys() == {metric.name for metric in METRICS}
+        for metric in METRICS:
+            assert {len(labels) for labels, _ in snapshot[metric.name]} == {len(metric.labels)}
+        values = {name.removeprefix("flowlog_"): dict(rows) for name, rows in snapshot.items()}
+        assert values["records_in_total"]["a",] == 7
+        size_bytes = values["log_size_bytes"]["a",]
+        assert values["bytes_in_total"]["a",] == values["bytes_out_total"]["a",] == size_bytes
+        assert sum(values["request_duration_seconds"]["produce",][:-1]) == 7
+        assert values["group_lag_records"]["readers", "a"] == 4
+        assert values["group_lag_seconds"]["readers", "b"] == 0
+        assert values["partitions_led"][()] == 7
+    await asyncio.to_thread(delete_topic, server.client, "a")
+    assert all(
+        "a" not in row[0] for rows in (await server.metrics.snapshot()).values() for row in rows
+    )
+
+
+async def test_series_are_bounded_and_the_loop_gets_turns(server, monkeypatch):
+    monkeypatch.setattr(collector, "SERIES_MAX", 1)
+    monkeypatch.setattr(group_lag, "SERIES_MAX", 1)
+    monkeypatch.setattr(slices, "SLICE_S", -1)
+    snapshot = await server.metrics.snapshot()
+    records = dict(snapshot["flowlog_records_in_total"])
+    assert (len(records), sum(records.values()), (OTHER,) in records) == (2, 7, True)
+    assert [labels for labels, _ in snapshot["flowlog_group_lag_seconds"]] == [("readers", "a")]
+    assert snapshot["flowlog_group_lag_unknown"][0][1] >= 1
+
+    order = []
+    async for number in slices.Slices().of(range(2)):
+        order.append(number)
+        asyncio.get_running_loop().call_soon(order.append, "request")
+    assert order == [0, "request", 1]

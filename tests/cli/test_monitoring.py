@@ -1,0 +1,39 @@
+"""The dashboard and the alert rules name only what exists."""
+
+import json
+import re
+
+import click
+
+from flowlog.broker.metrics.catalogue import METRICS
+from flowlog.cli.main import cli
+from flowlog.cli.monitoring.alerts import ALERTS
+from tools.docs.metrics_page import worker_metrics
+
+
+def test_each_metric_and_label_exists(run):
+    labels = {}
+    for metric in (*METRICS, *worker_metrics()):
+        suffix = "_bucket" if metric.kind == "histogram" else ""
+        labels[metric.name + suffix] = {"job", "instance", "le", *metric.labels}
+    panels = json.loads(run("monitoring", "dashboard")[1])["panels"]
+    texts = [f"{t['expr']} {t['legendFormat']}" for p in panels for t in p.get("targets", ())]
+    texts += run("monitoring", "alerts")[1].split("- alert: ")[1:]
+    assert len(texts) > len(ALERTS) + 20
+    for text in texts:
+        names = re.findall(r"flowlog_\w+", text)
+        assert names, text
+        assert set(names) <= labels.keys(), text
+        used = re.findall(r"(\w+)(?:=~|!~|!=|=)\\?\"", text) + re.findall(r"\$labels\.(\w+)", text)
+        for listed in re.findall(r"(?:by|on) \(([^)]*)\)", text) + re.findall(r"{{(\w+)}}", text):
+            used += listed.split(", ")
+        assert set(used) <= labels[names[0]], text
+
+
+def test_each_remedy_names_commands_that_exist():
+    for alert in ALERTS:
+        for words in re.findall(r"`flowlog ([a-z -]+)", alert.remedy):
+            command = cli
+            for word in words.split():
+                command = command.get_command(click.Context(command), word)
+                assert command is not None, words

@@ -1,0 +1,140 @@
+"""A real Prometheus scrapes a broker and a worker, with the rules that flowlog prints."""
+
+import json
+import re
+import subprocess
+from contextlib import ExitStack
+
+import httpx
+import pytest
+from confluent_kafka import Producer
+
+from flowlog.cli.monitoring.alerts import rules_file
+from flowlog.cli.monitoring.dashboard import dashboard
+from flowlog.client.topics import NewTopic, create_topic
+from flowlog.ports import free_port
+from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.scraping import cluster_of, get, url_of
+from tests.e2e.waiting import wait_until
+from tests.e2e.worker_process import WorkerProcess
+
+pytestmark = pytest.mark.servers
+
+APP = """
+import flowlog as fl
+
+app = fl.App("shop")
+
+
+@app.table(app.topic("orders", value=int))
+def totals(total: int, order: int) -> int:
+    return total + order
+"""
+OF_THE_MACHINE = {"FlowlogDiskFilling", "FlowlogSlowDisk", "FlowlogBrokerOverloaded"}
+
+
+class Prometheus:
+    """Scrapes every second. Its alerts fire without delay, and a lag of 3 s is too much."""
+
+    def __init__(self, folder, targets, stack):
+        rules = re.sub(r"for: \w+", "for: 0m", rules_file()).replace("> 300", "> 3")
+        (folder / "rules.yml").write_text(rules)
+        jobs = [
+            {"job_name": job, "static_configs": [{"targets": [at]}]} for job, at in targets.items()
+        ]
+        config = {
+            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+            "rule_files": ["rules.yml"],
+            "scrape_configs": jobs,
+        }
+        (folder / "prometheus.yml").write_text(json.dumps(config))
+        self._address = f"127.0.0.1:{free_port()}"
+        process = subprocess.Popen(
+            [
+                "prometheus",
+                "--config.file=prometheus.yml",
+                "--storage.tsdb.path=tsdb",
+                f"--web.listen-address={self._address}",
+                "--log.level=warn",
+            ],
+            cwd=folder,
+        )
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        wait_until(self._is_ready, what="Prometheus", deadline_s=60)
+
+    def query(self, expression):
+        answer = get(f"http://{self._address}/api/v1/query", query=expression).json()
+        assert answer["status"] == "success", (expression, answer)
+        return answer["data"]["result"]
+
+    def wait_for(self, expression):
+        wait_until(lambda: bool(self.query(expression)), what=expression, deadline_s=90)
+
+    def wait_for_alerts(self, *names):
+        """Exactly these, apart from those that depend on the machine."""
+
+        def firing():
+            alerts = self.query('ALERTS{alertstate="firing"}')
+            return {alert["metric"]["alertname"] for alert in alerts} - OF_THE_MACHINE
+
+        wait_until(lambda: firing() == set(names), what=f"the alerts {names}", deadline_s=90)
+
+    def _is_ready(self):
+        try:
+            return get(f"http://{self._address}/-/ready").is_success
+        except httpx.TransportError:
+            return False
+
+
+def promtool(*arguments, text):
+    done = subprocess.run(["promtool", *arguments], input=text, text=True, capture_output=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_promtool_accepts_the_rules(tmp_path):
+    (tmp_path / "rules.yml").write_text(rules_file())
+    promtool("check", "rules", str(tmp_path / "rules.yml"), text="")
+
+
+def test_alerts_fire_for_a_stopped_worker_and_a_dead_broker(tmp_path):
+    (tmp_path / "shop.py").write_text(APP)
+    with ExitStack() as stack:
+        properties = {"group.initial.rebalance.delay.ms": "0"}
+        broker = BrokerProcess(tmp_path / "data", properties, arguments=["--http", "127.0.0.1:0"])
+        stack.enter_context(broker)
+        create_topic(cluster_of(broker), NewTopic("orders", 2))
+        worker = WorkerProcess(str(tmp_path / "shop.py"), broker.bootstrap, tmp_path, "worker", {})
+        worker.start()
+        process = worker.running()
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+        targets = {"brokers": url_of(broker).removeprefix("http://"), "shop": worker.http}
+        prometheus = Prometheus(tmp_path, targets, stack)
+        producer = Producer({"bootstrap.servers": broker.bootstrap})
+
+        def send(count):
+            for number in range(count):
+                producer.produce("orders", b"1", key=f"key-{number}", timestamp=1_000_000_000_000)
+            assert producer.flush(60) == 0
+
+        send(20)
+        prometheus.wait_for('flowlog_records_in_total{topic="orders"} == 20')
+        prometheus.wait_for(
+            'flowlog_stream_records_total{step="totals", outcome="processed"} == 20'
+        )
+        prometheus.wait_for('flowlog_group_lag_seconds{group="shop", topic="orders"} == 0')
+        prometheus.wait_for('flowlog_stream_lag_seconds{app="shop", topic="orders"} == 0')
+        for target in targets.values():
+            promtool("check", "metrics", text=get(f"http://{target}/metrics").text)
+        for panel in dashboard()["panels"]:
+            for target in panel.get("targets", ()):
+                expression = target["expr"].replace("$job", ".*")
+                prometheus.wait_for(expression.replace("$__rate_interval", "1m"))
+        prometheus.wait_for_alerts()
+
+        worker.stop()
+        send(5)
+        prometheus.wait_for_alerts("FlowlogWorkerDown", "FlowlogAppStopped", "FlowlogGroupLagging")
+        broker.kill()
+        prometheus.wait_for_alerts("FlowlogWorkerDown", "FlowlogAppStopped", "FlowlogBrokerDown")

@@ -1,0 +1,65 @@
+"""docs/reference/metrics.md, from the collectors and the alert rules."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from flowlog.broker.metrics.catalogue import METRICS, OTHER, SERIES_MAX, Metric
+from flowlog.cli.monitoring.alerts import ALERTS
+from flowlog.client.group_offsets import PartitionLag
+from flowlog.client.offsets import Partition
+from flowlog.streams.runtime.activity.lag import LagCollector
+from flowlog.streams.runtime.activity.metrics import worker_registry
+from flowlog.streams.runtime.activity.report import Graph, GraphStep, StepReport, WorkerReport
+
+from .markdown import code, prose, table
+
+
+def worker_metrics() -> list[Metric]:
+    """What a worker with one step and one topic reports."""
+    report = WorkerReport(
+        app="app",
+        run_id="",
+        graph=Graph(steps=(GraphStep("step:a", "a", "map", 0, concurrency=1),)),
+        steps=(StepReport("a", {}),),
+        topics={"topic": 0},
+        thread_s={"steps": 0.0},
+        standby_lag=0,
+    )
+    registry = worker_registry(lambda: report)
+    lags = [PartitionLag(Partition("topic", 0), 0, 0, 0, 0.0, "")]
+    registry.register(LagCollector("app", lambda: lags))
+    return [
+        Metric(one.samples[0].name, one.type, tuple(one.samples[0].labels), one.documentation)
+        for one in registry.collect()
+        if one.name.startswith("flowlog_")
+    ]
+
+
+def blocks() -> Iterator[str]:
+    yield "# Metrics and alerts"
+    yield "[Watch brokers and workers](../operating/watch.md) shows how to set them up."
+    yield "## Brokers"
+    yield _table(METRICS)
+    yield (
+        f"A metric has at most {SERIES_MAX:,} topics; further ones are summed up as {code(OTHER)}."
+        f" Of more than {SERIES_MAX:,} pairs of group and topic, those that waited longest are kept."
+    )
+    yield "## Workers"
+    yield _table(worker_metrics())
+    yield "## Alerts"
+    yield table(
+        ("alert", "severity", "condition", "for", "what to do"),
+        (
+            (code(one.name), one.severity, code(one.expression), one.duration, prose(one.remedy))
+            for one in ALERTS
+        ),
+    )
+
+
+def _table(metrics: Iterable[Metric]) -> str:
+    rows = (
+        (code(one.name), one.kind, ", ".join(map(code, one.labels)), prose(one.help))
+        for one in metrics
+    )
+    return table(("metric", "type", "labels", "meaning"), rows)
