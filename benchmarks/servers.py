@@ -49,7 +49,12 @@ class FlowlogServer:
     """`flowlog broker` in a process of its own, data in a temporary folder."""
 
     def __init__(
-        self, name: str = "flowlog", *, module: str = "flowlog", processes: int = 1
+        self,
+        name: str = "flowlog",
+        *,
+        module: str = "flowlog",
+        processes: int = 1,
+        arguments: Sequence[str] = (),
     ) -> None:
         """`module`: what to run in place of `python -m flowlog`."""
         self.name = name
@@ -57,7 +62,9 @@ class FlowlogServer:
         _compile_as_installers_do()
         self._processes = processes
         more = ("--processes", str(processes)) if processes > 1 else ()
-        self._broker = BrokerProcess(self.data_dir, _PROPERTIES, module=module, arguments=more)
+        self._broker = BrokerProcess(
+            self.data_dir, _PROPERTIES, module=module, arguments=(*more, *arguments)
+        )
 
     @property
     def data_dir(self) -> Path:

@@ -8,7 +8,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 
-
 _NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # The default context takes long to load.
 
 

@@ -35,7 +35,7 @@ def _metric(name: str, help: str, *labels: str) -> Metric:
 
 # fmt: off
 METRICS: Final = (
-    _metric("broker_info", "Always 1.", "node_id", "cluster_id", "version"),
+    _metric("broker_info", "Always 1.", "node_id", "cluster_id"),
     _metric("broker_ready", "1 if /readyz answers 200, else 0."),
     _metric("records_in_total", "Records that producers wrote to this broker.", "topic"),
     _metric("bytes_in_total", "Bytes of those records, as stored.", "topic"),

@@ -15,7 +15,6 @@ from uuid import UUID
 
 from anyio import to_thread
 
-import flowlog
 from flowlog.broker.controller.records import MetadataRecord, PartitionChangeRecord
 from flowlog.broker.durations import Durations
 from flowlog.broker.replication.partition import Partition
@@ -89,8 +88,7 @@ class Collector:
         found |= await self._disk_space()
         values = self._cluster_values() | await self._partition_values(slices)
         found |= {name: [((), value)] for name, value in values.items()}
-        identity = str(self._services.node_id), self._services.cluster_id, flowlog.__version__
-        found["broker_info"] = [(identity, 1)]
+        found["broker_info"] = [((str(self._services.node_id), self._services.cluster_id), 1)]
         found["elections_total"] = _labelled(self._elections)
         found["fsync_duration_seconds"] = [_histogram(self._node.group_commit.durations)]
         found["event_loop_delay_seconds"] = [_histogram(self._delays)]
