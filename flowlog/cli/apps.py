@@ -69,6 +69,11 @@ def parse_target(text: str) -> AppTarget:
     return AppTarget(file.stem, file, attribute)
 
 
+def is_code(app: str) -> bool:
+    """Whether a command's APP is the app's code, not only its name."""
+    return ":" in app or app.endswith(".py")
+
+
 def load_app(text: str) -> Any:
     """Import the module and return its app.
 

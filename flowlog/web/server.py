@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import socket
 import threading
 from typing import TYPE_CHECKING, Any, Final
 
+from flowlog.config.file import load_config
+from flowlog.config.sections import HTTP_VARIABLES, HttpSettings, http_settings
 from flowlog.errors import ConfigError
+from flowlog.ports import is_loopback
 
 if TYPE_CHECKING:
+    import ssl
+
     from starlette.types import ASGIApp
 
 log: Final = logging.getLogger("flowlog.web")
@@ -20,25 +24,34 @@ STOP_WAIT_S: Final = 5.0
 _THREAD: Final = "flowlog-http"
 PORTS_TRIED: Final = 100
 ANY_ADDRESS: Final = ("0.0.0.0", "::")
-ALLOW_HOSTS: Final = "FLOWLOG_HTTP_ALLOW_HOSTS"
+ALLOW_HOSTS: Final = HTTP_VARIABLES["allow_hosts"]
 """The environment variable with more names to answer to, separated by commas; see `guard`."""
 HEAD_BYTES_MAX: Final = 1 << 20
 """Request line and headers. Above the limit for URLs, so that a long one gets the clearer error."""
 
 
 class WebServer:
-    """Listens at once, and serves an ASGI app behind the guard between `start` and `stop`."""
+    """Listens at once, and serves an ASGI app behind the guard and the login between `start` and `stop`."""
 
-    def __init__(self, address: str, *, listener: socket.socket | None = None) -> None:
+    def __init__(
+        self,
+        address: str,
+        *,
+        listener: socket.socket | None = None,
+        access: HttpSettings | None = None,
+    ) -> None:
         """Listen.
 
         Args:
             address: HOST:PORT; PORT+ for that port or the next free one.
             listener: a socket that already listens at that address.
+            access: the token and the certificate; from the environment and `flowlog.toml` if None.
 
         Raises:
-            ConfigError: the address cannot be read or is taken.
+            ConfigError: the address cannot be read or is taken, or `access` cannot be used.
         """
+        self.access = access or http_settings(load_config())
+        self._tls = check_access(self.access)
         self._own_name = parse_http(address)[0]
         self._socket = listener or listen(address)
         self.host: str = self._socket.getsockname()[0]
@@ -49,17 +62,21 @@ class WebServer:
     @property
     def url(self) -> str:
         """Where a browser on this machine finds the server."""
-        return url_of(self.host, self.port)
+        return url_of(self.host, self.port, self.access)
 
     def start(self, app: ASGIApp) -> None:
         """Serve. The app gets no lifespan events."""
         import uvicorn
 
         from .guard import Guard
+        from .login import Login
 
         for name in ("uvicorn.error", "uvicorn.access"):
             logging.getLogger(name).addFilter(_is_worth_logging)
-        allowed = os.environ.get(ALLOW_HOSTS, "").replace(",", " ").split()
+        self._warn_if_exposed()
+        if self.access.has_token:
+            app = Login(app, self.access)
+        allowed = self.access.allow_hosts.replace(",", " ").split()
         config = uvicorn.Config(
             Guard(app, own_name=self._own_name, allowed=allowed),
             h11_max_incomplete_event_size=HEAD_BYTES_MAX,
@@ -67,11 +84,23 @@ class WebServer:
             lifespan="off",
             loop="asyncio",
         )
+        if self._tls is not None:
+            config.load()
+            config.ssl = self._tls
         self._server = uvicorn.Server(config)
         self._thread = threading.Thread(
             target=self._server.run, args=([self._socket],), name=_THREAD, daemon=True
         )
         self._thread.start()
+
+    def _warn_if_exposed(self) -> None:
+        if is_loopback(self.host):
+            return
+        address = join_address(self.host, self.port)
+        if not self.access.has_token:
+            log.warning("anyone who reaches %s may use it; set token_file in [http]", address)
+        elif self._tls is None:
+            log.warning("%s gets its token in clear text; set certificate in [http]", address)
 
     def stop(self) -> None:
         """Finish in-flight requests, then close. End endless responses first."""
@@ -86,6 +115,23 @@ class WebServer:
     def close_socket(self) -> None:
         """Close this process's listening socket."""
         self._socket.close()
+
+
+def check_access(access: HttpSettings) -> ssl.SSLContext | None:
+    """Read the token and the certificate. The context follows the files when they are replaced.
+
+    Raises:
+        ConfigError: one of them cannot be used.
+    """
+    if access.has_token:
+        access.tokens()
+    if not access.certificate:
+        return None
+    from flowlog.security.stores import Store
+    from flowlog.security.tls import Tls, TlsSettings
+
+    settings = TlsSettings(key_store=Store(access.certificate, access.key))
+    return Tls(settings, is_server=True).fixed_context()
 
 
 def _is_worth_logging(record: logging.LogRecord) -> bool:
@@ -111,9 +157,9 @@ def join_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def url_of(host: str, port: int) -> str:
+def url_of(host: str, port: int, access: HttpSettings) -> str:
     """Where a browser on this machine finds a server that listens there."""
-    return f"http://{join_address('localhost' if host in ANY_ADDRESS else host, port)}"
+    return f"{access.scheme}://{join_address('localhost' if host in ANY_ADDRESS else host, port)}"
 
 
 def listen(address: str) -> socket.socket:

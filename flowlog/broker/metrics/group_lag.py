@@ -27,11 +27,13 @@ class GroupLags:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._peers = Peers(f"broker-{services.node_id}-metrics")
+        cluster, name = services.cluster, f"broker-{services.node_id}-metrics"
+        self._peers = None if cluster is None else Peers(name, cluster.dialer)
 
     def close(self) -> None:
         """Hang up."""
-        self._peers.close()
+        if self._peers is not None:
+            self._peers.close()
 
     async def snapshot(self, slices: Slices) -> Snapshot:
         """A topic is left out unless all its partitions are known: a partial lag would mislead."""
@@ -81,7 +83,7 @@ class GroupLags:
                     found[topic, index, offset] = await unread_from(partition, offset, services)
             return
         address = services.cluster.address_of(leader) if services.cluster else None
-        if address is None:
+        if address is None or self._peers is None:
             return
         peer = self._peers.at(address)
         with suppress(PeerError, TimeoutError):

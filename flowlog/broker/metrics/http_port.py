@@ -21,8 +21,9 @@ from typing import Final
 import msgspec
 
 from flowlog.broker.server import BrokerServer
+from flowlog.config.sections import HttpSettings
 from flowlog.logs import RARELY
-from flowlog.web.server import listen, url_of
+from flowlog.web.server import check_access, listen, url_of
 
 from .catalogue import Snapshot
 from .channel import METRICS, Status
@@ -39,10 +40,12 @@ SEND_WAIT_S: Final = 30.0
 class HttpPort:
     """Listens at once. The other methods are called on the broker's event loop."""
 
-    def __init__(self, address: str, environment: Mapping[str, str]) -> None:
+    def __init__(self, address: str, access: HttpSettings, environment: Mapping[str, str]) -> None:
         """`environment`: more variables for the child. Raises ConfigError for a bad address."""
+        check_access(access)  # The child would fail again and again.
         self._listener = listen(address)
-        self.url = url_of(*self._listener.getsockname()[:2])
+        host, port = self._listener.getsockname()[:2]
+        self.url = url_of(host, port, access)
         self._channel, self._child_channel = socket.socketpair()
         self._address = address
         self._environment = {**os.environ, **environment}
