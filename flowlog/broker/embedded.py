@@ -215,8 +215,10 @@ class _BrokerThread(threading.Thread):
             server = await stack.enter_async_context(BrokerServer(config))
             if self._http is not None:
                 from flowlog.broker.metrics.http_port import HttpPort
+                from flowlog.config.file import load_config
+                from flowlog.config.sections import http_settings
 
-                port = HttpPort(self._http, {})
+                port = HttpPort(self._http, http_settings(load_config()), {})
                 port.start()
                 stack.callback(port.close)
                 port.watch(server)

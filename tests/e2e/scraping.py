@@ -16,8 +16,10 @@ def url_of(broker):
     return [line for line in broker.lines if line.startswith("http: ")][-1].removeprefix("http: ")
 
 
-def cluster_of(broker):
-    return Cluster(ClientSettings(broker.bootstrap, timeout_s=60), retries_timeouts=True)
+def cluster_of(broker, properties=()):
+    return Cluster(
+        ClientSettings(broker.bootstrap, dict(properties), timeout_s=60), retries_timeouts=True
+    )
 
 
 def get(url, **params):

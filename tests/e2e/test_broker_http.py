@@ -17,7 +17,7 @@ from flowlog.client.offsets import Partition
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
-from flowlog.testing.cluster_process import ClusterProcess
+from tests.broker.security.secured import NODE_USER, Keys, secured_cluster
 from tests.e2e.scraping import cluster_of, get, scrape, url_of
 from tests.e2e.waiting import wait_until
 
@@ -63,8 +63,13 @@ def test_an_embedded_broker_serves_until_it_is_closed():
     assert is_closed(url)
 
 
-def test_lag_and_traffic_are_right_in_a_cluster_that_loses_a_leader(tmp_path):
-    brokers = ClusterProcess(tmp_path)
+def test_lag_and_traffic_are_right_in_a_secured_cluster_that_loses_a_leader(tmp_path):
+    keys = Keys(tmp_path)
+    acls = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": f"User:alice;User:{NODE_USER}",
+    }
+    brokers = secured_cluster(tmp_path, keys, acls)
     with ThreadPoolExecutor(1) as thread:
         try:
             first = brokers.brokers[1]
@@ -74,16 +79,18 @@ def test_lag_and_traffic_are_right_in_a_cluster_that_loses_a_leader(tmp_path):
             assert get(f"{url_of(first)}/readyz").json() == {"error": "the broker is starting"}
             brokers.start()
             starting.result()
-            _lose_a_leader(brokers)
+            _lose_a_leader(brokers, keys.client())
         finally:
             brokers.kill()
 
 
-def _lose_a_leader(brokers):
-    cluster = cluster_of(brokers)
+def _lose_a_leader(brokers, login):
+    cluster = cluster_of(brokers, login)
     create_topic(cluster, NewTopic("orders", 3, 3))
     before_s = time.time()
-    producer = Producer({"bootstrap.servers": brokers.bootstrap, "enable.idempotence": True})
+    producer = Producer(
+        {"bootstrap.servers": brokers.bootstrap, "enable.idempotence": True, **login}
+    )
     for number in range(30):
         producer.produce("orders", b"value", partition=number % 3, timestamp=1)
     assert producer.flush(60) == 0
