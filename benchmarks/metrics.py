@@ -15,9 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from http.client import HTTPConnection
 
-from confluent_kafka import Producer
-
-from benchmarks import report
+from benchmarks import report, wire
 from benchmarks.loads.topics import create_topics, fresh_topic
 from benchmarks.measured import Measured
 from benchmarks.raw_loads import produce_batches, produce_singles
@@ -90,11 +88,13 @@ def add_lagging_topics(server: FlowlogServer, count: int) -> None:
     """Each has one record, which a group has not read."""
     bootstrap, topics = f"127.0.0.1:{server.port}", [f"many-{n}" for n in range(count)]
     create_topics(server, topics, 1)
-    producer = Producer({"bootstrap.servers": bootstrap})
-    for topic in topics:
-        producer.produce(topic, b"value", partition=0)
-    if producer.flush(300):
-        raise RuntimeError("the records were not written")
+    batch = wire.record_batch(1, b"value")
+    with wire.connect(server.port) as sock:  # librdkafka takes minutes for so many topics.
+        for topic in topics:
+            sock.sendall(wire.produce_request(topic, 0, batch, acks=1))
+            position = wire.produce_error_position(topic) - 4
+            if any(wire.read_response(sock)[position : position + 2]):
+                raise RuntimeError(f"cannot write to {topic}")
     cluster = Cluster(ClientSettings(bootstrap, timeout_s=120))
     alter_offsets(cluster, "behind", {Partition(topic, 0): 0 for topic in topics})
 

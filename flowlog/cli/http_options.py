@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import click
 
+from flowlog.console.mount import MODE_VARIABLE, MODES
 from flowlog.web.server import ALLOW_HOSTS, join_address, parse_http
 
 
@@ -32,3 +33,18 @@ def http_arguments(first: str | None, number: int) -> list[str]:
         return ["--http", ""]  # Overrides the environment.
     host, port, takes_next = parse_http(first)
     return ["--http", join_address(host, port and port + number) + "+" * takes_next]
+
+
+def _set_console(_context: click.Context, _option: click.Parameter, mode: str | None) -> None:
+    if mode:
+        os.environ[MODE_VARIABLE] = mode
+
+
+console_option = click.option(
+    "--console",
+    type=click.Choice(MODES),
+    envvar=MODE_VARIABLE,
+    expose_value=False,
+    callback=_set_console,
+    help="The web console. With auto, the default, it is read-only except on a loopback address.",
+)
