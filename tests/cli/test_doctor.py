@@ -11,6 +11,7 @@ from uuid import uuid4
 
 import pytest
 
+from flowlog.broker import embedded
 from flowlog.cli.apps import load_app
 from flowlog.cli.doctor import cluster as cluster_checks
 from flowlog.cli.doctor.app import check_errors, check_lag, check_steps, check_waits, check_workers
@@ -33,6 +34,7 @@ from flowlog.streams.runtime.activity.report import (
 from flowlog.streams.runtime.activity.summary import AppActivity, StepActivity, WorkerActivity
 from flowlog.streams.runtime.readiness import STUCK
 from flowlog.testing.broker_process import BrokerProcess
+from tests.broker.security.secured import Keys
 from tests.e2e.running_worker import RunningWorker
 
 APP = """
@@ -151,8 +153,45 @@ def test_a_port_of_another_protocol(doctor):
 )
 def test_a_client_that_expects_more_than_the_broker(doctor, flowlog_broker, settings, message):
     properties = [part for one in settings.split() for part in ("-X", one)]
-    found = doctor(flowlog_broker.bootstrap, "--timeout", "2", *properties)[1]["protocol"]
+    found = doctor(flowlog_broker.bootstrap, "--timeout", "0.5", *properties)[1]["protocol"]
     assert (message in found.message, found.hint) == (True, "set -X security.protocol=plaintext")
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("listener", "changes", "hint"),
+    [
+        ("SASL_SSL", {}, ""),
+        ("SASL_SSL", {"security.protocol": "sasl_plaintext"}, "security.protocol=sasl_ssl"),
+        ("SASL_SSL", {"security.protocol": "ssl"}, "security.protocol=sasl_ssl, sasl.mechanism"),
+        ("SASL_SSL", {"ssl.ca.location": None}, "the authority that signed the broker's"),
+        ("SASL_SSL", {"sasl.password": "wrong"}, "sasl.password"),
+        ("SASL_SSL", {"sasl.mechanism": "PLAIN"}, "to one of SCRAM-SHA-512"),
+        ("SSL", {"security.protocol": "ssl"}, "may require a certificate"),
+        ("other name", {}, "a name that the broker's certificate has"),
+        ("expired", {}, "renew"),
+    ],
+)
+def test_a_secured_broker(doctor, tmp_path, listener, changes, hint):
+    keys = Keys(tmp_path)
+    if listener == "other name":
+        keys.certificate("node", ["elsewhere.test"])
+    elif listener == "expired":
+        keys.certificate("node", ["127.0.0.1"], days=-0.001)
+    own = keys.broker("SSL" if listener == "SSL" else "SASL_SSL")
+    settings = {name: value for name, value in (keys.client() | changes).items() if value}
+    if settings["security.protocol"] == "ssl":
+        settings = {name: value for name, value in settings.items() if "sasl" not in name}
+    properties = [part for name, value in settings.items() for part in ("-X", f"{name}={value}")]
+    with embedded.Broker(properties=own | {"sasl.enabled.mechanisms": "SCRAM-SHA-512"}) as broker:
+        code, found = doctor(
+            broker.bootstrap,
+            "--timeout",
+            "30" if hint in ("", "sasl.password") else "0.5",
+            *properties,
+        )
+    assert hint in found["protocol"].hint, found["protocol"].message
+    assert code == (6 if hint else 0)
 
 
 @pytest.mark.thorough

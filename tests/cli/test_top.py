@@ -1,6 +1,8 @@
 """`flowlog app top`, `/v1/activity` and `/metrics` of real workers."""
 
 import json
+import subprocess
+import sys
 import threading
 import time
 from contextlib import contextmanager
@@ -14,6 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.ports import free_range
 from flowlog.streams.runtime.activity.reading import find_apps, read_app, read_worker
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
@@ -52,6 +55,13 @@ def running(app, broker, folder, count, **options):
 
 def cluster_of(broker):
     return Cluster(ClientSettings(bootstrap=broker.bootstrap))
+
+
+def scrape(address):
+    """By name and the values of the labels."""
+    with build_opener(ProxyHandler({})).open(f"http://{address}/metrics", timeout=20) as answer:
+        families = text_string_to_metric_families(answer.read().decode())
+    return {(s.name, *s.labels.values()): s.value for one in families for s in one.samples}
 
 
 def top(ask, app, *more):
@@ -93,12 +103,9 @@ def test_metrics_and_errors_reach_their_readers(ask, flowlog_broker, tmp_path, r
     app = five_steps(step)
     with running(app, flowlog_broker, tmp_path, 3) as worker:
         wait_until(lambda: worker.ask("/v1/activity")["topics"] == {app.name: 3}, what="committed")
-        url = f"http://{worker.worker.own_address}/metrics"
-        with build_opener(ProxyHandler({})).open(url, timeout=20) as answer:
-            families = list(text_string_to_metric_families(answer.read().decode()))
+        samples = scrape(worker.worker.own_address)
         table = ask("app", "top", app.name, "--once", "--interval", "0.1")
         assert "another app" in read_worker("other", worker.worker.own_address)
-    samples = {(s.name, *s.labels.values()): s.value for one in families for s in one.samples}
     assert samples["shop_orders_total",] == 3
     assert samples["flowlog_stream_records_total", app.name, "skipped", "third"] == 1
     assert samples["flowlog_stream_records_total", app.name, "processed", "fifth"] == 2
@@ -123,6 +130,32 @@ def test_a_worker_that_cannot_be_read_is_named_as_such(flowlog_broker, tmp_path)
     worker.is_ready = worker.worker.is_ready
     with worker:
         wait_until(lambda: statuses() == ["no_http"], what="named")
+
+
+@pytest.mark.thorough
+def test_each_of_several_processes_is_found_and_scraped(flowlog_broker, tmp_path):
+    name, port, cluster = f"top-{uuid4().hex[:8]}", free_range(2), cluster_of(flowlog_broker)
+    (tmp_path / "shop.py").write_text(
+        "import flowlog as fl, prometheus_client\n"
+        "prometheus_client.Gauge('shop_open', 'Its own.').set(1)\n"
+        f"app = fl.App({name!r}, partitions=2)\n"
+        f"app.topic({name!r}, value=int).count(name='counts')\n"
+    )
+    command = [sys.executable, "-m", "flowlog", "worker", "shop.py", "--processes", "2"]
+    command += ["--http", f"127.0.0.1:{port}", "-b", flowlog_broker.bootstrap]
+    addresses = {f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"}
+
+    def found():
+        return {one.address for one in read_app(cluster, name).workers if one.report}
+
+    with subprocess.Popen(command, cwd=tmp_path) as process:
+        try:
+            wait_until(lambda: found() == addresses, what="found")
+            scrapes = [scrape(address) for address in addresses]
+        finally:
+            process.terminate()
+    for samples in scrapes:
+        assert (samples["shop_open",], samples["flowlog_stream_tasks", name, "running"]) == (1, 1)
 
 
 def test_an_unknown_app_is_an_error(run, flowlog_broker):

@@ -28,7 +28,8 @@ from flowlog.wire import messages
 
 from .findings import Finding, Status, of_error
 
-PROBE_S: Final = 3.0
+PROBE_MIN_S: Final = 5.0
+"""However short --timeout is: a probe that gives up early leads to a wrong diagnosis."""
 SASL_HANDSHAKE: Final = 17
 _API_VERSIONS_V0: Final = bytes.fromhex("0000000a 0012 0000 0000002a ffff")
 """Its size, API key, version, correlation id, and no client id."""
@@ -40,7 +41,7 @@ _ADVERTISE: Final = (
 
 def check_connection(cluster: Cluster) -> Iterator[Finding]:
     """The cluster can be used unless one of the findings has failed."""
-    settings = cluster.settings
+    settings = replace(cluster.settings, timeout_s=max(PROBE_MIN_S, cluster.timeout_s))
     addresses = settings.addresses()
     obstacles = _obstacles(addresses, settings)
     reached = [address for address in addresses if address not in obstacles]
@@ -78,7 +79,7 @@ def _obstacles(addresses: Sequence[Address], settings: ClientSettings) -> dict[A
 
 
 def _connect(address: Address, settings: ClientSettings) -> socket.socket:
-    return socket.create_connection((address.host, address.port), min(PROBE_S, settings.timeout_s))
+    return socket.create_connection((address.host, address.port), settings.timeout_s)
 
 
 def _why(error: OSError) -> str:
@@ -171,7 +172,7 @@ def _tls_failure(reason: str, settings: ClientSettings) -> Finding:
         hint = "connect by a name that the broker's certificate has, or add this one to it"
     elif "expired" in reason or "not yet valid" in reason:
         hint = "renew the certificate, or correct this machine's clock"
-    elif "certificate verify failed" in reason:
+    elif any(word in reason for word in ("self-signed", "self signed", "issuer", "signature")):
         hint = "give the authority that signed the broker's certificate: -X ssl.ca.location=FILE"
     elif any(name in settings.properties for name in ("ssl.key.location", "ssl.keystore.location")):
         hint = "check that the broker trusts the authority of the client's certificate"
