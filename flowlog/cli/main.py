@@ -23,6 +23,10 @@ COMMANDS: Final = {
         "flowlog.cli.demo",
         "Watch a month of real flights being counted by a Python function.",
     ),
+    "init": (
+        "flowlog.cli.init",
+        "Write a flowlog.toml; with --secure, all that a secured cluster needs.",
+    ),
     "broker": ("flowlog.cli.broker", "Run a broker until SIGTERM or Ctrl-C."),
     "worker": (
         "flowlog.cli.worker",
@@ -49,6 +53,7 @@ COMMANDS: Final = {
     ),
     "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
+    "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs; grant an app what it needs."),
     "state": ("flowlog.cli.state", "Query a running app's tables."),
     "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
     "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),

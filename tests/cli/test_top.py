@@ -105,7 +105,9 @@ def test_metrics_and_errors_reach_their_readers(ask, flowlog_broker, tmp_path, r
         wait_until(lambda: worker.ask("/v1/activity")["topics"] == {app.name: 3}, what="committed")
         samples = scrape(worker.worker.own_address)
         table = ask("app", "top", app.name, "--once", "--interval", "0.1")
-        assert "another app" in read_worker("other", worker.worker.own_address)
+        assert "another app" in read_worker(
+            worker.worker.access, "other", worker.worker.own_address
+        )
     assert samples["shop_orders_total",] == 3
     assert samples["flowlog_stream_records_total", app.name, "skipped", "third"] == 1
     assert samples["flowlog_stream_records_total", app.name, "processed", "fifth"] == 2
