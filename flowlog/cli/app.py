@@ -6,6 +6,7 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -86,7 +87,7 @@ def describe_command(app: str) -> None:
         }
         for member in members
     ]
-    inputs = input_rows(cluster, name, topology)
+    inputs = input_rows(cluster, name, topology, chosen.note)
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,
@@ -281,8 +282,10 @@ def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> No
     )
 
 
-def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[str, Any]]:
-    """A row for each topic that the app reads."""
+def input_rows(
+    cluster: Any, name: str, topology: Topology | None, on_note: Callable[[str], None]
+) -> list[dict[str, Any]]:
+    """A row for each topic that the app reads. `on_note` gets the limits of their lag in seconds."""
     from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
     from flowlog.client.group_offsets import group_lag, lag_notes, partition_lags
     from flowlog.client.offsets import partitions_of
@@ -303,7 +306,7 @@ def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[
     never_read = dict.fromkeys(p for topic in unread for p in partitions_of(cluster, topic))
     lags += partition_lags(cluster, never_read, {}, now_ms=SystemClock().now_ms())
     for note in lag_notes(lags):
-        options.current().note(note)
+        on_note(note)
     by_topic: dict[str, list[Any]] = {}
     for lag in lags:
         by_topic.setdefault(lag.partition.topic, []).append(lag)

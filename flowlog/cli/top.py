@@ -131,7 +131,9 @@ class Readings:
         """Take another. Raises ClientError if the cluster does not respond."""
         activity = read_app(self._cluster, self._name, self._last[0] if self._last else None)
         self._last.append(activity)
-        return _document(activity, input_rows(self._cluster, self._name, self._topology))
+        notes: list[str] = []
+        inputs = input_rows(self._cluster, self._name, self._topology, notes.append)
+        return _document(activity, inputs) | {"notes": notes}
 
     def try_next(self) -> bool:
         """Update `document`; False, with a `problem`, while the cluster is away."""
@@ -251,6 +253,8 @@ def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
         if shown := listed[: None if is_full else most]:
             part = f" ({len(shown)} of {len(listed)})" if len(shown) < len(listed) else ""
             yield table_section(chosen, title + part, columns, shown)
+    if chosen.output != "csv":
+        yield from (f"{cell(note)}\n" for note in document["notes"])
 
 
 def _is_notable(task: Row) -> bool:

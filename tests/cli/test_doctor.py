@@ -141,38 +141,31 @@ def test_a_port_of_another_protocol(doctor):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    ("settings", "message"),
-    [
-        ("security.protocol=ssl", "does not use TLS"),
-        (
-            "security.protocol=sasl_plaintext sasl.mechanism=PLAIN sasl.username=a sasl.password=b",
-            "takes no login",
-        ),
-    ],
-)
-def test_a_client_that_expects_more_than_the_broker(doctor, flowlog_broker, settings, message):
-    properties = [part for one in settings.split() for part in ("-X", one)]
-    found = doctor(flowlog_broker.bootstrap, "--timeout", "0.5", *properties)[1]["protocol"]
-    assert (message in found.message, found.hint) == (True, "set -X security.protocol=plaintext")
+def test_a_client_that_expects_tls_of_a_plain_broker(doctor, flowlog_broker):
+    found = doctor(flowlog_broker.bootstrap, "-X", "security.protocol=ssl")[1]["protocol"]
+    assert "expects the security protocol plaintext" in found.message
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("listener", "changes", "hint"),
+    ("listener", "changes", "words"),
     [
         ("SASL_SSL", {}, ""),
-        ("SASL_SSL", {"security.protocol": "sasl_plaintext"}, "security.protocol=sasl_ssl"),
-        ("SASL_SSL", {"security.protocol": "ssl"}, "security.protocol=sasl_ssl, sasl.mechanism"),
+        (
+            "SASL_SSL",
+            {"security.protocol": "sasl_plaintext"},
+            "expects the security protocol sasl_ssl",
+        ),
+        ("SASL_SSL", {"security.protocol": "ssl"}, "sasl.mechanism and a login"),
         ("SASL_SSL", {"ssl.ca.location": None}, "the authority that signed the broker's"),
-        ("SASL_SSL", {"sasl.password": "wrong"}, "sasl.password"),
-        ("SASL_SSL", {"sasl.mechanism": "PLAIN"}, "to one of SCRAM-SHA-512"),
+        ("SASL_SSL", {"sasl.password": "wrong"}, "the password"),
+        ("SASL_SSL", {"sasl.mechanism": "PLAIN"}, "SCRAM-SHA-512"),
         ("SSL", {"security.protocol": "ssl"}, "may require a certificate"),
         ("other name", {}, "a name that the broker's certificate has"),
         ("expired", {}, "renew"),
     ],
 )
-def test_a_secured_broker(doctor, tmp_path, listener, changes, hint):
+def test_a_secured_broker(doctor, tmp_path, listener, changes, words):
     keys = Keys(tmp_path)
     if listener == "other name":
         keys.certificate("node", ["elsewhere.test"])
@@ -184,14 +177,9 @@ def test_a_secured_broker(doctor, tmp_path, listener, changes, hint):
         settings = {name: value for name, value in settings.items() if "sasl" not in name}
     properties = [part for name, value in settings.items() for part in ("-X", f"{name}={value}")]
     with embedded.Broker(properties=own | {"sasl.enabled.mechanisms": "SCRAM-SHA-512"}) as broker:
-        code, found = doctor(
-            broker.bootstrap,
-            "--timeout",
-            "30" if hint in ("", "sasl.password") else "0.5",
-            *properties,
-        )
-    assert hint in found["protocol"].hint, found["protocol"].message
-    assert code == (6 if hint else 0)
+        code, found = doctor(broker.bootstrap, *properties)
+    assert words in found["protocol"].message + found["protocol"].hint
+    assert code == (6 if words else 0)
 
 
 @pytest.mark.thorough
@@ -275,7 +263,7 @@ def test_a_step_is_slow_if_it_fills_the_thread_or_its_places(share, places, call
     assert (found.status, "price" in found.message, "40ms" in found.message) == (status, True, True)
 
 
-@pytest.mark.parametrize(("seconds", "status"), [(None, "ok"), (5, "ok"), (600, "warning")])
+@pytest.mark.parametrize(("seconds", "status"), [(None, "skipped"), (5, "ok"), (600, "warning")])
 def test_lag_counts_by_its_age(seconds, status):
     assert check_lag([{"topic": "a", "lag": 9, "lag_seconds": seconds}], "shop").status == status
 

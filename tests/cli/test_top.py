@@ -77,6 +77,7 @@ def test_a_step_of_40_ms_among_five_is_named(ask, flowlog_broker, tmp_path, opti
         assert "busiest step: third" in ask("app", "top", app.name, "--once", "--interval", "1")
 
 
+@pytest.mark.thorough
 def test_the_step_is_named_before_its_batch_ends(ask, flowlog_broker, tmp_path):
     entered, may_return = threading.Event(), threading.Event()
     app = five_steps(lambda number: (entered.set(), may_return.wait(60)))

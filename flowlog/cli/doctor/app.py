@@ -50,7 +50,9 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         activity, "APP" if topology is None else given, inventory.positions != {}
     )
     if inventory.positions:
-        yield check_lag(input_rows(cluster, name, topology), given)
+        notes: list[str] = []
+        yield check_lag(input_rows(cluster, name, topology, notes.append), given)
+        yield from (Finding("lag-seconds", "skipped", note) for note in notes)
     if activity.steps:
         yield from check_waits(activity, first)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
@@ -129,7 +131,8 @@ def check_lag(inputs: Sequence[Row], app: str) -> Finding:
     unread = plural(sum(row["lag"] for row in inputs), "record")
     worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
     if worst is None or not worst["lag_seconds"]:
-        return Finding("lag", "ok", f"{unread} unread")
+        is_known = all(row["lag_seconds"] is not None for row in inputs)
+        return Finding("lag", "ok" if is_known else "skipped", f"{unread} unread")
     waited = short_duration(worst["lag_seconds"])
     message = f"{unread} unread; the oldest, in {worst['topic']}, has waited {waited}"
     if worst["lag_seconds"] < LAG_S:

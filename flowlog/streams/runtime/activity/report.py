@@ -144,7 +144,6 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     app: str
     run_id: str
     member_id: str = ""
-    version: str = ""
     pid: int = 0
     uptime_s: float = 0.0
     unready_reason: str = ""

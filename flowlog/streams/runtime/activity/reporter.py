@@ -9,7 +9,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
-import flowlog
 from flowlog.streams.runtime.readiness import unready_reason
 from flowlog.streams.runtime.restoring.restorer import RestoreJob
 from flowlog.streams.runtime.session import Session
@@ -54,7 +53,6 @@ class Reporter:
             app=session.topology.app,
             run_id=self._run_id,
             member_id=session.links.input.member_id(),
-            version=flowlog.__version__,
             pid=os.getpid(),
             uptime_s=time.monotonic() - self._started_s,
             unready_reason=reason or "",
