@@ -151,7 +151,7 @@ REFUSED_KEYS: Final[Mapping[str, ConfigKey]] = table(
         *_refused("flowlog has no delegation tokens", "delegation.token.*"),
         *_refused("flowlog's TLS and logins have no such setting", "ssl.*", "sasl.*"),
         *_refused(
-            "a listener can have its own TLS and SASL settings and max.connections only",
+            "a listener has its own TLS and SASL settings and max.connections only, given at start",
             "listener.name.*",
         ),
         *_refused(
