@@ -10,7 +10,7 @@ from typing import Final
 
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.handlers.list_offsets import API_KEY, unread_from
-from flowlog.broker.peers import PeerError, Peers
+from flowlog.broker.peers import PLAIN_DIALER, PeerError, Peers
 from flowlog.errors import KafkaError
 from flowlog.wire.unread import VERSIONS, Position, Unread, unread_request, unread_rows
 
@@ -27,13 +27,12 @@ class GroupLags:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        cluster, name = services.cluster, f"broker-{services.node_id}-metrics"
-        self._peers = None if cluster is None else Peers(name, cluster.dialer)
+        dialer = PLAIN_DIALER if services.cluster is None else services.cluster.dialer
+        self._peers = Peers(f"broker-{services.node_id}-metrics", dialer)
 
     def close(self) -> None:
         """Hang up."""
-        if self._peers is not None:
-            self._peers.close()
+        self._peers.close()
 
     async def snapshot(self, slices: Slices) -> Snapshot:
         """A topic is left out unless all its partitions are known: a partial lag would mislead."""
@@ -83,7 +82,7 @@ class GroupLags:
                     found[topic, index, offset] = await unread_from(partition, offset, services)
             return
         address = services.cluster.address_of(leader) if services.cluster else None
-        if address is None or self._peers is None:
+        if address is None:
             return
         peer = self._peers.at(address)
         with suppress(PeerError, TimeoutError):
