@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -136,3 +137,15 @@ def _lose_a_leader(brokers, login):
     victim.start()
     wait_until(lambda: values("flowlog_broker_ready") == [1, 1, 1], what="ready", deadline_s=60)
     wait_until(lambda: not any(values("flowlog_partitions_under_replicated")), what="full ISRs")
+
+
+def test_dev_without_an_app_serves_the_port_of_its_broker():
+    command = [sys.executable, "-m", "flowlog", "dev", "--port", "0", "--http", "127.0.0.1:0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            url = next(line.split()[1] for line in dev.stdout if "http://" in line).rstrip("/")
+            assert scrape(url)["flowlog_broker_ready"] == 1
+        finally:
+            dev.terminate()
+            dev.communicate()
+    assert is_closed(url)
