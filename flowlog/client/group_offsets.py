@@ -93,7 +93,7 @@ def lag_notes(lags: Collection[PartitionLag]) -> list[str]:
     if unknown := sorted({lag.partition.topic for lag in lags if lag.lag_seconds is None}):
         notes.append(
             f"the broker cannot tell how long records have waited in {', '.join(unknown)}:"
-            " that takes a flowlog broker, or message.timestamp.type=LogAppendTime"
+            " that takes a current flowlog broker, or message.timestamp.type=LogAppendTime"
         )
     if bounded := sorted({lag.partition.topic for lag in lags if lag.is_lower_bound}):
         notes.append(

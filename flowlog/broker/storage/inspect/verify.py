@@ -8,6 +8,7 @@ from typing import Final
 from uuid import UUID
 
 from flowlog.broker.storage import directory_files as df
+from flowlog.broker.storage.append_times_file import APPEND_TIMES
 from flowlog.broker.storage.directory_survey import RESTORE
 from flowlog.broker.storage.files.file_system import TEMPORARY_SUFFIX, DirEntry
 from flowlog.broker.storage.files.names import (
@@ -50,6 +51,7 @@ KNOWN_FILES: Final = (
     LOCK,
     RESERVE,
     WRITTEN_LOGS,
+    APPEND_TIMES,
 )
 METADATA_FACTS: Final = TopicFacts("__cluster_metadata")
 
