@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import json
 import threading
 import time
@@ -13,6 +12,7 @@ from typing import Final
 from urllib.parse import quote_plus, unquote, urlencode, urlsplit
 
 from flowlog.errors import ConfigError
+from flowlog.ports import is_loopback
 
 from .stores import Store
 from .tls import Tls, TlsSettings
@@ -35,7 +35,7 @@ class Resource:
             raise ConfigError("the OAuth provider's URL is malformed") from None
         self.is_file = parts.scheme == "file"
         is_https = parts.scheme == "https" and bool(self._host)
-        if not (self.is_file or is_https or (parts.scheme == "http" and _is_loopback(self._host))):
+        if not (self.is_file or is_https or (parts.scheme == "http" and is_loopback(self._host))):
             raise ConfigError(
                 f"{self} must be an https: or file: URL",
                 hint="over http:, anyone on the network could read tokens and replace keys",
@@ -110,10 +110,3 @@ class ClientTokens:
             self._renew_s = time.monotonic() + REUSED_SHARE * float(response.get("expires_in", 0))
         except (ValueError, KeyError, TypeError):
             raise OSError("the response has no token") from None
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

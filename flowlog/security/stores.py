@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -11,97 +13,108 @@ from flowlog.errors import ConfigError
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
-    from cryptography.x509 import Certificate
 
 JAVA_MAGIC: Final = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
 """The first bytes of JKS and JCEKS files."""
+BEGIN: Final = b"-----BEGIN "
 _PEM_BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+
+Contents = tuple[bytes, ...]
 
 
 class Store:
-    """Files, folders of files and PEM text that together hold certificates, and perhaps a key."""
+    """Files, folders of files and PEM text that together hold certificates, and perhaps a key.
+
+    `read` gives the contents, which the other methods parse. All raise ConfigError.
+    """
 
     def __init__(
         self, *paths: str | Path, text: str = "", password: str = "", setting: str = ""
     ) -> None:
         """`setting` names where the path came from, for errors."""
-        self._setting = setting
-        self.paths = tuple(Path(path).expanduser() for path in paths if path)
+        self._paths = tuple(dict.fromkeys(Path(path).expanduser() for path in paths if path))
         self._text = text
         self._password = password
+        self._setting = setting
 
     def __bool__(self) -> bool:
-        return bool(self.paths or self._text)
+        return bool(self._paths or self._text)
 
     def __str__(self) -> str:
-        if not self.paths:
+        if not self._paths:
             return "the PEM text in the settings"
-        return f"{self._setting}=".lstrip("=") + ", ".join(map(str, self.paths))
+        return f"{self._setting}=".lstrip("=") + ", ".join(map(str, self._paths))
 
-    def read(self) -> tuple[bytes, ...]:
-        """The content of each file, then the text. Raises ConfigError."""
+    def read(self) -> Contents:
+        """The content of each file, then the text."""
         try:
-            files = (file for path in self.paths for file in _files(path))
+            files = (file for path in self._paths for file in _files(path))
             return (*(file.read_bytes() for file in files), self._text.encode())
         except OSError as error:
             raise ConfigError(f"cannot load {self}: {error.strerror}") from None
 
-    def parse(
-        self, contents: tuple[bytes, ...]
-    ) -> tuple[PrivateKeyTypes | None, list[Certificate]]:
-        """The first key, and the certificates: at least one. Raises ConfigError."""
+    def certificates(self, contents: Contents) -> bytes:
+        """All certificates as PEM. They are not parsed: public bundles have some that break rules."""
+        blocks = [block for label, block in self._blocks(contents) if label == b"CERTIFICATE"]
+        if not blocks:
+            raise ConfigError(f"cannot load {self}: it has no certificate")
+        return b"".join(blocks)
+
+    def key(self, contents: Contents) -> PrivateKeyTypes:
+        """The first private key."""
+        from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+        for label, block in self._blocks(contents):
+            if label.endswith(b"PRIVATE KEY"):
+                is_encrypted = label.startswith(b"ENCRYPTED") or b",ENCRYPTED" in block
+                with self.parsing():
+                    password = self._password.encode() if is_encrypted else None
+                    return load_pem_private_key(block, password)
+        raise ConfigError(f"cannot load {self}: it has no private key")
+
+    @contextmanager
+    def parsing(self) -> Iterator[None]:
+        """Turns the errors of parsers into one that names this store."""
         from cryptography.exceptions import UnsupportedAlgorithm
 
-        keys: list[PrivateKeyTypes] = []
-        certificates: list[Certificate] = []
+        try:
+            yield
+        except (ValueError, TypeError, UnsupportedAlgorithm):
+            raise self._damage() from None
+
+    def _blocks(self, contents: Contents) -> Iterator[tuple[bytes, bytes]]:
+        """Each PEM block with its label."""
         for content in filter(None, contents):
             if content.startswith(JAVA_MAGIC):
                 raise self._java_error()
-            parse = self._parse_pem if b"-----BEGIN " in content else self._parse_pkcs12
-            try:
-                parse(content, keys, certificates)
-            except (ValueError, TypeError, UnsupportedAlgorithm):
-                raise ConfigError(
-                    f"cannot load {self}: it is damaged, or its password is wrong or missing",
-                    hint="keys and certificates must be in PEM or PKCS12 format",
-                ) from None
-        if not certificates:
-            raise ConfigError(f"cannot load {self}: it has no certificate")
-        return keys[0] if keys else None, certificates
+            pem = content if BEGIN in content else self._pkcs12_as_pem(content)
+            blocks = _PEM_BLOCK.findall(pem)
+            if len(blocks) != pem.count(BEGIN):
+                raise self._damage()
+            for label, body in blocks:
+                if b":" not in body:  # A properties file joins the lines with spaces.
+                    body = b"\n%s\n" % b"\n".join(body.split())
+                yield label, b"-----BEGIN %s-----%s-----END %s-----\n" % (label, body, label)
 
-    def _parse_pem(
-        self, content: bytes, keys: list[PrivateKeyTypes], certificates: list[Certificate]
-    ) -> None:
-        from cryptography import x509
-        from cryptography.hazmat.primitives.serialization import load_pem_private_key
+    def _pkcs12_as_pem(self, content: bytes) -> bytes:
+        from cryptography.hazmat.primitives import serialization as formats
+        from cryptography.hazmat.primitives.serialization.pkcs12 import load_key_and_certificates
 
-        blocks = _PEM_BLOCK.findall(content)
-        if len(blocks) != content.count(b"-----BEGIN "):
-            raise ValueError("the file is cut short")
-        for label, body in blocks:
-            if b":" not in body:  # A properties file joins the lines with spaces.
-                body = b"\n%s\n" % b"\n".join(body.split())
-            block = b"-----BEGIN %s-----%s-----END %s-----\n" % (label, body, label)
-            if label == b"CERTIFICATE":
-                certificates.append(x509.load_pem_x509_certificate(block))
-            elif label.endswith(b"PRIVATE KEY"):
-                is_encrypted = label.startswith(b"ENCRYPTED") or b",ENCRYPTED" in body
-                password = self._password.encode() if is_encrypted else None
-                keys.append(load_pem_private_key(block, password))
+        with self.parsing():
+            key, own, others = load_key_and_certificates(content, self._password.encode() or None)
+        pem, pkcs8 = formats.Encoding.PEM, formats.PrivateFormat.PKCS8
+        blocks = [one.public_bytes(pem) for one in (own, *others) if one]
+        blocks += [key.private_bytes(pem, pkcs8, formats.NoEncryption())] if key else []
+        return b"".join(blocks)
 
-    def _parse_pkcs12(
-        self, content: bytes, keys: list[PrivateKeyTypes], certificates: list[Certificate]
-    ) -> None:
-        from cryptography.hazmat.primitives.serialization import pkcs12
-
-        key, own, others = pkcs12.load_key_and_certificates(
-            content, self._password.encode() or None
+    def _damage(self) -> ConfigError:
+        return ConfigError(
+            f"cannot load {self}: it is damaged, or its password is wrong or missing",
+            hint="keys and certificates must be in PEM or PKCS12 format",
         )
-        keys += [key] if key else []
-        certificates += [own, *others] if own else others
 
     def _java_error(self) -> ConfigError:
-        path = self.paths[0]
+        path = self._paths[0]
         source, target = shlex.quote(str(path)), shlex.quote(f"{path.with_suffix('')}-new.p12")
         return ConfigError(
             f"cannot load {self}: it is a JKS store, which only Java reads",

@@ -16,14 +16,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final, NamedTuple
 
 from flowlog.errors import ConfigError
 
-from .stores import Store
-
-if TYPE_CHECKING:
-    from cryptography.x509 import Certificate
+from .stores import Contents, Store
 
 CHECK_S: Final = 1.0
 WARN_BEFORE: Final = timedelta(days=30)
@@ -54,6 +51,14 @@ class TlsSettings:
     checks_host_name: bool = True
     checks_certificate: bool = True
     """These two are for a client."""
+
+
+class Validity(NamedTuple):
+    """Whom a certificate names, and when it is valid."""
+
+    subject: str
+    start: datetime
+    end: datetime
 
 
 class Tls:
@@ -88,7 +93,7 @@ class Tls:
         context.sni_callback = switch
         return context
 
-    def _read(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+    def _read(self) -> tuple[Contents, Contents]:
         return self._settings.key_store.read(), self._settings.trust_store.read()
 
     def _reload(self) -> None:
@@ -110,28 +115,25 @@ class Tls:
         stores = filter(None, (self._settings.key_store, self._settings.trust_store))
         logger.info("tls: reloaded %s", ", ".join(map(str, stores)))
 
-    def _check_dates(self, certificates: Sequence[Certificate]) -> None:
+    def _check_dates(self, certificates: Sequence[Validity]) -> None:
         """An expired certificate must not replace the one in use."""
-        if self._settings.key_store and certificates[0].not_valid_after_utc < datetime.now(UTC):
+        if self._settings.key_store and certificates[0].end < datetime.now(UTC):
             raise ConfigError(f"the certificate in {self._settings.key_store} has expired")
 
     def _maybe_warn_of_expiry(self, now_s: float) -> None:
         if now_s < self._next_warning_s:
             return
         self._next_warning_s, now = now_s + WARN_EVERY_S, datetime.now(UTC)
-        for certificate in self._certificates:
-            start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        for subject, start, end in self._certificates:
             if end - now < min(WARN_BEFORE, (end - start) / 4):
                 logger.warning(
                     "tls: the certificate of %s %s at %s",
-                    certificate.subject.rfc4514_string(),
+                    subject,
                     "expires" if end > now else "expired",
                     f"{end:%Y-%m-%d %H:%M} UTC",
                 )
 
-    def _build(
-        self, own: tuple[bytes, ...], trusted: tuple[bytes, ...]
-    ) -> tuple[ssl.SSLContext, list[Certificate]]:
+    def _build(self, own: Contents, trusted: Contents) -> tuple[ssl.SSLContext, list[Validity]]:
         """The context, and the certificates whose expiry would break it, its own first."""
         settings = self._settings
         context = _server_context(settings) if self._is_server else _client_context(settings)
@@ -141,13 +143,10 @@ class Tls:
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As Java: any entry is an anchor.
         chain = _load_key(context, settings.key_store, own) if settings.key_store else []
         if settings.trust_store:
-            anchors = settings.trust_store.parse(trusted)[1]
-            context.load_verify_locations(cadata=_as_pem(anchors).decode())
-            # Of a bundle of many authorities some have always expired; the last one matters.
-            chain.append(max(anchors, key=lambda one: one.not_valid_after_utc))
+            chain += _load_authorities(context, settings.trust_store, trusted)
         elif not self._is_server:
             context.load_default_certs()
-        return context, list(dict.fromkeys(chain))
+        return context, chain
 
 
 def _server_context(settings: TlsSettings) -> ssl.SSLContext:
@@ -174,21 +173,35 @@ def _client_context(settings: TlsSettings) -> ssl.SSLContext:
     return context
 
 
-def _load_key(
-    context: ssl.SSLContext, store: Store, contents: tuple[bytes, ...]
-) -> list[Certificate]:
+def _load_authorities(context: ssl.SSLContext, store: Store, contents: Contents) -> list[Validity]:
+    """Returns the one that lasts longest: in a bundle of many, some have always expired."""
+
+    def time_of(text: Any) -> datetime:
+        return datetime.fromtimestamp(ssl.cert_time_to_seconds(text), UTC)
+
+    try:
+        context.load_verify_locations(cadata=store.certificates(contents).decode("ascii"))
+    except (ssl.SSLError, UnicodeError):
+        raise ConfigError(f"cannot load {store}: a certificate is damaged") from None
+    found = [
+        Validity(f"the authority in {store}", time_of(one["notBefore"]), time_of(one["notAfter"]))
+        for one in context.get_ca_certs()
+    ]
+    return sorted(found, key=lambda one: one.end)[-1:]
+
+
+def _load_key(context: ssl.SSLContext, store: Store, contents: Contents) -> list[Validity]:
     """`ssl` reads keys only from PEM files. The key is in one briefly, under a random password."""
     from cryptography.hazmat.primitives import serialization as formats
+    from cryptography.x509 import load_pem_x509_certificates
 
-    key, chain = store.parse(contents)
-    if key is None:
-        raise ConfigError(f"cannot load {store}: it has no private key")
+    chain, key = store.certificates(contents), store.key(contents)
     password = secrets.token_hex().encode()
     encryption = formats.BestAvailableEncryption(password)
     pem = key.private_bytes(formats.Encoding.PEM, formats.PrivateFormat.PKCS8, encryption)
     try:
         with _scratch_file() as (file, path):
-            file.write(pem + _as_pem(chain))
+            file.write(pem + chain)
             file.flush()
             context.load_cert_chain(path, password=password)
     except OSError as error:
@@ -196,7 +209,13 @@ def _load_key(
             f"cannot load {store}: {describe(error)}",
             hint="the first certificate must belong to the key",
         ) from None
-    return chain
+    with store.parsing():
+        return [
+            Validity(
+                one.subject.rfc4514_string(), one.not_valid_before_utc, one.not_valid_after_utc
+            )
+            for one in load_pem_x509_certificates(chain)
+        ]
 
 
 @contextmanager
@@ -208,12 +227,6 @@ def _scratch_file() -> Iterator[tuple[IO[bytes], str]]:
     else:
         with tempfile.NamedTemporaryFile() as named:
             yield named, named.name
-
-
-def _as_pem(certificates: Sequence[Certificate]) -> bytes:
-    from cryptography.hazmat.primitives.serialization import Encoding
-
-    return b"".join(one.public_bytes(Encoding.PEM) for one in certificates)
 
 
 def describe(error: OSError) -> str:

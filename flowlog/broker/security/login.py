@@ -151,7 +151,7 @@ class Login:
         self._connection.lock()
 
     async def _fail(self, error_code: ErrorCode, reason: str) -> KafkaError:
-        """Delay the response, which slows guessing. The client is never told the reason."""
+        """Delay the response, which slows guessing. Why credentials fail is only logged."""
         self._connection.lock()
         self._connection.drain()
         self._log_failure(reason)

@@ -43,13 +43,14 @@ class LoginPolicy:
         self.users = users
         self._clock = clock
         self._signing_keys: SigningKeys | None = None
-        self._is_for_nodes = listener.is_for_brokers or not listener.is_for_clients
+        self._admits_nodes = listener.is_for_brokers or listener.is_for_controllers
         self._own_mechanism = own_mechanism(config, settings)
         self.exchanges = {name: self._exchanges(name) for name in settings.mechanisms}
         """By mechanism, a function that begins a login. Empty without SASL."""
         if settings.has_sasl and not self.exchanges:
             raise ConfigError(f"sasl.enabled.mechanisms is empty for the listener {settings.name}")
-        if self._is_for_nodes and settings.has_sasl and self._own_mechanism not in self.exchanges:
+        is_for_nodes = listener.is_for_brokers or not listener.is_for_clients
+        if is_for_nodes and settings.has_sasl and self._own_mechanism not in self.exchanges:
             raise ConfigError(
                 f"nodes log in with {self._own_mechanism}, which {settings.name} does not offer",
                 hint="add it to sasl.enabled.mechanisms",
@@ -102,6 +103,6 @@ class LoginPolicy:
             return partial(PlainExchange, passwords)
         scram, own = SCRAMS[mechanism], None
         user, password = options.get("username"), options.get("password")
-        if user and password and self._is_for_nodes and mechanism == self._own_mechanism:
+        if user and password and self._admits_nodes and mechanism == self._own_mechanism:
             own = credential_of_password(user, scram, password)
         return partial(ScramExchange, ScramUsers(scram, self.users, own))

@@ -29,16 +29,19 @@ def round_trip(settings: dict, values: list[bytes] = VALUES) -> list[bytes]:
         return [message.value() for message in consumer.consume(len(values), 30)]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_librdkafka(secured, keys, mechanism: str) -> None:
     assert round_trip({"bootstrap.servers": secured.bootstrap, **keys.client(mechanism)}) == VALUES
 
 
+@pytest.mark.thorough
 def test_librdkafka_with_a_certificate(keys) -> None:
     with Broker(properties=keys.broker("SSL")) as broker:
         assert round_trip({"bootstrap.servers": broker.bootstrap, **keys.client(None)}) == VALUES
 
 
+@pytest.mark.thorough
 def test_librdkafka_reports_a_wrong_password(secured, keys) -> None:
     errors: list[KafkaError] = []
     settings = keys.client() | {"sasl.password": "wrong", "error_cb": errors.append}

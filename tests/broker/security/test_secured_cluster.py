@@ -8,6 +8,10 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.settings import ClientSettings
+from flowlog.ports import free_ports
+from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.broker.security.secured import secured_cluster
 
@@ -54,3 +58,27 @@ def test_one_secured_port_can_carry_everything(tmp_path, keys) -> None:
         settings = {"bootstrap.servers": cluster.bootstrap, **keys.client("PLAIN")}
         create(AdminClient(settings), "orders")
         assert commit_and_read(settings, "orders", [b"a", b"b", b"c"]) == [b"a", b"b", b"c"]
+
+
+def test_a_secured_broker_is_joined_and_the_new_node_becomes_a_voter(tmp_path, keys) -> None:
+    """The administrator knows the nodes only by the listener for clients, whose protocol differs."""
+    ports = iter(free_ports(4))
+    inner, brokers = {}, {}
+    for node in 1, 2:
+        inner[node] = f"127.0.0.1:{next(ports)}"
+        own = {
+            "node.id": str(node),
+            "listeners": f"SASL_SSL://127.0.0.1:{next(ports)},SSL://{inner[node]}",
+            "inter.broker.listener.name": "SSL",
+            "controller.quorum.bootstrap.servers": inner[1] if node == 2 else "",
+        }
+        brokers[node] = BrokerProcess(
+            tmp_path / str(node), keys.broker("SSL") | keys.broker() | own
+        )
+    with (
+        brokers[1] as first,
+        brokers[2] as second,
+        closing(ClusterAdmin(ClientSettings(first.bootstrap, keys.client()))) as admin,
+    ):
+        admin.set_voter(2, ClientSettings(second.bootstrap).addresses()[0])
+        assert [one.is_voter for one in admin.quorum().members] == [True, True]

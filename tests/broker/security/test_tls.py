@@ -10,8 +10,10 @@ from contextlib import closing
 from pathlib import Path
 
 import anyio
+import certifi
 import pytest
 from confluent_kafka import Producer
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
@@ -148,7 +150,10 @@ async def test_requests_without_acks_survive_the_clients_close(serve, keys) -> N
 
 def test_a_pkcs12_store_serves_as_key_store_and_trust_store(keys, tmp_path) -> None:
     store = Store(keys.node)
-    key, [certificate] = store.parse(store.read())
+    key, certificate = (
+        store.key(store.read()),
+        x509.load_pem_x509_certificate(store.certificates(store.read())),
+    )
     encryption = serialization.BestAvailableEncryption(b"store-secret")
     content = pkcs12.serialize_key_and_certificates(
         b"node", key, certificate, [keys.authority.certificate], encryption
@@ -167,7 +172,7 @@ def test_a_pkcs12_store_serves_as_key_store_and_trust_store(keys, tmp_path) -> N
 
 def test_pem_may_be_encrypted_and_on_one_line(keys) -> None:
     store = Store(keys.node)
-    key, _ = store.parse(store.read())
+    key = store.key(store.read())
     encryption = serialization.BestAvailableEncryption(b"secret")
     pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption
@@ -179,6 +184,19 @@ def test_pem_may_be_encrypted_and_on_one_line(keys) -> None:
     )
     with pytest.raises(ConfigError, match="password is wrong or missing"):
         Tls(TlsSettings(key_store=Store(text=text)), is_server=True)
+
+
+def test_a_public_bundle_of_authorities_loads_quietly(caplog) -> None:
+    """Some of its certificates have serial numbers that stricter parsers refuse."""
+    context = client_tls({"security.protocol": "ssl", "ssl.ca.location": certifi.where()}).current()
+    assert len(context.get_ca_certs()) > 50
+    assert not caplog.text
+
+
+def test_an_authority_near_its_end_is_logged(caplog) -> None:
+    store = Store(text=Authority.create(days=0.01).pem)
+    Tls(TlsSettings(trust_store=store), is_server=False).current()
+    assert "the authority in the PEM text in the settings expires at" in caplog.text
 
 
 def test_a_jks_store_is_refused_with_the_command_that_converts_it(tmp_path) -> None:
@@ -216,6 +234,7 @@ def test_a_certificate_near_its_end_is_logged(keys, caplog, days: float, said: s
     assert f"CN=node {said}" in caplog.text if said else not caplog.text
 
 
+@pytest.mark.thorough
 def test_certificates_are_replaced_under_load_without_a_failed_client(
     tmp_path, monkeypatch
 ) -> None:
