@@ -1,0 +1,294 @@
+"""A client for any registry with Confluent's REST API. Answers that never change are kept."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from base64 import b64encode
+from collections.abc import Callable, Hashable
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
+from urllib.parse import SplitResult, quote, unquote, urlsplit
+
+import msgspec
+
+from flowlog.errors import ConfigError
+from flowlog.logs import RARELY
+
+from .errors import Refusal, RefusedError, RegistryError
+from .schemas import Reference, Resolved, Schema, resolve
+from .waiting import Pending, this_thread
+
+T = TypeVar("T")
+
+log: Final = logging.getLogger("flowlog.registry")
+
+VARIABLE: Final = "FLOWLOG_REGISTRY"
+MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
+REQUEST_TIMEOUT_S: Final = 15.0
+PAUSES_S: Final = 0.05, 1.0
+"""The first and the longest pause between attempts."""
+RESPONSE_BYTES_MAX: Final = 32 << 20
+
+_PASSING: Final = frozenset((408, 425, 429, 500, 502, 503, 504))
+_NOT_FOUND: Final = Refusal.SUBJECT_NOT_FOUND, Refusal.SCHEMA_NOT_FOUND
+
+
+class _Place(msgspec.Struct):
+    id: int
+    version: int = 0
+
+
+class _Failure(msgspec.Struct):
+    error_code: int
+    message: str = ""
+
+
+class Registry:
+    """A schema registry with Confluent's REST API, for `fl.App(registry=...)`. It connects on first use.
+
+    Args:
+        url: as in "https://user:password@registry:8081"; several are separated by commas.
+        token: a bearer token, or a function that returns one; else `FLOWLOG_REGISTRY_TOKEN`.
+        ca: a PEM file with the authorities to trust; else `FLOWLOG_REGISTRY_CA`, or the system's.
+        certificate: a PEM file with the client's certificate; else `FLOWLOG_REGISTRY_CERTIFICATE`.
+        key: a PEM file with its key; else `FLOWLOG_REGISTRY_KEY`.
+        timeout_s: how long a call retries while the registry is away. A worker's tasks have no limit.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        token: str | Callable[[], str] | None = None,
+        ca: str | None = None,
+        certificate: str | None = None,
+        key: str | None = None,
+        timeout_s: float = 30.0,
+    ) -> None:
+        self._urls = [_parse_url(one.strip()) for one in url.split(",")]
+        self._token = token or os.environ.get(f"{VARIABLE}_TOKEN")
+        self._ca = ca or os.environ.get(f"{VARIABLE}_CA") or None
+        self._certificate = certificate or os.environ.get(f"{VARIABLE}_CERTIFICATE")
+        self._key = key or os.environ.get(f"{VARIABLE}_KEY") or None
+        self._timeout_s = timeout_s
+        self._known: dict[Hashable, Any] = {}
+        self._pending: dict[Hashable, Future[Any]] = {}
+
+    def __repr__(self) -> str:
+        return f"<registry {_shown(self._urls[0])}>"
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_pending": {}}
+
+    def schema(self, schema_id: int) -> Resolved:
+        """The schema with that id.
+
+        Raises:
+            ValueError: there is none, so the record that names it is bad.
+            RegistryError: the registry is away, or refuses.
+        """
+        return self._kept(schema_id, lambda: self._fetch(schema_id))
+
+    def register(self, subject: str, schema: Schema, *, may_add: bool = True) -> int:
+        """The id of a schema, which is added to the subject unless it is there.
+
+        Raises:
+            RegistryError: the registry is away, or refuses.
+        """
+        return self._kept((subject, schema), lambda: self._place(subject, schema, may_add)).id
+
+    def version_of(self, subject: str, schema: Schema) -> int:
+        """The version of a schema that is in the subject. Raises as `register`."""
+        key = subject, schema, "version"
+        return self._kept(key, lambda: self._request(_path(subject), _Place, schema)).version
+
+    def latest_id(self, subject: str) -> int:
+        """The id of the subject's latest version. Raises as `register`."""
+        return self._request(f"{_path(subject)}/versions/latest", _Place).id
+
+    def _fetch(self, schema_id: int) -> Resolved:
+        try:
+            if schema_id >= 0:
+                return resolve(self._request(f"/schemas/ids/{schema_id}", Schema), self._follow)
+        except RefusedError as error:
+            if error.number != Refusal.SCHEMA_NOT_FOUND:
+                raise
+        raise ValueError(f"the registry has no schema with the id {schema_id}")
+
+    def _follow(self, reference: Reference) -> Schema:
+        path = f"{_path(reference.subject)}/versions/{reference.version}?deleted=true"
+        return self._kept(reference, lambda: self._request(path, Schema))
+
+    def _place(self, subject: str, schema: Schema, may_add: bool) -> _Place:
+        """It looks first: that needs no right to write."""
+        try:
+            return self._request(_path(subject), _Place, schema)
+        except RefusedError as error:
+            if error.number not in _NOT_FOUND:
+                raise
+        if may_add:
+            return self._request(f"{_path(subject)}/versions", _Place, schema)
+        raise RegistryError(
+            f"subject {subject} does not have the schema that the app writes",
+            hint="register it there, or leave out register=False",
+        )
+
+    def _kept(self, key: Hashable, ask: Callable[[], T]) -> T:
+        if key not in self._known:
+            self._known[key] = ask() if this_thread.may_block else self._in_background(key, ask)
+        found: T = self._known[key]
+        return found
+
+    def _in_background(self, key: Hashable, ask: Callable[[], T]) -> T:
+        """Raises `Pending` until the answer is there. Callers share a request, and so keep their order."""
+        new: Future[T] = Future()
+        future: Future[T] = self._pending.setdefault(key, new)
+
+        def run() -> None:
+            try:
+                future.set_result(ask())
+            except Exception as error:
+                future.set_exception(error)
+
+        if future is new:
+            future.set_running_or_notify_cancel()
+            threading.Thread(target=run, name="flowlog-registry", daemon=True).start()
+        if future is new or not future.done():
+            raise Pending(future)
+        self._pending.pop(key, None)
+        return future.result()
+
+    def _request(self, path: str, answer: type[T], body: Schema | None = None) -> T:
+        """Each request can be repeated safely."""
+        deadline_s, (pause_s, longest_s) = time.monotonic() + self._timeout_s, PAUSES_S
+        while True:
+            url = self._urls[0]
+            try:
+                return _read_answer(url, path, *self._exchange(url, path, body), answer)
+            except RegistryError as error:
+                if not error.may_pass:
+                    raise
+                self._urls = [*self._urls[1:], self._urls[0]]
+                if this_thread.on_failure is not None:
+                    log.warning("%s; waiting for it", error, extra=RARELY)
+                    this_thread.on_failure(error)
+                elif time.monotonic() + pause_s > deadline_s:
+                    raise
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, longest_s)
+
+    def _exchange(self, url: SplitResult, path: str, body: Schema | None) -> tuple[int, bytes]:
+        """The status and the body. No redirect is followed: it would carry the login elsewhere."""
+        import http.client
+        import ssl
+
+        host, timeout_s = url.hostname or "", min(REQUEST_TIMEOUT_S, self._timeout_s)
+        connection = (
+            http.client.HTTPSConnection(host, url.port, timeout=timeout_s, context=self._tls())
+            if url.scheme == "https"
+            else http.client.HTTPConnection(host, url.port, timeout=timeout_s)
+        )
+        method, encoded = ("GET", None) if body is None else ("POST", msgspec.json.encode(body))
+        headers = self._headers(url)
+        try:
+            connection.request(method, url.path.rstrip("/") + path, encoded, headers)
+            with connection.getresponse() as response:
+                return response.status, response.read(RESPONSE_BYTES_MAX)
+        except ssl.SSLCertVerificationError as error:
+            raise RegistryError(
+                f"the registry at {_shown(url)} is not trusted: {error.verify_message}",
+                hint=f"name its authority's PEM file in {VARIABLE}_CA",
+            ) from None
+        except (OSError, http.client.HTTPException) as error:
+            raise _unavailable(url, str(error) or type(error).__name__) from None
+        finally:
+            connection.close()
+
+    def _headers(self, url: SplitResult) -> dict[str, str]:
+        headers = {"Accept": f"{MEDIA_TYPE}, application/json", "Content-Type": MEDIA_TYPE}
+        if url.username is not None:
+            login = f"{unquote(url.username)}:{unquote(url.password or '')}"
+            headers["Authorization"] = f"Basic {b64encode(login.encode()).decode()}"
+        elif self._token:
+            try:
+                token = (self._token() if callable(self._token) else self._token).strip()
+            except Exception as error:  # The user's function may ask a server that is away.
+                raise _unavailable(url, f"no token: {error}") from error
+            if not (token.isascii() and token.isprintable()):
+                raise RegistryError("the registry's token has characters that HTTP cannot carry")
+            headers["Authorization"] = f"Bearer {token}"
+        return headers
+
+    def _tls(self) -> Any:
+        import ssl
+
+        try:
+            context = ssl.create_default_context(cafile=self._ca)
+            if self._certificate:
+                context.load_cert_chain(self._certificate, self._key, password="")
+        except OSError as error:
+            raise RegistryError(
+                f"the TLS files for the registry cannot be read: {error}",
+                hint=f"check {VARIABLE}_CA, {VARIABLE}_CERTIFICATE and {VARIABLE}_KEY",
+            ) from None
+        return context
+
+
+def registry_from_environment() -> Registry | None:
+    """The registry that `FLOWLOG_REGISTRY` names."""
+    url = os.environ.get(VARIABLE)
+    return Registry(url) if url else None
+
+
+def _read_answer(url: SplitResult, path: str, status: int, body: bytes, answer: type[T]) -> T:
+    try:
+        if status == 200:
+            return msgspec.json.decode(body, type=answer)
+        failure = msgspec.json.decode(body, type=_Failure)
+    except (msgspec.DecodeError, UnicodeError):
+        if status == 200:  # As a proxy's page, or an answer that was cut off.
+            raise _unavailable(url, f"its answer is not a registry's: {body[:80]!r}") from None
+        failure = _Failure(status, body[:200].decode(errors="replace"))
+    if status in _PASSING:
+        raise _unavailable(url, f"status {status}: {failure.message}")
+    hints = {
+        401: f"put user:password@ into the URL, or set {VARIABLE}_TOKEN",
+        409: "give new fields a default and keep the types of the others, or write a new topic",
+    }
+    raise RefusedError(
+        failure.error_code,
+        f"the registry at {_shown(url)} answers {path} with status {status}: {failure.message}",
+        hint=hints.get(status, ""),
+    )
+
+
+def _unavailable(url: SplitResult, reason: str) -> RegistryError:
+    return RegistryError(
+        f"the registry at {_shown(url)} is not available: {reason}", code="REGISTRY_UNAVAILABLE"
+    )
+
+
+def _path(subject: str) -> str:
+    return f"/subjects/{quote(subject, safe='')}"
+
+
+def _parse_url(text: str) -> SplitResult:
+    try:
+        url = urlsplit(text)
+        is_plain = text.isprintable() and " " not in text and url.path.isascii()
+        if url.scheme in ("http", "https") and url.hostname and url.port != 0 and is_plain:
+            return url
+    except ValueError:
+        pass
+    raise ConfigError(
+        f"the registry's address {text.rpartition('@')[2]!r} is not an http or https URL",
+        hint="as in http://127.0.0.1:8081; a password's special characters are percent-encoded",
+    )
+
+
+def _shown(url: SplitResult) -> str:
+    """Without the login."""
+    return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path}"

@@ -1,0 +1,102 @@
+"""Keys and values as JSON, and back, for tools that have no classes for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Literal
+
+import msgspec
+
+from flowlog.errors import ConfigError, FlowlogError
+
+from .client import VARIABLE
+from .json_text import as_json
+from .schemas import HEAD_BYTES, Resolved, head_of, id_in, is_framed
+from .types import Parsed, parse
+
+Encoding = Literal["auto", "raw", "registry", "msgpack"]
+FindSchema = Callable[[int], Resolved]
+"""As `Registry.schema`."""
+
+UNKNOWN_IDS_MAX: Final = 10_000
+
+_NAMES: Final = {"AVRO": "avro", "PROTOBUF": "protobuf", "JSON": "json-schema"}
+
+
+@dataclass(frozen=True, slots=True)
+class Decoded:
+    """A key or value for display.
+
+    format: "avro", "protobuf", "json-schema" or "msgpack", and `data` is JSON. Or "raw", and `data` is
+        as it came: text, JSON, or anything else.
+    """
+
+    format: str
+    data: bytes
+    schema_id: int | None = None
+
+
+class Decoder:
+    """Decodes any key or value. Keep it: it asks for each schema once."""
+
+    def __init__(self, find_schema: FindSchema | None) -> None:
+        self._find_schema = find_schema
+        self._schemas: dict[int, tuple[str, Parsed]] = {}
+        self._unknown_ids: set[int] = set()
+
+    def decode(self, data: bytes, encoding: Encoding = "auto") -> Decoded:
+        """With "auto", what names a schema and fits it is decoded, and all else stays raw.
+
+        Raises:
+            ValueError: the bytes are not in the encoding that was asked for.
+            FlowlogError: the registry is away or refuses, or an extra is missing.
+        """
+        if encoding == "auto" and self._find_schema is not None and is_framed(data):
+            with suppress(ValueError):  # A binary number begins with zeros too.
+                if id_in(data) not in self._unknown_ids:
+                    return self.decode(data, "registry")
+        if encoding in ("auto", "raw"):
+            return Decoded("raw", data)
+        try:
+            if encoding == "msgpack":
+                return Decoded("msgpack", as_json(msgspec.msgpack.decode(data)))
+            name, schema = self._schema(schema_id := id_in(data))
+            return Decoded(name, schema.to_json(data[HEAD_BYTES:]), schema_id)
+        except (FlowlogError, ValueError):
+            raise
+        except Exception as error:  # each library has errors of its own
+            raise ValueError(f"{type(error).__name__}: {error}") from error
+
+    def _schema(self, schema_id: int) -> tuple[str, Parsed]:
+        if self._find_schema is None:
+            raise no_registry()
+        if schema_id not in self._schemas:
+            try:
+                source = self._find_schema(schema_id)
+                self._schemas[schema_id] = _NAMES[source.type], parse(source)
+            except ValueError:
+                if len(self._unknown_ids) >= UNKNOWN_IDS_MAX:
+                    self._unknown_ids.clear()
+                self._unknown_ids.add(schema_id)
+                raise
+        return self._schemas[schema_id]
+
+
+def json_encoder(
+    schema_id: int, schema: Resolved, message: str | None = None
+) -> Callable[[bytes], bytes]:
+    """A function from JSON to framed bytes. It may raise anything for JSON that does not fit."""
+    head, encode = head_of(schema_id), parse(schema).json_encoder(message)
+    return lambda text: head + encode(text)
+
+
+def json_to_msgpack(text: bytes) -> bytes:
+    """Raises msgspec.DecodeError for other text."""
+    return msgspec.msgpack.encode(msgspec.json.decode(text))
+
+
+def no_registry() -> ConfigError:
+    """The error of a tool that needs a registry and has none."""
+    return ConfigError("no schema registry is named", hint=f"pass --registry URL, or set {VARIABLE}")

@@ -1,0 +1,226 @@
+"""Avro: fastavro writes and reads, and Apache's library checks compatibility."""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import date, datetime, time
+from decimal import Decimal
+from functools import cached_property
+from io import BytesIO
+from math import isclose
+from typing import Any, Final
+from uuid import UUID
+
+import fastavro
+import msgspec
+
+from flowlog.extras import require
+from flowlog.registry.errors import InvalidSchemaError
+from flowlog.registry.json_text import as_json, exact_json
+from flowlog.registry.schemas import Resolved
+
+LOGICAL_CLASSES: Final[dict[str, type]] = {
+    "decimal": Decimal,
+    "uuid": UUID,
+    "date": date,
+    **dict.fromkeys(("time-millis", "time-micros"), time),
+    **dict.fromkeys(("timestamp-millis", "timestamp-micros"), datetime),
+    **dict.fromkeys(("local-timestamp-millis", "local-timestamp-micros"), datetime),
+}
+_CLASSES: Final[dict[str, Any]] = {
+    "null": None,
+    "boolean": bool,
+    **dict.fromkeys(("int", "long"), int),
+    **dict.fromkeys(("float", "double"), float),
+    **dict.fromkeys(("string", "enum"), str),
+    **dict.fromkeys(("bytes", "fixed"), bytes),
+}
+
+
+class Parsed:
+    """An Avro schema. `schema` is fastavro's form, with the types of its references in place."""
+
+    def __init__(self, source: Resolved) -> None:
+        self.named: dict[str, Any] = {}
+        """The named types, by full name."""
+        try:
+            self._own = json.loads(source.text)
+            for text in source.imports.values():
+                fastavro.parse_schema(json.loads(text), self.named)
+            whole = _defined_once(fastavro.parse_schema(self._own, self.named), self.named, set())
+            self.named = {}
+            self.schema = fastavro.parse_schema(whole, self.named)
+            self._whole = whole
+        except RecursionError:
+            raise
+        except Exception as error:  # fastavro raises what it meets, such as KeyError
+            raise InvalidSchemaError(f"{type(error).__name__}: {error}") from None
+
+    @property
+    def identity(self) -> str:
+        is_bare = isinstance(self._own, dict) and list(self._own) == ["type"]
+        return json.dumps(self._own["type"] if is_bare else self._own, sort_keys=True)
+
+    def stored_text(self) -> str:
+        _ = self._apache  # It refuses more than fastavro, as other clients would.
+        return json.dumps(self._own, separators=(",", ":"))
+
+    @cached_property
+    def _apache(self) -> Any:
+        library = require("avro.schema", extra="avro", needed_by="checking an Avro schema")
+        try:
+            with warnings.catch_warnings(action="ignore"):  # of logical types that it does not know
+                return library.parse(json.dumps(self._whole))
+        except Exception as error:
+            raise InvalidSchemaError(str(error)) from None
+
+    def cannot_read(self, writer: Parsed) -> Iterator[str]:
+        reader_schema, writer_schema = self._apache, writer._apache
+        from avro import compatibility
+
+        checker = compatibility.ReaderWriterCompatibilityChecker()
+        result = checker.get_compatibility(reader_schema, writer_schema)
+        if result.compatibility is not compatibility.SchemaCompatibilityType.compatible:
+            kinds = sorted({one.value.replace("_", " ") for one in result.incompatibilities})
+            yield f"{', '.join(kinds)}: {'; '.join(sorted(result.messages))}"
+        written = dict(writer._logical_types())
+        for place, meaning in self._logical_types():  # The library compares only the bytes.
+            if written.get(place, meaning) != meaning:
+                yield f"{place} is written as {written[place]} and would be read as {meaning}"
+
+    def _logical_types(self) -> Iterator[tuple[str, str]]:
+        records = [one for one in self.named.values() if one["type"] == "record"]
+        fields = [(f"{one['name']}.{f['name']}", f) for one in records for f in one["fields"]]
+        for place, field in [("the value", {"type": self.schema}), *fields]:
+            if found := sorted(self._meanings(field["type"])):
+                yield ".".join(place.split(".")[-2:]), " or ".join(found)
+
+    def _meanings(self, schema: Any) -> set[str]:
+        schema = self.definition(schema)
+        if isinstance(schema, list):
+            return {meaning for branch in schema for meaning in self._meanings(branch)}
+        if inner := schema.get("items") or schema.get("values"):
+            return self._meanings(inner)
+        logical = schema.get("logicalType")
+        if logical == "decimal":
+            return {f"a decimal of scale {schema.get('scale', 0)}"}
+        return {logical} if logical in LOGICAL_CLASSES else set()
+
+    def definition(self, schema: Any) -> Any:
+        """A part of the schema as a dict, or as a list for a union."""
+        return self.named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
+
+    def read(self, data: bytes, start: int = 0, reader: Parsed | None = None) -> Any:
+        """The datum that begins at `start`, resolved to the reader's schema if one is given."""
+        stream = BytesIO(data)
+        stream.seek(start)
+        datum = fastavro.schemaless_reader(stream, self.schema, reader and reader.schema)
+        if stream.tell() != len(data):
+            raise ValueError(f"{len(data) - stream.tell()} bytes follow the Avro value")
+        return datum
+
+    def write(self, datum: Any) -> bytes:
+        """The payload. fastavro rounds and converts some values; see `write_exactly`."""
+        stream = BytesIO()
+        fastavro.schemaless_writer(stream, self.schema, datum, disable_tuple_notation=True)
+        return stream.getvalue()
+
+    def write_exactly(self, datum: Any) -> bytes:
+        """Raises ValueError if the datum would be read back as another."""
+        payload = self.write(datum)
+        if (back := self.read(payload)) != datum and (loss := next(_losses(datum, back), None)):
+            raise ValueError(loss)
+        return payload
+
+    def to_json(self, payload: bytes) -> bytes:
+        return as_json(self.read(payload))
+
+    def json_encoder(self, message: str | None) -> Callable[[bytes], bytes]:
+        return lambda text: self.write_exactly(self._datum(self.schema, exact_json(text), "value"))
+
+    def _datum(self, schema: Any, plain: Any, path: str) -> Any:
+        """The datum that `to_json` writes as `plain`."""
+        schema = self.definition(schema)
+        if isinstance(schema, list):
+            return self._datum_of_union(schema, plain, path)
+        match schema["type"], plain:
+            case "record", dict():
+                fields = {field["name"]: field for field in schema["fields"]}
+                if unknown := plain.keys() - fields.keys():
+                    raise ValueError(f"{path} has no field {min(unknown)!r} in the schema")
+                if missing := [n for n in fields if n not in plain and "default" not in fields[n]]:
+                    raise ValueError(f"{path} lacks the field {missing[0]!r}")
+                return {n: self._datum(fields[n]["type"], plain[n], f"{path}.{n}") for n in plain}
+            case "array", list():
+                return [self._datum(schema["items"], one, f"{path}[]") for one in plain]
+            case "map", dict():
+                return {n: self._datum(schema["values"], plain[n], f"{path}.{n}") for n in plain}
+            case "enum", _ if plain not in schema["symbols"]:
+                raise ValueError(f"{path} is not one of {', '.join(schema['symbols'])}")
+            case "float" | "double", Decimal() | "NaN" | "Infinity" | "-Infinity":
+                return float(plain)
+        kind = LOGICAL_CLASSES.get(schema.get("logicalType")) or _CLASSES.get(schema["type"], set)
+        try:
+            return msgspec.convert(plain, kind)
+        except msgspec.ValidationError:
+            wanted = schema.get("logicalType", schema["type"])
+            raise ValueError(f"{path} is {plain!r:.60}, not of type {wanted}") from None
+
+    def _datum_of_union(self, branches: list[Any], plain: Any, path: str) -> Any:
+        others = [branch for branch in branches if branch != "null"]
+        if len(others) == 1 and plain is not None:
+            return self._datum(others[0], plain, path)
+        for branch in branches:
+            with suppress(ValueError):
+                return self._datum(branch, plain, path)
+        raise ValueError(f"{path} is {plain!r:.60}, which fits no type of its union")
+
+
+def _defined_once(schema: Any, named: dict[str, Any], seen: set[str]) -> Any:
+    """A parsed schema as plain JSON, with each named type defined where it is first used."""
+    if isinstance(schema, str):
+        return _defined_once(named[schema], named, seen) if schema in named else schema
+    if isinstance(schema, list):
+        return [_defined_once(branch, named, seen) for branch in schema]
+    own = {name: part for name, part in schema.items() if not name.startswith("__")}
+    if own["type"] in ("record", "error", "enum", "fixed"):
+        if own["name"] in seen:
+            return own["name"]
+        seen.add(own["name"])
+    for name in own.keys() & {"items", "values"}:
+        own[name] = _defined_once(own[name], named, seen)
+    if "fields" in own:
+        own["fields"] = [{**f, "type": _defined_once(f["type"], named, seen)} for f in own["fields"]]
+    return own
+
+
+def _losses(before: Any, after: Any, path: str = "value") -> Iterator[str]:
+    """A default may fill a field, and a float of 32 bits is rounded as its schema says."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        for name, part in before.items():
+            if name not in after:
+                yield f"{path}.{name} is not in the schema"
+            else:
+                yield from _losses(part, after[name], f"{path}.{name}")
+    elif isinstance(before, list | tuple) and isinstance(after, list):
+        for at, pair in enumerate(zip(before, after, strict=True)):
+            yield from _losses(*pair, f"{path}[{at}]")
+    elif not _is_same(before, after):
+        is_naive = isinstance(before, datetime) and before.tzinfo is None
+        advice = "; give it a time zone" if is_naive else ""
+        yield f"{path} is {before!r:.80} and would be read back as {after!r:.80}{advice}"
+
+
+def _is_same(before: Any, after: Any) -> bool:
+    if isinstance(before, float) and isinstance(after, float):
+        return before != before or isclose(before, after, rel_tol=2**-23)
+    if isinstance(after, datetime) and after.tzinfo:
+        if isinstance(before, datetime):  # `==` knows no repeated hour.
+            return before.utcoffset() is not None and before.astimezone(after.tzinfo) == after
+        return type(before) is int
+    if isinstance(after, UUID):
+        return str(before) == str(after)
+    return bool(before == after) or (type(before) is int and isinstance(after, date | time))

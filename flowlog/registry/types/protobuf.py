@@ -1,0 +1,227 @@
+"""Protobuf: a schema is a .proto file, as text or as the base64 of its `FileDescriptorProto`.
+
+A payload begins with the path to its message among the file's, in zigzag varints:
+
+    count | index of the message | index of the nested message …      or 0 alone, for the first message
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+from google.protobuf import descriptor_pool, json_format, message_factory
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+from google.protobuf.message import DecodeError
+
+from flowlog.extras import require
+from flowlog.registry.errors import InvalidSchemaError
+from flowlog.registry.json_text import as_json
+from flowlog.registry.schemas import Resolved
+
+from .protobuf_changes import file_problems
+from .protobuf_text import proto_text
+
+BUILT_IN: Final = ("google/protobuf/", "google/type/", "confluent/")
+"""Every registry and client knows these files, so no reference names them."""
+COMPILE_TIMEOUT_S: Final = 30
+
+_OWN_NAME: Final = "flowlog-schema.proto"
+_IMPORT: Final = re.compile(r"""["']((?:google|confluent)(?:/[a-z][a-z_]*)+)\.proto["']""")
+
+
+class Parsed:
+    """A .proto file. `file` is its descriptor, in a pool of its own."""
+
+    def __init__(self, source: Resolved) -> None:
+        self._source = source
+        self._files: dict[str, Any] = {}
+        self._pool = descriptor_pool.DescriptorPool()
+        for name, text in source.imports.items():
+            self._add(name, text)
+        self.file = self._add(_OWN_NAME, source.text)
+
+    def _add(self, name: str, text: str) -> Any:
+        if name not in self._files:
+            proto = _from_base64(text)
+            imports = text if proto is None else " ".join(map(repr, proto.dependency))
+            for path in _IMPORT.findall(imports):
+                if f"{path}.proto" not in self._source.imports:
+                    self._add_built_in(_built_in(path))
+            proto = _compile(text, self._files) if proto is None else proto
+            proto.name = name
+            self._add_proto(proto)
+        return self._pool.FindFileByName(name)
+
+    def _add_built_in(self, file: Any) -> None:
+        if file is not None and file.name not in self._files:
+            for dependency in file.dependencies:
+                self._add_built_in(dependency)
+            self._add_proto(FileDescriptorProto.FromString(file.serialized_pb))
+
+    def _add_proto(self, proto: Any) -> None:
+        try:
+            self._pool.Add(proto)
+            self._pool.FindFileByName(proto.name)
+        except (TypeError, KeyError) as error:
+            raise InvalidSchemaError(str(error)) from None
+        self._files[proto.name] = proto
+
+    @property
+    def identity(self) -> bytes:
+        proto = FileDescriptorProto.FromString(self._files[_OWN_NAME].SerializeToString())
+        proto.ClearField("source_code_info")
+        proto.syntax = proto.syntax or "proto2"
+        _drop_usual_json_names(proto.extension, proto.message_type)
+        encoded: bytes = proto.SerializeToString(deterministic=True)
+        return encoded
+
+    def stored_text(self) -> str:
+        """Text, which every client reads. A descriptor that `proto_text` cannot spell stays as it is."""
+        if _from_base64(self._source.text) is not None:
+            with suppress(InvalidSchemaError):
+                text = proto_text(self._files[_OWN_NAME], self._pool)
+                if Parsed(Resolved(text, "PROTOBUF", self._source.imports)).identity == self.identity:
+                    return text
+        return self._source.text
+
+    def serialized(self) -> str:
+        """The schema in the form of `?format=serialized`."""
+        return b64encode(self._files[_OWN_NAME].SerializeToString()).decode()
+
+    def cannot_read(self, writer: Parsed) -> Iterator[str]:
+        return file_problems(self.file, writer.file)
+
+    def message_at(self, indexes: Sequence[int]) -> Any:
+        """The descriptor of a message. Raises ValueError if there is none."""
+        protos, names = self._files[_OWN_NAME].message_type, [self.file.package]
+        for index in indexes:
+            if not 0 <= index < len(protos):
+                raise ValueError(f"the schema has no message at {list(indexes)}")
+            names.append(protos[index].name)
+            protos = protos[index].nested_type
+        return self._pool.FindMessageTypeByName(".".join(names).lstrip("."))
+
+    def to_json(self, payload: bytes) -> bytes:
+        indexes, start = read_indexes(payload, 0)
+        kind = message_factory.GetMessageClass(self.message_at(indexes))
+        return message_json(kind.FromString(payload[start:]))
+
+    def json_encoder(self, message: str | None) -> Callable[[bytes], bytes]:
+        descriptor = self.message_at([0]) if message is None else self._named(message)
+        head, kind = indexes_of(descriptor), message_factory.GetMessageClass(descriptor)
+
+        def encode(text: bytes) -> bytes:
+            parsed = json_format.Parse(text, kind(), descriptor_pool=self._pool)
+            return head + bytes(parsed.SerializeToString(deterministic=True))
+
+        return encode
+
+    def _named(self, message: str) -> Any:
+        for name in f"{self.file.package}.{message}", message:
+            with suppress(KeyError):
+                if (found := self._pool.FindMessageTypeByName(name)).file.name == _OWN_NAME:
+                    return found
+        known = ", ".join(self.file.message_types_by_name)
+        raise ValueError(f"the schema has no message {message!r}; it has {known}")
+
+
+def message_json(message: Any) -> bytes:
+    """Protobuf's JSON form, with the names of the .proto file, and with fields that are 0 or empty."""
+    fields = json_format.MessageToDict(
+        message,
+        preserving_proto_field_name=True,
+        always_print_fields_with_no_presence=True,
+        descriptor_pool=message.DESCRIPTOR.file.pool,
+    )
+    return as_json(fields)
+
+
+def indexes_of(descriptor: Any) -> bytes:
+    """What a payload of this message begins with."""
+    protos, indexes = FileDescriptorProto.FromString(descriptor.file.serialized_pb).message_type, []
+    for name in local_name(descriptor).split("."):
+        indexes.append([proto.name for proto in protos].index(name))
+        protos = protos[indexes[-1]].nested_type
+    encoded = bytearray()
+    for number in [0] if indexes == [0] else [len(indexes), *indexes]:
+        number <<= 1
+        while number > 0x7F:
+            encoded.append(number & 0x7F | 0x80)
+            number >>= 7
+        encoded.append(number)
+    return bytes(encoded)
+
+
+def read_indexes(data: bytes, start: int) -> tuple[tuple[int, ...], int]:
+    """The message indexes at `start`, and where the message begins."""
+    numbers: list[int] = []
+    number = shift = 0
+    for at in range(start, min(len(data), start + 500)):
+        number, shift = number | (data[at] & 0x7F) << shift, shift + 7
+        if data[at] < 0x80:
+            numbers.append(number >> 1 ^ -(number & 1))
+            number = shift = 0
+            if len(numbers) == numbers[0] + 1:
+                return tuple(numbers[1:]) or (0,), at + 1
+    raise ValueError("no message indexes follow the schema id")
+
+
+def local_name(descriptor: Any) -> str:
+    """A message's name without its package."""
+    return str(descriptor.full_name).removeprefix(f"{descriptor.file.package}.")
+
+
+def _from_base64(text: str) -> Any:
+    """None for the text of a .proto file."""
+    try:
+        return FileDescriptorProto.FromString(b64decode(text, validate=True))
+    except (ValueError, DecodeError):
+        return None
+
+
+def _built_in(path: str) -> Any:
+    """The descriptor of such a file, from the package that ships it; None if none is installed."""
+    if path.startswith(BUILT_IN):
+        package = "confluent_kafka.schema_registry." if path.startswith("confluent/") else ""
+        with suppress(ImportError):
+            return import_module(f"{package}{path.replace('/', '.')}_pb2").DESCRIPTOR
+    return None
+
+
+def _compile(text: str, imports: dict[str, Any]) -> Any:
+    """protoc gets its imports as descriptors, so no name in a schema becomes a path."""
+    require("grpc_tools", extra="protobuf", needed_by="reading the text of a .proto file")
+    with TemporaryDirectory(prefix="flowlog-protoc-") as name:
+        folder = Path(name)
+        (folder / "text").mkdir()
+        (folder / "text" / _OWN_NAME).write_bytes(text.encode(errors="replace"))
+        (folder / "in").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
+        options = "-Itext", "--descriptor_set_in=in", "--descriptor_set_out=out", _OWN_NAME
+        done = subprocess.run(
+            [sys.executable, "-P", "-m", "grpc_tools.protoc", *options],
+            cwd=folder,
+            capture_output=True,
+            timeout=COMPILE_TIMEOUT_S,
+        )
+        if done.returncode:
+            said = done.stderr.decode(errors="replace").replace(f"{_OWN_NAME}:", "line ")
+            raise InvalidSchemaError(" ".join(said.split())[:1000])
+        return FileDescriptorSet.FromString((folder / "out").read_bytes()).file[0]
+
+
+def _drop_usual_json_names(fields: Sequence[Any], messages: Sequence[Any]) -> None:
+    """protoc writes them, and generated code does not."""
+    for field in fields:
+        if field.json_name == re.sub(r"_+(.?)", lambda found: found[1].upper(), field.name):
+            field.ClearField("json_name")
+    for message in messages:
+        _drop_usual_json_names([*message.field, *message.extension], message.nested_type)

@@ -1,0 +1,41 @@
+"""What a thread does while it has no answer from the registry.
+
+By default it waits, up to the client's timeout. A worker's task thread waits without a limit, and an
+event loop must not wait at all. Serdes are plain functions, so the caller says this around the call.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
+
+from .errors import RegistryError
+
+T = TypeVar("T")
+
+
+class Pending(BaseException):
+    """The request runs in another thread: repeat the call once `done` is. It passes `except Exception`."""
+
+    def __init__(self, done: Future[Any]) -> None:
+        self.done = done
+
+
+class _ThisThread(threading.local):
+    on_failure: Callable[[RegistryError], None] | None = None
+    """Called after each failed attempt, in place of the timeout. It raises to end the attempts."""
+    may_block = True
+
+
+this_thread: Final = _ThisThread()
+
+
+def without_blocking(call: Callable[[], T]) -> T:
+    """Raises `Pending` where the call would ask the registry."""
+    this_thread.may_block = False
+    try:
+        return call()
+    finally:
+        this_thread.may_block = True
