@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import sys
-from collections.abc import Mapping, Sequence
+import logging
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -16,28 +16,14 @@ from flowlog.cli.processes.children import Child, Events, stop_signals
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import DEFAULT_HTTP, WORKER_VARIABLES, WorkerSettings, worker_settings
 from flowlog.errors import FlowlogError
-from flowlog.web.server import ALLOW_HOSTS, parse_http
+from flowlog.logs import say
+from flowlog.web.server import parse_http
 
 from . import options
 from .apps import load_app, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-
-
-def _allow_hosts(_context: click.Context, _option: click.Parameter, names: Sequence[str]) -> None:
-    if names:  # Through the environment, it also reaches workers in child processes.
-        os.environ[ALLOW_HOSTS] = ",".join(names)
-
-
-allow_host_option = click.option(
-    "--http-allow-host",
-    metavar="NAME",
-    multiple=True,
-    envvar=ALLOW_HOSTS,
-    expose_value=False,
-    callback=_allow_hosts,
-    help="Also answer queries for this host name, as behind a proxy; * allows any.",
-)
+from .http_options import allow_host_option
 
 
 class WorkerCommand(ProcessCommand):
@@ -134,7 +120,7 @@ def _run_many(app: str, processes: int, own: WorkerSettings) -> int:
         return Child(f"worker-{number}", arguments, events, secrets=secrets)
 
     with stop_signals(events):
-        return Supervisor(start, processes, events, say=_say).run()
+        return Supervisor(start, processes, events, say=partial(say, level=logging.WARNING)).run()
 
 
 def child_arguments(app: str, number: int, own: WorkerSettings) -> list[str]:
@@ -163,7 +149,3 @@ def _common_arguments(chosen: options.Options) -> list[str]:
     for name, value in options.split_secrets(chosen.properties)[0].items():
         arguments += ["-X", f"{name}={value}"]
     return arguments
-
-
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
