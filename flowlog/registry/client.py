@@ -169,14 +169,16 @@ class Registry:
             try:
                 return _read_answer(url, path, *self._exchange(url, path, body), answer)
             except RegistryError as error:
-                if not error.may_pass:
+                on_failure = this_thread.on_failure
+                if on_failure is not None and not (
+                    isinstance(error, RefusedError) and error.number in _NOT_FOUND
+                ):
+                    on_failure(error)
+                is_late = on_failure is None and time.monotonic() + pause_s > deadline_s
+                if is_late or not error.may_pass:
                     raise
+                log.warning("%s; waiting for it", error, extra=RARELY)
                 self._urls = [*self._urls[1:], self._urls[0]]
-                if this_thread.on_failure is not None:
-                    log.warning("%s; waiting for it", error, extra=RARELY)
-                    this_thread.on_failure(error)
-                elif time.monotonic() + pause_s > deadline_s:
-                    raise
             time.sleep(pause_s)
             pause_s = min(2 * pause_s, longest_s)
 

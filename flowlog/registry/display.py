@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from typing import Final, Literal
 
 import msgspec
 
-from flowlog.errors import ConfigError, FlowlogError
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
+from flowlog.errors import FlowlogError
 
-from .client import VARIABLE
+from .client import VARIABLE, Registry, registry_from_environment
 from .json_text import as_json
 from .schemas import HEAD_BYTES, Resolved, head_of, id_in, is_framed
 from .types import Parsed, parse
@@ -41,7 +43,7 @@ class Decoded:
 class Decoder:
     """Decodes any key or value. Keep it: it asks for each schema once."""
 
-    def __init__(self, find_schema: FindSchema | None) -> None:
+    def __init__(self, find_schema: FindSchema) -> None:
         self._find_schema = find_schema
         self._schemas: dict[int, tuple[str, Parsed]] = {}
         self._unknown_ids: set[int] = set()
@@ -53,7 +55,7 @@ class Decoder:
             ValueError: the bytes are not in the encoding that was asked for.
             FlowlogError: the registry is away or refuses, or an extra is missing.
         """
-        if encoding == "auto" and self._find_schema is not None and is_framed(data):
+        if encoding == "auto" and is_framed(data):
             with suppress(ValueError):  # A binary number begins with zeros too.
                 if id_in(data) not in self._unknown_ids:
                     return self.decode(data, "registry")
@@ -70,8 +72,6 @@ class Decoder:
             raise ValueError(f"{type(error).__name__}: {error}") from error
 
     def _schema(self, schema_id: int) -> tuple[str, Parsed]:
-        if self._find_schema is None:
-            raise no_registry()
         if schema_id not in self._schemas:
             try:
                 source = self._find_schema(schema_id)
@@ -82,6 +82,28 @@ class Decoder:
                 self._unknown_ids.add(schema_id)
                 raise
         return self._schemas[schema_id]
+
+
+def open_decoder(cluster: Cluster, stack: ExitStack, url: str | None = None) -> Decoder:
+    """A decoder that asks the registry at `url` or `FLOWLOG_REGISTRY`, or else reads the cluster's schemas.
+
+    It connects when it meets a schema id. `stack` closes it.
+    """
+    if registry := Registry(url) if url else registry_from_environment():
+        return Decoder(registry.schema)
+    from .server.store import Store
+
+    store = stack.enter_context(closing(Store(cluster)))
+
+    def find_schema(schema_id: int) -> Resolved:
+        try:
+            return store.schema(schema_id)
+        except ClientError as error:
+            if "AUTHORIZATION" not in error.code:
+                raise
+            raise ValueError(f"{error}; name the registry in {VARIABLE}") from None
+
+    return Decoder(find_schema)
 
 
 def json_encoder(
@@ -95,8 +117,3 @@ def json_encoder(
 def json_to_msgpack(text: bytes) -> bytes:
     """Raises msgspec.DecodeError for other text."""
     return msgspec.msgpack.encode(msgspec.json.decode(text))
-
-
-def no_registry() -> ConfigError:
-    """The error of a tool that needs a registry and has none."""
-    return ConfigError("no schema registry is named", hint=f"pass --registry URL, or set {VARIABLE}")

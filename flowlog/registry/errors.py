@@ -44,10 +44,6 @@ class Refusal(IntEnum):
     STORE_FAILED = 50001
     NOT_INSTALLED = 501
 
-    @property
-    def status(self) -> int:
-        return int(str(self.value)[:3])
-
 
 class RefusedError(RegistryError):
     """An error in the registry's own words: the server raises it, and the client receives it."""

@@ -193,7 +193,9 @@ def _defined_once(schema: Any, named: dict[str, Any], seen: set[str]) -> Any:
     for name in own.keys() & {"items", "values"}:
         own[name] = _defined_once(own[name], named, seen)
     if "fields" in own:
-        own["fields"] = [{**f, "type": _defined_once(f["type"], named, seen)} for f in own["fields"]]
+        own["fields"] = [
+            {**f, "type": _defined_once(f["type"], named, seen)} for f in own["fields"]
+        ]
     return own
 
 

@@ -30,7 +30,9 @@ _UNJUDGED: Final = (
     ("propertyNames",),
 )
 """Keywords that must stay as they are. Those of a group act together."""
-_WHOLE: Final = frozenset(("unevaluatedProperties", "unevaluatedItems", "$dynamicRef", "$recursiveRef"))
+_WHOLE: Final = frozenset(
+    ("unevaluatedProperties", "unevaluatedItems", "$dynamicRef", "$recursiveRef")
+)
 """With one of these, the whole schema must stay as it is."""
 _NOTES: Final = frozenset(
     (
@@ -162,7 +164,9 @@ class _Comparison:
             yield f"{path} has other patternProperties, which cannot be judged"
         for pattern in own.keys() & other.keys():
             yield from self.compare(reader.of(own[pattern]), writer.of(other[pattern]), f"{path}.*")
-        yield from self.compare(reader.of(read.get("additionalProperties", True)), rest, f"{path}.*")
+        yield from self.compare(
+            reader.of(read.get("additionalProperties", True)), rest, f"{path}.*"
+        )
 
     def _array(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
         read, written = _items(reader.schema), _items(writer.schema)
@@ -204,7 +208,9 @@ def _value_problems(read: Any, written: Any, types: set[str], path: str) -> Iter
                 stricter.append(keyword)
         if (step := read.get("multipleOf")) and not _is_multiple(written.get("multipleOf"), step):
             stricter.append("multipleOf")
-    yield from (f"{path} has a stricter or another {keyword} for the reader" for keyword in stricter)
+    yield from (
+        f"{path} has a stricter or another {keyword} for the reader" for keyword in stricter
+    )
 
 
 def _at_most(written: Any, read: Any, keyword: str) -> bool:

@@ -89,7 +89,10 @@ class Parsed:
         if _from_base64(self._source.text) is not None:
             with suppress(InvalidSchemaError):
                 text = proto_text(self._files[_OWN_NAME], self._pool)
-                if Parsed(Resolved(text, "PROTOBUF", self._source.imports)).identity == self.identity:
+                if (
+                    Parsed(Resolved(text, "PROTOBUF", self._source.imports)).identity
+                    == self.identity
+                ):
                     return text
         return self._source.text
 

@@ -90,7 +90,9 @@ class _Printer:
         takes = "stream " * method.client_streaming + method.input_type
         returns = "stream " * method.server_streaming + method.output_type
         head = f"rpc {method.name}({takes}) returns ({returns})"
-        return _block(head, self._statements(method)) if method.HasField("options") else [f"{head};"]
+        return (
+            _block(head, self._statements(method)) if method.HasField("options") else [f"{head};"]
+        )
 
     def _statements(self, owner: Any) -> Iterator[str]:
         return (f"option {option};" for option in self._options(owner))
@@ -117,7 +119,9 @@ def _type_of(field: Any) -> str:
 def _reserved(owner: Any, *, is_end_included: bool) -> Iterator[str]:
     for span in owner.reserved_range:
         last = span.end if is_end_included else span.end - 1
-        yield f"reserved {span.start};" if last == span.start else f"reserved {span.start} to {last};"
+        yield (
+            f"reserved {span.start};" if last == span.start else f"reserved {span.start} to {last};"
+        )
     for name in owner.reserved_name:
         yield f"reserved {json.dumps(name)};"
 

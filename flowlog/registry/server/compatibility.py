@@ -1,0 +1,86 @@
+"""Parses the schemas of a `State`, finds equal ones, and checks a new one against earlier ones."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+from flowlog.registry.errors import InvalidSchemaError, Refusal, RefusedError
+from flowlog.registry.schemas import Resolved, Schema, SchemaType
+from flowlog.registry.types import Parsed, parse
+
+from .state import State, Version
+
+LEVELS: Final = (
+    "NONE",
+    *("BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE"),
+    *("FULL", "FULL_TRANSITIVE"),
+)
+PARSED_MAX: Final = 1000
+
+
+def parsed(state: State, schema: Schema) -> Parsed:
+    """Raises InvalidSchemaError or MissingExtraError."""
+    try:
+        source = state.resolved(schema)
+    except RefusedError as error:
+        raise InvalidSchemaError(f"a reference leads nowhere: {error}") from None
+    return _parse(source.text, source.type, tuple(source.imports.items()))
+
+
+@lru_cache(PARSED_MAX)
+def _parse(text: str, kind: SchemaType, imports: tuple[tuple[str, str], ...]) -> Parsed:
+    return parse(Resolved(text, kind, dict(imports)))
+
+
+def find_equal(state: State, schema: Schema, versions: Sequence[Version]) -> Version | None:
+    """The latest of these versions that is the schema, however it is spelled."""
+    alike = [
+        one
+        for one in reversed(versions)
+        if one.type == schema.type and set(one.references) == set(schema.references)
+    ]
+    for one in alike:
+        try:
+            if one.text == schema.text:
+                return one
+            other = parsed(state, one.schema).identity
+        except InvalidSchemaError:  # Another registry has accepted it.
+            continue
+        if other == parsed(state, schema).identity:
+            return one
+    return None
+
+
+def relevant(versions: Sequence[Version], level: str) -> Sequence[Version]:
+    """Those of a subject's versions that a new one must fit."""
+    return versions if level.endswith("_TRANSITIVE") else versions[-1:]
+
+
+def problems(state: State, schema: Schema, earlier: Sequence[Version], level: str) -> list[str]:
+    """Why the schema is not compatible with each of these versions."""
+    new, found = parsed(state, schema), []
+    for one in () if level == "NONE" else reversed(earlier):
+        if one.type != schema.type:
+            found.append(f"version {one.version} is of type {one.type}, not {schema.type}")
+            continue
+        try:
+            old = parsed(state, one.schema)
+            if not level.startswith("FORWARD"):
+                found += [f"reading version {one.version}: {p}" for p in new.cannot_read(old)]
+            if not level.startswith("BACKWARD"):
+                found += [f"read by version {one.version}: {p}" for p in old.cannot_read(new)]
+        except (InvalidSchemaError, RecursionError) as error:
+            found.append(f"the change from version {one.version} cannot be judged: {error}")
+    return found
+
+
+def check_compatible(state: State, subject: str, schema: Schema) -> None:
+    """Raises RefusedError unless the schema may be the subject's next version."""
+    level = state.level(subject)
+    if found := problems(state, schema, relevant(state.versions(subject), level), level):
+        raise RefusedError(
+            Refusal.INCOMPATIBLE,
+            f"the schema is incompatible with subject {subject!r} ({level}): {'; '.join(found[:10])}",
+        )

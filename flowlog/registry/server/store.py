@@ -1,0 +1,221 @@
+"""The registry's `State` in a compacted topic of one partition, which any number of servers share.
+
+A read first reads the topic to its end. All writers have one transactional id, so a server that begins
+to write fences the one before. What it commits was therefore decided with every earlier record in view.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final, TypeVar
+
+from flowlog.client.cluster import Cluster
+from flowlog.client.configs import settings_of
+from flowlog.client.consuming import RecordReader
+from flowlog.client.errors import TIMED_OUT, ClientError, client_error
+from flowlog.client.offsets import Partition, end_offsets
+from flowlog.client.settings import new_client
+from flowlog.client.topics import NewTopic, create_topic, describe_topics, with_new_topic
+from flowlog.registry.errors import RefusedError, RegistryError
+from flowlog.registry.schemas import Resolved
+
+from .decisions import Decision
+from .state import NOOP, Record, State
+
+T = TypeVar("T")
+
+log: Final = logging.getLogger("flowlog.registry")
+
+TOPIC: Final = "_schemas"
+TRANSACTIONAL_ID: Final = "flowlog-schema-registry"
+WAIT_S: Final = 30.0
+"""How long a request waits for others, and retries."""
+TRANSACTION_TIMEOUT_MS: Final = 10_000
+"""If a server dies in a transaction, the reads of the others wait this long."""
+REPLICAS: Final = 3
+
+_PARTITION: Final = Partition(TOPIC, 0)
+_POLL_S: Final = 0.005
+
+
+class Store:
+    """Thread-safe. It connects on first use, and the first write creates the topic."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.state = State()
+        """As of the last request. Only `by_id` may be read without `read`."""
+        self._cluster = cluster
+        self._lock = threading.Lock()
+        self._reader: RecordReader | None = None
+        self._topic_id = ""
+        self._next_offset = 0
+        self._producer: Any = None
+
+    def close(self) -> None:
+        """Close its clients."""
+        with suppress(RegistryError), self._turn():
+            self._forget()
+
+    def read(self, look: Callable[[State], T]) -> T:
+        """Look at a state that has every change that any server has confirmed.
+
+        Raises:
+            FlowlogError: the cluster is away.
+        """
+        with self._turn():
+            self._catch_up()
+            return look(self.state)
+
+    def schema(self, schema_id: int) -> Resolved:
+        """As `Registry.schema`."""
+        try:
+            return self.read(lambda state: state.resolved(state.schema(schema_id)))
+        except RefusedError as error:
+            raise ValueError(str(error)) from None
+
+    def change(self, decide: Callable[[State], Decision]) -> Any:
+        """Write what `decide` says, and return its answer. It may be called several times.
+
+        Raises:
+            FlowlogError: the cluster is away; the change may have been made.
+        """
+        from confluent_kafka import KafkaException
+
+        deadline_s, pause_s = time.monotonic() + WAIT_S, 0.1
+        with self._turn():
+            while True:
+                self._catch_up()
+                decision = decide(self.state)
+                if not decision.records:
+                    return decision.answer
+                try:
+                    if self._producer is None:
+                        self._fence_others()
+                        decision = decide(self.state)
+                    self._commit(decision.records)
+                    return decision.answer
+                except KafkaException as error:
+                    refusal = client_error(error.args[0], f"write to {TOPIC}")
+                    if time.monotonic() > deadline_s or _is_final(error.args[0].name()):
+                        raise refusal from None
+                time.sleep(random.uniform(0, pause_s))  # Two servers would fence each other in turn.
+                pause_s = min(2 * pause_s, 3.0)
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        if not self._lock.acquire(timeout=WAIT_S):
+            raise RegistryError("the registry is busy", code="REGISTRY_UNAVAILABLE")
+        try:
+            yield
+        finally:
+            self._lock.release()
+
+    def _forget(self) -> None:
+        if self._reader is not None:
+            self._reader.close()
+        self._reader = self._producer = None
+        self.state, self._next_offset = State(), 0
+
+    # Reading
+
+    def _catch_up(self) -> None:
+        topic = describe_topics(self._cluster, [TOPIC]).get(TOPIC)
+        if topic is None or topic.id != self._topic_id:
+            self._forget()
+        if topic is not None:
+            if topic.partition_count != 1:
+                raise RegistryError(f"topic {TOPIC} has {topic.partition_count} partitions, not 1")
+            self._topic_id = topic.id
+            self._read_to(end_offsets(self._cluster, [_PARTITION])[_PARTITION])
+
+    def _read_to(self, end_offset: int) -> None:
+        deadline_s = time.monotonic() + TRANSACTION_TIMEOUT_MS / 1000 + self._cluster.timeout_s
+        while self._next_offset < end_offset:
+            if time.monotonic() > deadline_s:
+                raise ClientError(f"cannot read topic {TOPIC} to its end", code=TIMED_OUT)
+            if self._reader is None:
+                self._reader = RecordReader(self._cluster, group=None, committed_only=True)
+                self._reader.assign({_PARTITION: self._next_offset})
+            try:
+                self._poll(self._reader)
+            except ClientError:  # The rest of its batch is lost.
+                self._forget()
+                raise
+
+    def _poll(self, reader: RecordReader) -> None:
+        for item in reader.poll(_POLL_S):
+            if isinstance(item, Partition):
+                self._next_offset = max(self._next_offset, reader.reached_ends[item])
+                continue
+            self._next_offset = item.offset + 1
+            try:
+                self.state.apply(Record(item.key or b"", item.value))
+            except ValueError as error:
+                log.error("%s has a record at %d that is no registry's: %s", TOPIC, item.offset, error)
+
+    # Writing
+
+    def _fence_others(self) -> None:
+        """Its own first record shows where the topic ends. A deposed leader might name an earlier end."""
+        from confluent_kafka import KafkaException, Producer
+
+        self._prepare_topic()
+        own = {
+            "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
+            "message.max.bytes": 16 << 20,  # The topic decides.
+            "linger.ms": 0,
+            "retry.backoff.ms": 10,
+            "allow.auto.create.topics": False,
+        }
+        config = {**self._cluster.settings.librdkafka(own), "transactional.id": TRANSACTIONAL_ID}
+        producer = new_client(Producer, config)
+        with suppress(KafkaException):  # With metadata, it finds the coordinator without a pause.
+            producer.list_topics(TOPIC, timeout=self._cluster.timeout_s)
+        producer.init_transactions(self._cluster.timeout_s)
+        self._producer = producer
+        self._commit([NOOP])
+
+    def _commit(self, records: Sequence[Record]) -> None:
+        """The producer is kept only if the state has all that it wrote."""
+        producer, self._producer = self._producer, None
+        offsets: list[int] = []
+
+        def note(error: Any, message: Any) -> None:
+            if error is None:
+                offsets.append(message.offset())
+
+        producer.begin_transaction()
+        try:
+            for key, value in records:
+                producer.produce(TOPIC, value, key, partition=0, on_delivery=note)
+            producer.commit_transaction(self._cluster.timeout_s)
+        except Exception:
+            with suppress(Exception):  # Else the next writer or the timeout aborts it.
+                producer.abort_transaction(1.0)
+            raise
+        self._read_to(max(offsets, default=-1) + 1)
+        self._producer = producer
+
+    def _prepare_topic(self) -> None:
+        """Raises RegistryError if it would lose schemas."""
+        if not describe_topics(self._cluster, [TOPIC]):
+            replicas = REPLICAS if len(self._cluster.metadata().brokers) >= REPLICAS else -1
+            try:
+                create_topic(self._cluster, NewTopic(TOPIC, 1, replicas, {"cleanup.policy": "compact"}))
+            except ClientError as error:
+                if error.code != "TOPIC_ALREADY_EXISTS":
+                    raise
+        with_new_topic(self._cluster, lambda: self._cluster.partitions_of(TOPIC))
+        settings = with_new_topic(self._cluster, lambda: settings_of(self._cluster, TOPIC))
+        if (policy := settings.get("cleanup.policy", "compact")) != "compact":
+            raise RegistryError(f"topic {TOPIC} has cleanup.policy={policy}; it must be compact")
+        self._catch_up()
+
+
+def _is_final(error_name: str) -> bool:
+    return "AUTHORIZATION" in error_name or "TOO_LARGE" in error_name
