@@ -10,6 +10,7 @@ __version__ = "0.1.0"
 if TYPE_CHECKING:
     from flowlog import testing as testing
     from flowlog.broker.embedded import Broker as Broker
+    from flowlog.registry.client import Registry as Registry
     from flowlog.streams.aggregates import agg as agg
     from flowlog.streams.aggregates import collect as collect
     from flowlog.streams.aggregates import count as count
@@ -47,6 +48,14 @@ if TYPE_CHECKING:
     from flowlog.streams.records import Tombstone as Tombstone
     from flowlog.streams.records import Windowed as Windowed
     from flowlog.streams.records import rec as rec
+    from flowlog.streams.serdes.formats.public import avro as avro
+    from flowlog.streams.serdes.formats.public import debezium as debezium
+    from flowlog.streams.serdes.formats.public import debezium_key as debezium_key
+    from flowlog.streams.serdes.formats.public import json_schema as json_schema
+    from flowlog.streams.serdes.formats.public import msgpack as msgpack
+    from flowlog.streams.serdes.formats.public import protobuf as protobuf
+    from flowlog.streams.serdes.formats.public import serde as serde
+    from flowlog.streams.serdes.serde import Serde as Serde
     from flowlog.streams.serdes.serde import float64 as float64
     from flowlog.streams.serdes.serde import int32 as int32
     from flowlog.streams.serdes.serde import int64 as int64
@@ -80,8 +89,10 @@ _HOMES = {
     "OutcomeUnknown": "streams.errors",
     "Rec": "streams.records",
     "Record": "streams.connection.records",
+    "Registry": "registry.client",
     "Reject": "streams.errors",
     "Resource": "streams.context",
+    "Serde": "streams.serdes.serde",
     "State": "streams.context",
     "StateMap": "streams.context",
     "Stream": "streams.stream",
@@ -93,12 +104,15 @@ _HOMES = {
     "Windowed": "streams.records",
     "WindowedTable": "streams.table",
     "agg": "streams.aggregates",
+    "avro": "streams.serdes.formats.public",
     "calendar": "streams.windows.calendar",
     "changes": "streams.windows.emit",
     "collect": "streams.aggregates",
     "count": "streams.aggregates",
     "count_distinct": "streams.aggregates",
     "custom_windows": "streams.windows.kinds",
+    "debezium": "streams.serdes.formats.public",
+    "debezium_key": "streams.serdes.formats.public",
     "distinct": "streams.aggregates",
     "dlq": "streams.on_error",
     "every": "streams.windows.emit",
@@ -107,13 +121,17 @@ _HOMES = {
     "hopping": "streams.windows.kinds",
     "int32": "streams.serdes.serde",
     "int64": "streams.serdes.serde",
+    "json_schema": "streams.serdes.formats.public",
     "last": "streams.aggregates",
     "max": "streams.aggregates",
     "mean": "streams.aggregates",
     "min": "streams.aggregates",
+    "msgpack": "streams.serdes.formats.public",
+    "protobuf": "streams.serdes.formats.public",
     "quantile": "streams.aggregates",
     "rec": "streams.records",
     "retry": "streams.call_options",
+    "serde": "streams.serdes.formats.public",
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
     "sum": "streams.aggregates",

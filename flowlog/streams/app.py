@@ -19,8 +19,9 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import UNSET
-from flowlog.streams.serdes.resolve import key_serde_for, serde_for
-from flowlog.streams.serdes.serde import STR
+from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
+from flowlog.streams.serdes.formats.link import RegistryLink
+from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
 from flowlog.streams.topology.compile import Root, compile_topology
 from flowlog.streams.topology.functions import caller_locals
 from flowlog.streams.topology.horizon import TimeRules
@@ -62,6 +63,7 @@ from .table import GlobalTable, Table, WindowedTable
 if TYPE_CHECKING:
     import threading
 
+    from flowlog.registry.client import Registry
     from flowlog.streams.connection.connection import Connection
     from flowlog.streams.connection.opening import Connecting
     from flowlog.streams.runtime.queries.local import QueryService
@@ -96,6 +98,7 @@ class App:
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.
         replication_factor: of the topics that the app creates; the broker's default if None.
+        registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
     """
 
     def __init__(
@@ -109,6 +112,7 @@ class App:
         max_ahead: Duration | None = None,
         future_start: bool = True,
         replication_factor: int | None = None,
+        registry: str | Registry | None = None,
     ) -> None:
         if processing not in ("exactly_once", "at_least_once"):
             raise ConfigError(
@@ -134,6 +138,8 @@ class App:
                 f"replication_factor={replication_factor!r}", hint="1, 2, 3 and so on"
             )
         self.replication_factor = replication_factor
+        self._registry = RegistryLink(registry)
+        self._rekeyed_tables: dict[str, FoldNode] = {}
         self._roots: dict[str, Root] = {}
         self._patterns: dict[str, SourceNode] = {}
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
@@ -153,7 +159,7 @@ class App:
         self,
         name: str,
         *,
-        value: type[V],
+        value: type[V] | Serde[V],
         ts: str | Callable[[V], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
@@ -164,8 +170,8 @@ class App:
         self,
         name: str,
         *,
-        key: type[K],
-        value: type[V],
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
         ts: str | Callable[[V], int | datetime] | None = None,
         partitions: int | None = None,
         config: Mapping[str, str] | None = None,
@@ -188,7 +194,7 @@ class App:
         self,
         name: str,
         *,
-        key: type[K],
+        key: type[K] | Serde[K],
         value: UnionType,
         ts: str | Callable[[Any], int | datetime] | None = None,
         partitions: int | None = None,
@@ -210,7 +216,8 @@ class App:
 
         Args:
             key: the type of the keys; by default they are decoded as text when needed.
-            value: the type of the values; it chooses the serde.
+            value: the type of the values, which are JSON unless it is text, bytes or a number. Or a
+                format, as `fl.avro(Order)`; keys may have one too.
             ts: the field of the value, or a function of it, that is the record's time (ms since
                 1970 or a datetime); the record's own timestamp unless given.
             partitions: the partition count, if the topic is created.
@@ -230,8 +237,8 @@ class App:
         topic: Topic[Any, Any] = Topic(
             self,
             name,
-            key_serde=None if key is None else key_serde_for(key),
-            value_serde=serde_for(value),
+            key_serde=None if key is None else key_serde_in(name, key, self._registry),
+            value_serde=value_serde_in(name, value, self._registry),
             timestamp_of=timestamp_reader(ts, value),
             partitions=partitions,
             config=config,
@@ -246,7 +253,7 @@ class App:
         self,
         pattern: str | re.Pattern[str],
         *,
-        value: type[V],
+        value: type[V] | Serde[V],
         ts: str | Callable[[V], int | datetime] | None = None,
     ) -> Stream[str, V]: ...
     @overload
@@ -254,8 +261,8 @@ class App:
         self,
         pattern: str | re.Pattern[str],
         *,
-        key: type[K],
-        value: type[V],
+        key: type[K] | Serde[K],
+        value: type[V] | Serde[V],
         ts: str | Callable[[V], int | datetime] | None = None,
     ) -> Stream[K, V]: ...
     @overload
@@ -286,8 +293,8 @@ class App:
         """
         topic = TopicPattern(
             pattern,
-            key_serde=None if key is None else key_serde_for(key),
-            value_serde=serde_for(value),
+            key_serde=None if key is None else key_serde_in(str(pattern), key, self._registry),
+            value_serde=value_serde_in(str(pattern), value, self._registry),
             timestamp_of=timestamp_reader(ts, value),
             partitions=self.partitions,
         )
@@ -297,7 +304,10 @@ class App:
                 hint="call app.topics_matching() once, and use the result in both places",
             )
         node = self._patterns[topic.name] = SourceNode(
-            name=topic.name, key_serde=topic.key_serde, value_serde=topic.value_serde, topic=topic
+            name=topic.name,
+            key_serde=plain_of(topic.key_serde),
+            value_serde=plain_of(topic.value_serde),
+            topic=topic,
         )
         return Stream(self, node)
 
@@ -470,9 +480,11 @@ class App:
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...
     @overload
-    def table(self, source: str, *, value: type[V]) -> Table[str, V]: ...
+    def table(self, source: str, *, value: type[V] | Serde[V]) -> Table[str, V]: ...
     @overload
-    def table(self, source: str, *, key: type[K], value: type[V]) -> Table[K, V]: ...
+    def table(
+        self, source: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V]
+    ) -> Table[K, V]: ...
     @overload
     def table(  # type: ignore[overload-overlap]
         self, source: Topic[K, V]
@@ -663,7 +675,8 @@ class App:
             node = add_aggregation(self, source, agg, options)
             return Table(self, node) if window is None else WindowedTable(self, node)
         if isinstance(source, Topic) and options == TableOptions():
-            if value is not None and source.name not in self._roots:
+            is_plain = rewriter_of(source.key_serde) is None
+            if value is not None and is_plain and source.name not in self._roots:
                 self._table_of(source)  # Sub-topologies are numbered in the order of declaration.
             return TopicTable(self, source, options)
         decorator = TableDecorator if window is None else WindowedTableDecorator
@@ -685,7 +698,7 @@ class App:
         name: str,
         *,
         state: type[S],
-        key: type[K],
+        key: type[K] | Serde[K],
         init: Callable[[], S] | None = None,
         remember: Duration = "7d",
         partitions: int | None = None,
@@ -712,9 +725,11 @@ class App:
         )
 
     @overload
-    def global_table(self, source: str, *, value: type[V]) -> GlobalTable[str, V]: ...
+    def global_table(self, source: str, *, value: type[V] | Serde[V]) -> GlobalTable[str, V]: ...
     @overload
-    def global_table(self, source: str, *, key: type[K], value: type[V]) -> GlobalTable[K, V]: ...
+    def global_table(
+        self, source: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V]
+    ) -> GlobalTable[K, V]: ...
     @overload
     def global_table(self, source: Topic[K, V]) -> GlobalTable[K, V]: ...
     def global_table(
@@ -729,8 +744,8 @@ class App:
         if node is None:
             node = self._global_tables[topic.name] = GlobalTableNode(
                 name=topic.name,
-                key_serde=topic.key_serde_or_text,
-                value_serde=topic.value_serde,
+                key_serde=plain_of(topic.key_serde_or_text),
+                value_serde=rows_of(topic.value_serde),
                 topic=topic,
             )
             self._changed()
@@ -1163,9 +1178,10 @@ class App:
         if root is None:
             root = self._roots[topic.name] = SourceNode(
                 name=topic.name,
-                key_serde=topic.key_serde,
-                value_serde=topic.value_serde,
+                key_serde=plain_of(topic.key_serde),
+                value_serde=plain_of(topic.value_serde),
                 topic=topic,
+                rewrites_keys=rewriter_of(topic.key_serde) is not None,
             )
             self._changed()
         if not isinstance(root, SourceNode):
@@ -1247,7 +1263,7 @@ class App:
                 hint=f'annotate its result, or declare app.topic("{topic}", value=...)',
             )
         declared: Topic[Any, Any] = Topic(
-            self, topic, key_serde=node.key_serde, value_serde=node.value_serde
+            self, topic, key_serde=node.key_serde, value_serde=plain_of(node.value_serde)
         )
         self._topics[topic] = declared
         return declared
@@ -1280,17 +1296,23 @@ class App:
             raise ConfigError(f"the type of table {source!r} is missing", hint="value=User")
         return self.topic(source, key=key, value=value) if key else self.topic(source, value=value)
 
-    def _table_of(self, topic: DeclaredTopic[Any, Any]) -> TableSourceNode:
+    def _table_of(self, topic: Topic[Any, Any]) -> TableSourceNode | FoldNode:
         """The step that materializes a topic as a table; there is one per topic."""
+        if rewriter_of(topic.key_serde):  # Its plain keys belong in other partitions.
+            if topic.name not in self._rekeyed_tables:
+                topic.config.setdefault("cleanup.policy", "compact")
+                self._rekeyed_tables[topic.name] = add_latest(self, topic, topic.name)
+                self._changed()
+            return self._rekeyed_tables[topic.name]
         root = self._roots.get(topic.name)
         if root is None:
             key_serde = topic.key_serde or STR
             root = self._roots[topic.name] = TableSourceNode(
                 name=topic.name,
                 key_serde=key_serde,
-                value_serde=topic.value_serde,
+                value_serde=rows_of(topic.value_serde),
                 state_key_serde=key_serde,
-                state_serde=topic.value_serde,
+                state_serde=rows_of(topic.value_serde),
                 topic=topic,
             )
             self._changed()

@@ -30,7 +30,7 @@ from flowlog.streams.on_error import STOP, OnError
 from flowlog.streams.operators.state_maps import ENTRY_KEYS
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
-from flowlog.streams.serdes.serde import BYTES, INT, STR, Serde
+from flowlog.streams.serdes.serde import BYTES, INT, STR, Converted, Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import session_serde, windowed_serde
 from flowlog.streams.topology.checks import (
@@ -629,10 +629,13 @@ def first_state(step: str, state_type: Any, init: Callable[[], Any] | None) -> C
 def late_topic(
     app: App, parent: Node, late: str | DeclaredTopic[Any, Any] | None
 ) -> DeclaredTopic[Any, Any] | None:
-    if not isinstance(late, str):
-        return late
-    known = app._topics.get(late)
-    if known is not None:
+    known = app._topics.get(late) if isinstance(late, str) else late
+    if known and any(isinstance(one, Converted) for one in (known.key_serde, known.value_serde)):
+        raise ConfigError(
+            f"late={known.name}: late records are written in their plain form, not in a format",
+            hint="declare that topic with plain types, or give only its name",
+        )
+    if known is not None or not isinstance(late, str):
         return known
     topic: DeclaredTopic[Any, Any] = DeclaredTopic(
         checked_name(late, "topic"),

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from flowlog.errors import ConfigError
 from flowlog.logs import RARELY
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.queries.local import WAIT_S, QueryService, ReadOptions
@@ -186,6 +187,8 @@ class Reader(Generic[K, V]):
         """
         try:
             return self._value_of(row.value)  # type: ignore[no-any-return]
+        except RegistryError:
+            raise
         except Exception as error:  # a serde may raise anything on invalid input
             raise StateError(
                 f"table {self.node.name} has a row that cannot be read, of key {row.key!r}: {error}",

@@ -14,7 +14,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.probe import key_type_of
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
-from flowlog.streams.serdes.serde import STR, Serde
+from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.topology.checks import (
     STEP_INJECTABLE,
@@ -465,7 +465,9 @@ def _same(
     Raises:
         TopologyError: they differ.
     """
-    known = {serde: parent for parent in parents if (serde := serde_of(parent)) is not None}
+    known = {
+        serde: parent for parent in parents if (serde := plain_of(serde_of(parent))) is not None
+    }
     if len(known) > 1:
         (one, first), (other, second) = list(known.items())[:2]
         raise TopologyError(
@@ -484,7 +486,7 @@ def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
         TopologyError: the topic's keys or values are of another type.
     """
     _check_value(parent, topic)
-    own, wanted = parent.key_serde, topic.key_serde
+    own, wanted = parent.key_serde, plain_of(topic.key_serde)
     # A windowed table's key serde knows more about the windows than `fl.Windowed[K]` does.
     is_windowed = (
         own is not None

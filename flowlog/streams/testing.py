@@ -8,7 +8,7 @@ lose, `restart` starts again from the last commit.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
@@ -19,6 +19,7 @@ from flowlog.streams.connection.commands import HistoryEntry, Outcome
 from flowlog.streams.connection.memory import MemoryConnection
 from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.dead_letters import Letter
+from flowlog.streams.decorators import TopicTable
 from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.event_sourcing import Aggregate
@@ -66,10 +67,12 @@ class TopologyTestDriver:
         self._worker = LockstepWorker(topology, partitions=partitions, now_ms=now_ms)
         self._read: dict[str, list[int]] = {}
         self._last: tuple[str, OutRow, int] | None = None
+        self._stack = ExitStack()
         self._holds = False
         self._waits = False
 
     def __enter__(self) -> Self:
+        self._stack.enter_context(self._app._registry.in_memory())
         self._worker.start()
         self._attach()
         has_cron = any(isinstance(node, CronNode) for _, node in self._worker.topology.stores())
@@ -383,6 +386,7 @@ class TopologyTestDriver:
         self._connection.close()
         detach(self._app, self._connection)
         self._app.set_query_service(None)
+        self._stack.close()
 
     def _named(self, name: str) -> Topic[Any, Any]:
         topics = {topic.name: topic for topic in self._app.topology().external_topics}
@@ -411,6 +415,8 @@ class TopologyTestDriver:
 
 
 def _topic_of(table: Table[K, V] | GlobalTable[K, V]) -> Topic[K, V]:
+    if isinstance(table, TopicTable):
+        return table._topic
     node = table._as_node()
     if not isinstance(node, TableSourceNode | GlobalTableNode):
         raise ConfigError(

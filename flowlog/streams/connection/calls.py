@@ -25,7 +25,7 @@ from .kafka import KafkaConnection
 from .records import Record, Sent
 from .sending import encode_record, send_record
 from .sources import TableChanges, TopicRecords
-from .waiting import in_background, result_of
+from .waiting import in_background, result_of, when_registry_answers
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.queries.local import QueryService
@@ -46,7 +46,9 @@ async def send(
     headers: Headers | None,
 ) -> Sent:
     """See `Topic.send`."""
-    record = encode_record(topic, value, key, timestamp, headers)
+    record = await when_registry_answers(
+        lambda: encode_record(topic, value, key, timestamp, headers)
+    )
     for pinned in connection.starting_feeds():  # A feed gets what is sent after `subscribe()`.
         await result_of(pinned)
     return await result_of(send_record(connection, topic, record))

@@ -16,11 +16,13 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
 
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.errors import FlowlogError
+from flowlog.registry.errors import RegistryError
+from flowlog.registry.waiting import Pending, without_blocking
 from flowlog.streams.durations import Duration, to_ms
 
 from .connection import Connection, Start
 from .following import POLL_S, Batch, Follower, Offsets
-from .waiting import in_background, new_future, result_of
+from .waiting import in_background, new_future, result_of, settled
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 
@@ -194,6 +196,15 @@ class _Items(Generic[T]):
             self._items.extend(found.items)
         return None
 
+    def _next(self) -> T:
+        """An item stays if the registry, and not the item, is why it cannot be decoded."""
+        item = self._items.popleft()
+        try:
+            return self._decode(item)
+        except (RegistryError, Pending):
+            self._items.appendleft(item)
+            raise
+
 
 class Feed(_Items[T], AsyncIterator[T]):
     """For `async for`. `async with` waits until its start is pinned, and closes it at the end.
@@ -202,11 +213,15 @@ class Feed(_Items[T], AsyncIterator[T]):
     """
 
     async def __anext__(self) -> T:
-        while arrival := self._fill():
-            await result_of(arrival)
-        if self._pipe.is_closed:
-            raise StopAsyncIteration
-        return self._decode(self._items.popleft())
+        while True:
+            while arrival := self._fill():
+                await result_of(arrival)
+            if self._pipe.is_closed:
+                raise StopAsyncIteration
+            try:
+                return without_blocking(self._next)
+            except Pending as pending:
+                await settled(pending.done)
 
     async def __aenter__(self) -> Self:
         await result_of(self._pipe.started)
@@ -239,7 +254,7 @@ class BlockingFeed(_Items[T], Iterator[T]):
                 raise TimeoutError(f"the feed had nothing new for {self._timeout_s:g} s")
         if self._pipe.is_closed:
             raise StopIteration
-        return self._decode(self._items.popleft())
+        return self._next()
 
     def __enter__(self) -> Self:
         return self

@@ -10,6 +10,7 @@ from typing import Any
 from flowlog.client.records import Headers as RawHeaders
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import ConfigError
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.serdes.losses import losses
 from flowlog.streams.serdes.serde import Serde
@@ -57,6 +58,8 @@ def _encode(serde: Serde[Any], given: Any, what: str, topic: str) -> bytes:
     try:
         encoded = serde.encode(given)
         problem = _difference(serde, given, serde.decode(encoded), what)
+    except RegistryError:
+        raise
     except Exception as error:  # a serde may raise anything on invalid input
         problem = str(error)
     else:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from flowlog.client.offsets import Partition
 from flowlog.client.records import ReceivedRecord
 from flowlog.errors import ConfigError, FlowlogError
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
 from flowlog.streams.records import Windowed
 from flowlog.streams.runtime.queries.query import window_of
@@ -58,6 +59,8 @@ class TopicRecords:
         try:
             key = None if raw.key is None else topic.key_serde_or_text.decode(raw.key)
             value = None if raw.value is None else topic.value_serde.decode(raw.value)
+        except RegistryError:
+            raise
         except Exception as error:  # a serde may raise anything on invalid input
             raise FlowlogError(
                 f"cannot read offset {raw.offset} of {raw.topic}-{raw.partition}: {error}",
@@ -142,6 +145,8 @@ class TableChanges:
             change = self.change(record)
             key = self._node.state_key_serde.decode(change.key)
             value = None if change.value is None else self._node.result_serde.decode(change.value)
+        except RegistryError:
+            raise
         except Exception as error:  # a serde may raise anything on invalid input
             raise StateError(
                 f"table {self._node.name} has a row that cannot be read, of key {record.key!r}:"

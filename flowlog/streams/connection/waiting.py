@@ -8,9 +8,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import anyio.to_thread
+
+from flowlog.registry.waiting import Pending, without_blocking
 
 T = TypeVar("T")
 
@@ -64,3 +66,18 @@ def _wake(woken: asyncio.Future[None]) -> None:
 def _wake_from_thread(woken: asyncio.Future[None], _: object) -> None:
     with suppress(RuntimeError):  # The loop has closed.
         woken.get_loop().call_soon_threadsafe(_wake, woken)
+
+
+async def when_registry_answers(call: Callable[[], T]) -> T:
+    """Call a function that encodes or decodes. Its requests to the registry do not block the loop."""
+    while True:
+        try:
+            return without_blocking(call)
+        except Pending as pending:
+            await settled(pending.done)
+
+
+async def settled(future: Future[Any]) -> None:
+    """Await a future, and leave its error to whoever asks for its result."""
+    with suppress(Exception):
+        await result_of(future)

@@ -19,6 +19,8 @@ from typing import Final
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.logs import RARELY
+from flowlog.registry.errors import RegistryError
+from flowlog.registry.waiting import this_thread
 from flowlog.streams.runtime.tasks.call_pool import CallPool
 from flowlog.streams.runtime.tasks.pulse import Pulse
 from flowlog.streams.topology.topology import TaskId
@@ -87,11 +89,13 @@ class Watchdog:
         self._watched = threading.get_ident()
         self._is_closed = False
         pulse.on_beat = self._on_beat
+        this_thread.on_failure = self._on_registry_failure
         self._background = transport.start("flowlog-watchdog", self._watch())
 
     def close(self) -> None:
         """Stop watching."""
         self._is_closed = True
+        this_thread.on_failure = None
         self._background.join()
 
     # The task thread
@@ -131,6 +135,19 @@ class Watchdog:
                 raise BatchEndedError(task_id, "the group is rebalancing")
         except FlowlogError as error:
             raise _Escape(error) from None
+
+    def _on_registry_failure(self, error: RegistryError) -> None:
+        """A batch waits for the registry as for a slow step. No step sees the error."""
+        if self._batch is None:
+            if self._stop.is_set() or not error.may_pass:
+                raise error
+            self._reader.keep_alive()
+        elif not error.may_pass:
+            raise _Escape(error)
+        elif self._stop.is_set():
+            raise _Escape(BatchEndedError(self._batch[0], "the worker stops"))
+        else:
+            self._on_beat()
 
     def _note_progress(self, task_id: TaskId) -> None:
         before_s, self.progress_s = self.progress_s, self._clock.monotonic_s()

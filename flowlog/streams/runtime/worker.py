@@ -21,6 +21,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.logs import configure_logging
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.runtime.activity.report import WorkerReport
 from flowlog.streams.runtime.activity.reporter import Reporter
 from flowlog.streams.runtime.admin.matches import may_pass
@@ -151,6 +152,10 @@ class Worker:
                 settings = self._transport.settings
                 longer = {**settings.properties, "max.poll.interval.ms": str(error.interval_ms)}
                 self._transport = KafkaTransport(dataclasses.replace(settings, properties=longer))
+            except RegistryError as error:  # in another thread than the tasks', which has no limit
+                if not error.may_pass:
+                    raise
+                log.warning("%s: %s; starting again", self._name, error)
             except ClientError as error:
                 is_early = is_transient(error) and clock.monotonic_s() <= give_up_s
                 if not (may_pass(error) if self._has_started else is_early):

@@ -12,6 +12,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.records import Windowed
 
 from .first_keys import with_first_spelling
+from .messages import is_message, message_serde
 from .round_trip import checked_keys
 from .serde import BYTES, FLOAT, INT, STR, Serde
 from .text_keys import text_serde
@@ -35,7 +36,7 @@ def serde_for(value_type: Any) -> Serde[Any]:
     if typing.get_origin(value_type) is Windowed:
         (key_type,) = typing.get_args(value_type)
         return windowed_serde(key_serde_for(key_type))
-    return json_serde(value_type)
+    return message_serde(value_type) if is_message(value_type) else json_serde(value_type)
 
 
 def key_serde_for(key_type: Any) -> Serde[Any]:

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Generic, Literal, TypeVar
 
 T = TypeVar("T")
+MaybeSerde = TypeVar("MaybeSerde", "Serde[Any]", "Serde[Any] | None")
 
 Format = Literal[
     "str", "bytes", "int", "float", "int32", "int64", "float64",
@@ -38,12 +39,49 @@ class Serde(Generic[T]):
     """Whether values are immutable, and so can be shared with a function without copying."""
     encode_in_flight: Callable[[T], bytes] | None = None
     """For values that only the app reads back, if `encode` loses something that a step could see."""
+    to_json: Callable[[T], bytes] | None = None
+    """For queries, if the type is one that msgspec cannot write."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Serde) and self.name == other.name
 
     def __hash__(self) -> int:
         return hash(self.name)
+
+
+@dataclass(frozen=True, eq=False)
+class Converted(Serde[T]):
+    """The format of one topic's keys or values; see `formats`.
+
+    plain: the serde that they have within the app.
+    to_plain: if given, each record is rewritten with it as it is read. None is a delete.
+    in_table: the serde of the topic's table, if it is not this one.
+    """
+
+    plain: Serde[T] = field(kw_only=True)
+    to_plain: Callable[[bytes], bytes | None] | None = field(kw_only=True)
+    in_table: Serde[T] | None = field(kw_only=True)
+
+    def from_plain(self, data: bytes) -> bytes:
+        """The topic's bytes for plain ones."""
+        return self.encode(self.plain.decode(data))
+
+
+def plain_of(serde: MaybeSerde) -> MaybeSerde:
+    """The serde that a topic's keys or values have within the app."""
+    return serde.plain if isinstance(serde, Converted) else serde
+
+
+def rewriter_of(serde: Serde[Any] | None) -> Callable[[bytes], bytes | None] | None:
+    """`Converted.to_plain`, for any serde."""
+    return serde.to_plain if isinstance(serde, Converted) else None
+
+
+def rows_of(serde: Serde[T]) -> Serde[T]:
+    """The serde of the rows of a topic's table, given that of the topic's values."""
+    if not isinstance(serde, Converted):
+        return serde
+    return serde.plain if serde.to_plain else serde.in_table or serde
 
 
 BYTES: Final[Serde[bytes]] = Serde("bytes", bytes, b"".__add__, bytes, "bytes", is_immutable=True)

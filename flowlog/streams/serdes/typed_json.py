@@ -113,8 +113,14 @@ def models_in(value_type: Any) -> list[Any]:
     return [one for one in types_in(value_type) if hasattr(one, "__pydantic_validator__")]
 
 
-def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
+def writes_aliases(models: list[Any]) -> bool:
     """Aliases are written, unless one of them would not be read back."""
+    declared = (getattr(one, "model_fields", None) or one.__pydantic_fields__ for one in models)
+    fields = [field for by_name in declared for field in by_name.values()]
+    return all(field.serialization_alias == field.validation_alias for field in fields)
+
+
+def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     from pydantic import PydanticUserError, TypeAdapter
 
     from .numbers import keep_not_finite
@@ -127,9 +133,7 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
             f"{type_name(value_type)} cannot be written as JSON: {error.message}",
             hint="use only pydantic models and dataclasses around a pydantic model",
         ) from None
-    declared = (getattr(one, "model_fields", None) or one.__pydantic_fields__ for one in models)
-    fields = [field for by_name in declared for field in by_name.values()]
-    by_alias = all(field.serialization_alias == field.validation_alias for field in fields)
+    by_alias = writes_aliases(models)
     validate: Any = adapter.validate_json
     if "by_name" in inspect.signature(validate).parameters:  # since pydantic 2.11
         validate = partial(validate, by_name=True)

@@ -20,7 +20,7 @@ from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
-from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde, plain_of, rewriter_of
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
@@ -122,6 +122,7 @@ class Fuser(CodeWriter):
         )
         self._line("raw = message.value()")
         self._line("key = message.key()")
+        cursor = self._rewrite(cursor)
         if is_repartition:
             self._open("if key is None:")
             self._line("stream_time = moved(message, stream_time)")
@@ -148,7 +149,7 @@ class Fuser(CodeWriter):
             self._close()
             if has_deletes:
                 cursor = self._decode_or_delete(cursor)
-            elif topic.timestamp_of is not None or self._reads_value(source, topic.value_serde):
+            elif topic.timestamp_of is not None or self._reads_value(source, cursor.serde):
                 cursor = self._decode(cursor)
             cursor = self._source_time(
                 cursor, moved, source, condition="leads and " * is_repartition
@@ -230,6 +231,22 @@ class Fuser(CodeWriter):
         self._end_of_run()
         return self._finish()
 
+    def _rewrite(self, cursor: Cursor) -> Cursor:
+        """Give a message's key, and a value that may stand for a delete, their plain form."""
+        if plain_value := rewriter_of(cursor.serde):
+            self._line(f"if raw is not None: raw = {self._constant('plain', plain_value)}(raw)")
+            cursor = replace(cursor, serde=plain_of(cursor.serde))
+        if plain_key := rewriter_of(cursor.key_serde):
+            self._line(f"if key is not None: key = {self._constant('plain', plain_key)}(key)")
+        return replace(cursor, key_serde=plain_of(cursor.key_serde))
+
+    def _key_in(self, topic: Topic[Any, Any], key: str) -> str:
+        """The expression of a key's bytes in a topic."""
+        if not isinstance(topic.key_serde, Converted):
+            return key
+        encode = self._constant("encode", topic.key_serde.from_plain)
+        return f"None if {key} is None else {encode}({key})"
+
     # Steps
 
     def _children(self, node: Node, cursor: Cursor, only: Sequence[Node] = ()) -> None:
@@ -288,24 +305,32 @@ class Fuser(CodeWriter):
 
     def _delete(self, source: SourceNode, cursor: Cursor, clock: str | None) -> None:
         """A record without a value goes to topics, and to the functions that take None."""
-        children = list(past_merges(source))
+        repartition = self._repartitions.get(source)
+        here = [c for c in source.children if repartition is None or not leads_to_state(c)]
+        children = list(past_merges(replace(source, children=here)))
+        is_sent = repartition is not None and sends_deletes(source)
         takers = [child for child in children if child.takes_deletes or keeps_deletes(child)]
         sinks = [child for child in children if isinstance(child, SinkNode)]
         for sink in sinks:
-            row = "key, None, message.timestamp()[1], message.headers(), message"
+            key = self._key_in(sink.topic, "key")
+            row = f"{key}, None, message.timestamp()[1], message.headers(), message"
             self._step, self._input = _answers_for(sink), None
             with self._on_exception(self._fail if sink.topic.partitioner else None):
                 self._line(f"{self._append_to(sink.topic)}(({row}))")
         self._step, self._input = source, None if sinks else UNREAD
-        if len(sinks) + len(takers) < len(children):
+        if len(sinks) + len(takers) < len(children) or (repartition and not is_sent):
             self._line("dropped(message)")
-        if not takers:
+        if not takers and not is_sent:
             return
         if source.topic.timestamp_of is None:
             cursor = self._source_time(cursor, clock)
         else:  # There is no value to take the time from.
             self._line("time = max(stream_time, 0)")
         self._line("headers = message.headers()")
+        if repartition is not None and is_sent:
+            self._repartition(
+                source, repartition, replace(cursor, value="Tombstone", may_delete=True)
+            )
         for child in takers:
             with self._on_exception(self._fail):
                 if child.takes_deletes:
@@ -551,9 +576,8 @@ class Fuser(CodeWriter):
     def _sink(self, topic: Topic[Any, Any], cursor: Cursor) -> None:
         append = self._append_to(topic)
         value = self._encoded(cursor, topic.value_serde)
-        self._line(
-            f"{append}(({cursor.key}, {value}, {cursor.time}, {cursor.headers}, {cursor.message}))"
-        )
+        key = self._key_in(topic, cursor.key)
+        self._line(f"{append}(({key}, {value}, {cursor.time}, {cursor.headers}, {cursor.message}))")
 
     def _repartition(self, node: Node, topic: Topic[Any, Any], cursor: Cursor) -> None:
         """Records without a key belong to no task and have no state: they are left out."""

@@ -134,7 +134,7 @@ def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> 
     if callable(ts):
         read = ts
         return lambda value: timestamp_ms_of(read(value))
-    return _field_reader(ts, value_type)
+    return _field_reader(ts, value_type.type if isinstance(value_type, Serde) else value_type)
 
 
 def _field_reader(field: str, value_type: Any) -> TimestampOf:

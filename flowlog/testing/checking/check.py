@@ -57,13 +57,14 @@ def check(
             raise ConfigError(f"{name}={number}", hint="at least 1")
     if seed is not None and runs is not None:
         raise ConfigError("seed= makes one run", hint="leave out runs=")
-    steps = steps_of(app.topology(), inputs)
-    runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
-    comparison = _Comparison(Runs(app, steps, partitions, resources))
-    with _without_logs():
-        for one in range(runs) if seed is None else [seed]:
-            if problem := comparison.problem(one):
-                raise AssertionError(f"{problem}\n{_replay(one)}")
+    with app._registry.in_memory():
+        steps = steps_of(app.topology(), inputs)
+        runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
+        comparison = _Comparison(Runs(app, steps, partitions, resources))
+        with _without_logs():
+            for one in range(runs) if seed is None else [seed]:
+                if problem := comparison.problem(one):
+                    raise AssertionError(f"{problem}\n{_replay(one)}")
     for place in sorted(comparison.unfixed):
         warnings.warn(_UNFIXED % place, stacklevel=2)
 

@@ -13,8 +13,9 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.errors import ConfigError
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import to_ms
-from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde
 from flowlog.streams.windows.stored import TIME_MAX_MS
 from flowlog.text_values import parse_time
 
@@ -69,10 +70,16 @@ def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
     try:
         if serde.format == "json":
             return {name: _as_json(data.removeprefix(codecs.BOM_UTF8))}
+        if isinstance(serde, Converted):
+            return value_field(name, serde.plain, serde.plain.encode(serde.decode(data)))
         value = serde.decode(data)
-        if isinstance(value, float) and not isfinite(value):  # msgspec would write null.
+        if serde.to_json is not None:
+            value = msgspec.Raw(serde.to_json(value))
+        elif isinstance(value, float) and not isfinite(value):  # msgspec would write null.
             value = msgspec.Raw(json.dumps(value))
         return {name: value}
+    except RegistryError:
+        raise
     except Exception:  # a serde may raise anything on invalid input
         return _base64_field(name, data)
 

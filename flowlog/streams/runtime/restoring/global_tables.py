@@ -11,6 +11,8 @@ from typing import Any, Final
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import TopicIdentity
+from flowlog.logs import RARELY
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.kafka.partitioner import partition_of
 from flowlog.streams.runtime.ports import (
@@ -22,7 +24,9 @@ from flowlog.streams.runtime.ports import (
     Work,
 )
 from flowlog.streams.runtime.tasks.key_spelling import MissedKeys, SpellingCheck
+from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.topology.nodes import GlobalTableNode
+from flowlog.streams.topology.topics import Topic
 
 log: Final = logging.getLogger("flowlog.streams.global")
 
@@ -44,6 +48,7 @@ class GlobalRows:
         self.tables = tables
         self._rows: dict[str, dict[bytes, bytes]] = {table.name: {} for table in tables}
         self._spellings = {table.name: SpellingCheck(table.topic) for table in tables}
+        self._topics = {table.name: table.topic for table in tables}
         self._missed = {table.name: MissedKeys("a join", table.name) for table in tables}
 
     def of(self, table: str) -> Mapping[bytes, bytes]:
@@ -68,9 +73,12 @@ class GlobalRows:
 
     def apply(self, table: str, messages: Iterable[Any]) -> None:
         """Apply messages from a table's topic."""
-        rows = self._rows[table]
+        rows, topic = self._rows[table], self._topics[table]
+        is_rewritten = rewriter_of(topic.key_serde) or rewriter_of(topic.value_serde)
         for message in messages:
             key, value = message.key(), message.value()
+            if is_rewritten and key is not None:
+                key, value = _plain_row(topic, key, value)
             if key is None:
                 continue
             if value is None:
@@ -82,6 +90,22 @@ class GlobalRows:
     def become(self, other: GlobalRows) -> None:
         """Replace the rows with those of `other`."""
         self._rows.update(other._rows)
+
+
+def _plain_row(
+    topic: Topic[Any, Any], key: bytes, value: bytes | None
+) -> tuple[bytes | None, bytes | None]:
+    """As in any global table, a bad value fails the steps that look it up, and a bad key is never found."""
+    plain_key, plain_value = rewriter_of(topic.key_serde), rewriter_of(topic.value_serde)
+    found = None
+    try:
+        found = plain_key(key) if plain_key else key
+        return found, plain_value(value) if plain_value and value is not None else value
+    except RegistryError:
+        raise
+    except Exception as error:  # a serde may raise anything on invalid input
+        log.error("%s has a bad row of key %.80r: %s", topic.name, key, error, extra=RARELY)
+        return found, b"(a row that could not be read)"
 
 
 class _Newest:
@@ -139,6 +163,8 @@ class GlobalReader:
         if not self._background.wait_for(self._loaded, LOAD_WAIT_S) or self._error is not None:
             self.close()
             if isinstance(self._error, ClientError) and is_transient(self._error):
+                raise self._error
+            if isinstance(self._error, RegistryError):
                 raise self._error
             raise StateError(
                 f"global tables cannot be read: {self._error or 'no response'}",

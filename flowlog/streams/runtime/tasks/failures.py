@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.logs import shortened
+from flowlog.registry.errors import RegistryError
 from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
@@ -81,13 +82,14 @@ class Failures:
         Raises:
             ProcessingError: the step's policy is to stop.
             StateError: no record is to blame: the state cannot be read.
+            RegistryError: nor is one here.
         """
         message = source_message(message)
         policy = self.policy_of(step)
         if (replay := self._replay) and replay[0] is step and replay[1] is message:
             policy = policy if isinstance(policy, Dlq) else replay[2]
         goes_on = isinstance(error, NotStorableError) and policy != STOP
-        if isinstance(error, ProcessingError | StateError) and not goes_on:
+        if isinstance(error, ProcessingError | StateError | RegistryError) and not goes_on:
             raise error
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)

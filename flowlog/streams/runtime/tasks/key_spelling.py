@@ -18,7 +18,7 @@ from uuid import UUID
 
 from flowlog.streams.operators.foreign_key_join import NO_FOREIGN_KEY
 from flowlog.streams.operators.rows import LEFT, RIGHT
-from flowlog.streams.serdes.serde import BYTES, STR
+from flowlog.streams.serdes.serde import BYTES, STR, Converted
 from flowlog.streams.topology.join_sides import join_sides
 from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Topology
@@ -72,7 +72,9 @@ class SpellingCheck:
     def __init__(self, topic: Topic[Any, Any]) -> None:
         self._topic = topic.name
         self._serde = topic.key_serde or STR
-        self._left = 0 if self._serde in (STR, BYTES) else SAMPLE
+        self._left = (
+            0 if self._serde in (STR, BYTES) or isinstance(self._serde, Converted) else SAMPLE
+        )
 
     def sample(self, keys: Iterable[bytes]) -> None:
         """Warn at most once."""

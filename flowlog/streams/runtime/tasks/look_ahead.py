@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.topology.deletes import sends_deletes
 from flowlog.streams.topology.functions import Form
 from flowlog.streams.topology.nodes import FilterNode, KeyNode, MapNode, Node, SourceNode
@@ -130,6 +131,10 @@ class LookAhead:
             return
         try:
             value = topic.value_serde.decode(raw)
+            if value is None:  # a delete in Debezium's format
+                return
+            if key is not None and (plain_key := rewriter_of(topic.key_serde)):
+                key = plain_key(key)
             time_ms = topic.timestamp_of(value) if topic.timestamp_of else message.timestamp()[1]
         except Exception:  # The generated code meets the same error, and reports it.
             return

@@ -18,10 +18,16 @@ class SourceNode(Node):
     """Reads a topic.
 
     owner: the step that `replays`, if this is one of its own topics.
+    rewrites_keys: the topic's keys have a format, so their plain form belongs in another partition.
     """
 
     topic: Topic[Any, Any]
     owner: Node | None = None
+    rewrites_keys: bool = False
+
+    @property
+    def changes_key(self) -> bool:
+        return self.rewrites_keys
 
 
 @dataclass(eq=False, kw_only=True)

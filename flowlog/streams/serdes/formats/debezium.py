@@ -1,0 +1,141 @@
+"""Debezium's keys and change events, from Kafka Connect's JSON converter or from an Avro converter.
+
+With `schemas.enable`, the JSON is {"schema": ..., "payload": ...}. An event has `op` and the row `after`.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.extras import MissingExtraError
+from flowlog.registry.errors import RegistryError
+from flowlog.registry.json_text import exact_json
+from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
+from flowlog.registry.types import require_library
+from flowlog.streams.serdes.typed_json import json_serde
+
+from .binding import Codec, Place
+from .classes import fields_of, loader
+from .debezium_columns import Column, Columns, field_kind
+from .link import AnyRegistry, Cached
+
+Schemas = Mapping[str, Column]
+"""The columns' schemas, by name."""
+
+SCHEMAS_MAX: Final = 100
+
+_OWN_EVENT: Final = b'{"op":"c","source":{"connector":"flowlog"},"before":null,"after":'
+"""What flowlog writes. The row follows as plain JSON."""
+_parts: Final = partial(msgspec.json.decode, type=dict[str, msgspec.Raw])
+
+
+def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
+    """For values. A delete is read as None."""
+    plain, load, read = json_serde(kind), loader(kind), _Reader(place, "after")
+    kinds = {field.name: field_kind(field.type) for field in fields_of(kind) or ()}
+
+    def decode(data: bytes) -> Any:
+        if data.startswith(_OWN_EVENT):
+            return plain.decode(data[len(_OWN_EVENT) : -1])
+        event, schemas = read(data)
+        if event is None or event.get("op") == "d":
+            return None
+        if event.get("op") == "t":
+            raise ValueError("the database table was truncated, and its rows here cannot follow")
+        if event.get("op") not in ("c", "u", "r") or not isinstance(
+            row := event.get("after"), dict
+        ):
+            raise ValueError('it is not a change event of Debezium: it lacks "op" or "after"')
+        return load(
+            {
+                name: columns.convert(name, value, kinds.get(name, Any), schemas.get(name, {}))
+                for name, value in row.items()
+                if name in kinds or not kinds
+            }
+        )
+
+    return Codec(lambda row: _OWN_EVENT + plain.encode(row) + b"}", decode, has_deletes=True)
+
+
+def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -> Codec:
+    """For keys: the value of one column, or a tuple of several."""
+    is_tuple, load, read = len(names) > 1, loader(kind), _Reader(place, None)
+    kinds = [field_kind(one) for one in (typing.get_args(kind) if is_tuple else [kind])]
+
+    def encode(key: Any) -> bytes:
+        return msgspec.json.encode(dict(zip(names, key if is_tuple else [key], strict=True)))
+
+    def decode(data: bytes) -> Any:
+        key, schemas = read(data)
+        if key is None or key.keys() != set(names):  # Without one, rows would replace each other.
+            raise ValueError(f"the key has the columns {list(key or ())}, not {list(names)}")
+        values = [
+            columns.convert(name, key[name], one, schemas.get(name, {}))
+            for name, one in zip(names, kinds, strict=True)
+        ]
+        return load(values if is_tuple else values[0])
+
+    return Codec(encode, decode)
+
+
+class _Reader:
+    """Reads a payload, and the schemas of the columns in it, or in its field `row`."""
+
+    def __init__(self, place: Place, row: str | None) -> None:
+        self._row = row
+        self._avro = Cached(place.link, partial(_avro_reader, row))
+        self._schemas: dict[bytes, Schemas] = {}
+
+    def __call__(self, data: bytes) -> tuple[dict[str, Any] | None, Schemas]:
+        if is_framed(data):
+            return self._avro(id_in(data))(data)
+        parts = _parts(data)
+        if parts.keys() != {"schema", "payload"}:
+            return exact_json(data), {}
+        return exact_json(parts["payload"]), self._columns(bytes(parts["schema"]))
+
+    def _columns(self, text: bytes) -> Schemas:
+        if (found := self._schemas.get(text)) is None:
+            if len(self._schemas) >= SCHEMAS_MAX:
+                self._schemas.clear()
+            found = _connect_fields(msgspec.json.decode(text))
+            if self._row is not None:
+                found = _connect_fields(found.get(self._row))
+            self._schemas[text] = found
+        return found
+
+
+def _connect_fields(schema: Any) -> Schemas:
+    return {field["field"]: field for field in (schema or {}).get("fields", ())}
+
+
+def _avro_reader(
+    row: str | None, registry: AnyRegistry, schema_id: int
+) -> Callable[[bytes], tuple[Any, Schemas]]:
+    try:
+        require_library("AVRO", "a Debezium topic in Avro")
+    except MissingExtraError as error:  # The record is not to blame.
+        raise RegistryError(str(error), code="REGISTRY_MISSING", hint=error.hint) from None
+    from flowlog.registry.types.avro import Parsed
+
+    if (source := registry.schema(schema_id)).type != "AVRO":
+        raise ValueError(f"schema {schema_id} is of type {source.type}, not Avro")
+    parsed = Parsed(source)
+
+    def column(schema: Any) -> dict[str, Any]:
+        branches = schema if isinstance(schema, list) else [schema]
+        own = parsed.definition(next((one for one in branches if one != "null"), "null"))
+        items = {"items": column(own["items"])} if "items" in own else {}
+        return {**own, "name": own.get("connect.name", ""), **items}
+
+    def fields(schema: Any) -> Schemas:
+        return {field["name"]: column(field["type"]) for field in schema.get("fields", ())}
+
+    schemas = fields(column(parsed.schema))
+    schemas = schemas if row is None else fields(schemas.get(row, {}))
+    return lambda data: (parsed.read(data, HEAD_BYTES), schemas)

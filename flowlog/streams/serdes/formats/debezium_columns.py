@@ -1,0 +1,134 @@
+"""The values of Debezium's columns as Python's: by the column's schema, or else by the field's type."""
+
+from __future__ import annotations
+
+import typing
+from base64 import b64decode
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any, Final, Literal
+
+import msgspec
+
+from .classes import Scale, bare, branches_of, fields_of, scale_of
+
+Unit = Literal["ms", "us", "ns"]
+Column = Mapping[str, Any]
+"""A schema of Kafka Connect, with `name`, `parameters` and `items`. Empty if the record has none."""
+
+NANOSECONDS: Final[Mapping[str, int]] = {"ms": 10**6, "us": 10**3, "ns": 1}
+
+_EPOCH: Final = datetime(1970, 1, 1)
+_DAY_NS: Final = 86_400 * 10**9
+_YEAR_NS: Final = 365 * _DAY_NS
+_UNAVAILABLE: Final = "__debezium_unavailable_value"
+_PLACEHOLDERS: Final = (_UNAVAILABLE, _UNAVAILABLE.encode())
+
+
+@dataclass(frozen=True)
+class Columns:
+    """What the user has said about records without a schema; see `fl.debezium`."""
+
+    scale: Scale | None = None
+    time_unit: Unit | Mapping[str, Unit] | None = None
+    decimal_mode: Literal["precise", "string"] = "precise"
+
+    def convert(self, name: str, value: Any, kind: Any, column: Column) -> Any:
+        """`kind` is from `field_kind`. Raises ValueError unless the result is sure to be exact."""
+        try:
+            value = self._convert(name, value, kind, column)
+        except (ValueError, ArithmeticError) as error:
+            raise ValueError(f"column {name}: {error}") from None
+        if value in _PLACEHOLDERS:
+            raise ValueError(
+                f"column {name}: PostgreSQL has left out its large, unchanged value; set the"
+                " table's REPLICA IDENTITY to FULL"
+            )
+        return value
+
+    def _convert(self, name: str, value: Any, kind: Any, column: Column) -> Any:
+        meaning = column.get("name", "").rpartition(".")[2]
+        if isinstance(value, list):
+            item = field_kind((typing.get_args(kind) or (Any,))[0])
+            return [self.convert(name, one, item, column.get("items", {})) for one in value]
+        if value is None:
+            return None
+        if kind is Decimal or meaning.endswith("Decimal") or isinstance(value, Decimal):
+            number = self._decimal(name, value, column)
+            if kind is int and number == int(number):
+                return int(number)
+            is_float = kind is float or (kind is Any and not meaning)
+            return float(number) if is_float else str(number) if kind is str else number
+        if type(value) is int and kind in (date, datetime, time, timedelta):
+            return self._time(name, value, kind, meaning)
+        if isinstance(value, str) and value != _UNAVAILABLE:
+            if kind is bytes:
+                return b64decode(value, validate=True)
+            if (typing.get_origin(kind) or kind) in (dict, list) or fields_of(kind):
+                return msgspec.json.decode(value)  # A JSON column comes as text.
+        return value
+
+    def _decimal(self, name: str, value: Any, column: Column) -> Decimal:
+        if isinstance(value, dict):  # A NUMERIC without a scale.
+            return _scaled(value["value"], value["scale"])
+        if not isinstance(value, str):
+            return Decimal(value)
+        scale = column.get("parameters", {}).get("scale") if column else scale_of(self.scale, name)
+        if (
+            (scale is None and column)
+            or "." in value
+            or (self.decimal_mode == "string" and not column)
+        ):
+            return Decimal(value)
+        if scale is None:
+            raise ValueError(
+                f'the record does not say where the point of its decimal is; add scale={{"{name}":'
+                ' 2} with the column\'s scale, or decimal_mode="string" if the connector has that'
+            )
+        return _scaled(value, int(scale))
+
+    def _time(self, name: str, number: int, kind: Any, meaning: str) -> Any:
+        is_date = meaning == "Date" or (kind is date and not meaning)
+        own = "Timestamp" if kind is datetime else "Time" if kind is time else ""
+        if meaning and (is_date != (kind is date) or not meaning.endswith(own)):
+            raise ValueError(f"it is a {meaning}, not a {kind.__name__}")
+        if is_date:
+            return _EPOCH.date() + timedelta(days=number)
+        total_ns = number * NANOSECONDS[self._unit(name, number, kind, meaning)]
+        if total_ns % 1000:
+            raise ValueError(f"a {kind.__name__} has no nanoseconds; make the field an int")
+        span = timedelta(microseconds=total_ns // 1000)
+        if kind is time and not 0 <= total_ns < _DAY_NS:
+            raise ValueError(f"{span} is not a time of day; make the field a timedelta")
+        return (
+            span if kind is timedelta else (_EPOCH + span).time() if kind is time else _EPOCH + span
+        )
+
+    def _unit(self, name: str, number: int, kind: Any, meaning: str) -> str:
+        """Without a schema or an option: the unit that puts a timestamp into 1900-1968 or 1971-2199."""
+        if meaning or not number:
+            return {"Micr": "us", "Nano": "ns"}.get(meaning[:4], "ms")
+        given = self.time_unit
+        if unit := given.get(name) if isinstance(given, Mapping) else given:
+            return unit
+        for likely, unit_ns in NANOSECONDS.items():
+            years = number * unit_ns / _YEAR_NS
+            if kind is datetime and -70 <= years < 230 and abs(years) >= 1:
+                return likely
+        raise ValueError(
+            f'the record does not say the unit of {number}; add time_unit={{"{name}": "us"}}, or "ms"'
+            " for a column with at most three digits after the seconds"
+        )
+
+
+def field_kind(hint: Any) -> Any:
+    """A field's type, without `| None`."""
+    kinds = [bare(one) for one in branches_of(hint) if one is not type(None)]
+    return kinds[0] if len(kinds) == 1 else Any
+
+
+def _scaled(unscaled: str | bytes, scale: int) -> Decimal:
+    data = b64decode(unscaled, validate=True) if isinstance(unscaled, str) else unscaled
+    return Decimal(f"{int.from_bytes(data, signed=True)}E{-scale}")

@@ -1,0 +1,93 @@
+"""An app's registry: the one that it names, or one in memory while it is tested."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
+
+from flowlog.errors import ConfigError
+from flowlog.registry.client import VARIABLE, Registry, registry_from_environment
+from flowlog.registry.errors import RegistryError
+from flowlog.registry.schemas import Resolved, Schema, resolve
+
+T = TypeVar("T")
+
+
+class MemoryRegistry:
+    """For `app.test()`. It takes every schema, and a schema's version is its id."""
+
+    def __init__(self) -> None:
+        self._schemas: list[Schema] = []
+
+    def schema(self, schema_id: int) -> Resolved:
+        if not 0 < schema_id <= len(self._schemas):
+            raise ValueError(f"the registry has no schema with the id {schema_id}")
+        return resolve(self._schemas[schema_id - 1], lambda one: self._schemas[one.version - 1])
+
+    def register(self, subject: str, schema: Schema, *, may_add: bool = True) -> int:
+        if schema not in self._schemas:
+            self._schemas.append(schema)
+        return self._schemas.index(schema) + 1
+
+    def version_of(self, subject: str, schema: Schema) -> int:
+        return self.register(subject, schema)
+
+
+AnyRegistry = Registry | MemoryRegistry
+
+
+class RegistryLink:
+    """`current` is None until the registry is first needed: the environment is read then."""
+
+    def __init__(self, given: str | Registry | None) -> None:
+        """Raises ConfigError for anything but a URL or a registry."""
+        if not isinstance(given, str | Registry | None):
+            raise ConfigError(f"registry={given!r}", hint="a URL, or fl.Registry(...)")
+        self.current: AnyRegistry | None = Registry(given) if isinstance(given, str) else given
+        self._memory = MemoryRegistry()
+
+    def get(self) -> AnyRegistry:
+        """Raises RegistryError if none is named."""
+        try:
+            self.current = self.current or registry_from_environment()
+        except ConfigError as error:
+            raise RegistryError(str(error), code="REGISTRY_MISSING", hint=error.hint) from None
+        if self.current is None:
+            raise RegistryError(
+                "the app has a format that needs a schema registry, and names none",
+                code="REGISTRY_MISSING",
+                hint=f"set {VARIABLE}, or pass fl.App(..., registry=URL)",
+            )
+        return self.current
+
+    @contextmanager
+    def in_memory(self) -> Iterator[None]:
+        """Leave the real registry alone."""
+        before, self.current = self.current, self._memory
+        try:
+            yield
+        finally:
+            self.current = before
+
+
+class Cached(Generic[T]):
+    """What a serde has made of the registry's answers, by key. Another registry starts afresh."""
+
+    def __init__(self, link: RegistryLink, make: Callable[[AnyRegistry, Any], T]) -> None:
+        self._link = link
+        self._make = make
+        self._registry: AnyRegistry | None = None
+        self._made: dict[Any, T] = {}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Compiled schemas cannot be sent to worker processes."""
+        return Cached, (self._link, self._make)
+
+    def __call__(self, key: Any = None) -> T:
+        if self._registry is not self._link.current or key not in self._made:
+            registry = self._link.get()
+            if registry is not self._registry:
+                self._made, self._registry = {}, registry
+            self._made[key] = self._make(registry, key)
+        return self._made[key]

@@ -1,0 +1,57 @@
+"""Protobuf with Confluent's framing. The files that a schema imports are subjects of their own."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import Any
+
+from flowlog.registry.schemas import HEAD_BYTES, Reference, Schema, id_in
+from flowlog.registry.types.protobuf import (
+    BUILT_IN,
+    Parsed,
+    indexes_of,
+    local_name,
+    read_indexes,
+)
+from flowlog.streams.serdes.messages import message_serde
+
+from .binding import Codec, Place, Registration
+from .link import AnyRegistry, Cached
+
+
+def codec(kind: Any, registration: Registration, place: Place) -> Codec:
+    """For a generated class."""
+    plain, indexes = message_serde(kind), indexes_of(kind.DESCRIPTOR)
+
+    def own_schema(registry: AnyRegistry) -> Schema:
+        return _schema_of(kind.DESCRIPTOR.file, registry, may_add=registration.may_add)
+
+    def written_name(registry: AnyRegistry, key: tuple[int, tuple[int, ...]]) -> str:
+        source = registry.schema(key[0])
+        if source.type != "PROTOBUF":
+            raise ValueError(f"schema {key[0]} is of type {source.type}, not Protobuf")
+        return local_name(Parsed(source).message_at(key[1]))
+
+    head, name_of = registration.head(place, own_schema), Cached(place.link, written_name)
+    own_name = local_name(kind.DESCRIPTOR)
+
+    def decode(data: bytes) -> Any:
+        """Protobuf would read most other messages without an error."""
+        schema_id = id_in(data)
+        path, start = read_indexes(data, HEAD_BYTES)
+        if (name := name_of((schema_id, path))) != own_name:
+            raise ValueError(f"the record is a message {name}, not {own_name}")
+        return kind.FromString(data[start:])
+
+    return Codec(lambda value: head() + indexes + plain.encode(value), decode, is_framed=True)
+
+
+def _schema_of(file: Any, registry: AnyRegistry, *, may_add: bool) -> Schema:
+    """It registers the file's imports, each under its path."""
+    references = []
+    for one in file.dependencies:
+        if not one.name.startswith(BUILT_IN):
+            schema = _schema_of(one, registry, may_add=may_add)
+            registry.register(one.name, schema, may_add=may_add)
+            references.append(Reference(one.name, one.name, registry.version_of(one.name, schema)))
+    return Schema(b64encode(file.serialized_pb).decode(), "PROTOBUF", tuple(references))

@@ -1,0 +1,30 @@
+"""The classes that protoc generates. Within an app they are stored in Protobuf's own encoding."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .serde import Serde
+
+
+def is_message(value_type: Any) -> bool:
+    """Whether it is such a class."""
+    names = "DESCRIPTOR", "SerializeToString"
+    return isinstance(value_type, type) and all(hasattr(value_type, name) for name in names)
+
+
+def message_serde(kind: Any) -> Serde[Any]:
+    """Without a schema id."""
+    from flowlog.registry.types.protobuf import message_json
+
+    name = kind.DESCRIPTOR.full_name
+
+    def encode(message: Any) -> bytes:
+        if type(message) is not kind:
+            raise TypeError(f"a {type(message).__name__} is not a {name}")
+        encoded: bytes = message.SerializeToString(deterministic=True)
+        return encoded
+
+    return Serde(
+        f"protobuf:{name}", kind, encode, lambda data: kind.FromString(data), to_json=message_json
+    )
