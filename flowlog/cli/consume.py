@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -18,6 +18,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from . import options
 from .commands import Command
 from .exits import ExitCode
+from .record_formats import RecordDecoder, decoding_options
 from .record_text import record_printer
 from .text import bytes_as_text
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from flowlog.client.offsets import Partition
     from flowlog.client.positions import Position
     from flowlog.client.records import ReceivedRecord
+    from flowlog.registry.display import Encoding
 
 _REPEATS: Final = "the group's next reader may print some records again"
 
@@ -76,6 +78,7 @@ _REPEATS: Final = "the group's next reader may print some records again"
     help="A line per record: %t topic, %p partition, %o offset, %k key, %v value, %h headers,"
     " %s bytes, %T timestamp in ms, %D the same as a date, %%.",
 )
+@decoding_options
 def command(
     topics: tuple[str, ...],
     start: str | None,
@@ -89,10 +92,14 @@ def command(
     uncommitted: bool,
     committed: bool,
     form: str | None,
+    registry: str | None,
+    key_format: Encoding | None,
+    value_format: Encoding | None,
 ) -> int:
     """Print records as they arrive, starting at the end by default.
 
     Prints only the value when piped, and also its origin on a terminal; see -f and -o.
+    Avro, Protobuf and JSON Schema records are shown as JSON, which --key and --grep then match.
     With -e or --to, and without -g, the partitions are merged by timestamp.
     Shows committed records only, unless --uncommitted is given. Reads partitions that are added.
     Fails with RECORDS_SKIPPED if records were deleted before it read them.
@@ -107,7 +114,9 @@ def command(
     from .tail import Tail, TopicChecks
 
     chosen = options.current()
-    tail = Tail(count, _filter(key, grep), record_printer(chosen, form))
+    stack = click.get_current_context().with_resource(ExitStack())
+    decode = RecordDecoder(stack, registry, key_format, value_format)
+    tail = Tail(count, _filter(key, grep), record_printer(chosen, form), decode)
     if group is not None and (start or stop or numbers):
         raise click.UsageError(
             "-g reads from the group's offsets and cannot be used with --from, --to or -p",

@@ -25,6 +25,7 @@ from flowlog.text_values import parse_size
 from . import options
 from .commands import LocalCommand
 from .exits import ExitCode
+from .record_formats import encoding_options, record_encoder
 from .text import plural
 
 if TYPE_CHECKING:
@@ -97,6 +98,7 @@ class ProduceCommand(LocalCommand):
     help="With jsonl: the unit of the numbers in timestamp_ms.",
 )
 @click.option("--max-line-size", metavar="SIZE", help="Refuse longer lines (default 32MiB).")
+@encoding_options
 def command(
     topic: str,
     file: str,
@@ -112,6 +114,7 @@ def command(
     blank_lines: str | None,
     timestamp_unit: str | None,
     max_line_size: str | None,
+    **formats: str | None,
 ) -> int:
     """Write lines of FILE or standard input to TOPIC as records.
 
@@ -151,13 +154,14 @@ def command(
     _save_address_space()
     cluster = chosen.cluster()
     writer = RecordWriter(cluster, topic, on_delivery=_printer(chosen))
+    encode = record_encoder(topic, formats)
     check_age = _age_check(cluster, topic) if form == "jsonl" else None
     pace = _Pace(rate, writer.wait)
     lines = _one_line() if tombstone and key is not None else source.read(repeat=count is not None)
     try:
         with writer, closing(lines):
             for written_count, (number, line) in enumerate(lines, start=1):
-                record = _record(convert, line, number)
+                record = _record(convert, encode, line, number)
                 if check_age is not None:
                     check_age(record, number)
                 writer.write(_completed(record, common, partition))
@@ -279,9 +283,14 @@ def _splitter(separator: bytes) -> Callable[[bytes], OutgoingRecord]:
     return split
 
 
-def _record(convert: Callable[[bytes], OutgoingRecord], line: bytes, number: int) -> OutgoingRecord:
+def _record(
+    convert: Callable[[bytes], OutgoingRecord],
+    encode: Callable[[OutgoingRecord], OutgoingRecord],
+    line: bytes,
+    number: int,
+) -> OutgoingRecord:
     try:
-        return convert(line)
+        return encode(convert(line))
     except UnicodeDecodeError:
         raise FlowlogError(f"line {number}: not UTF-8", code="INVALID_RECORD") from None
     except MemoryError:

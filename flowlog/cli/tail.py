@@ -85,10 +85,15 @@ class Tail:
     """Prints records until the count is reached or every partition is at its end."""
 
     def __init__(
-        self, count: int | None, wanted: Callable[[ReceivedRecord], bool], show: RecordPrinter
+        self,
+        count: int | None,
+        wanted: Callable[[ReceivedRecord], bool],
+        show: RecordPrinter,
+        decode: Callable[[ReceivedRecord], ReceivedRecord] = lambda record: record,
     ) -> None:
         self._left = count
         self._wanted = wanted
+        self._decode = decode
         self._show = show
         self._started = time.monotonic()
         self._record_count = 0
@@ -141,8 +146,8 @@ class Tail:
     def _print(self, records: Iterator[ReceivedRecord]) -> None:
         """Print up to the count, and flush."""
         for record in records:
-            if self._left != 0 and self._wanted(record):
-                self._show.record(record)
+            if self._left != 0 and self._wanted(shown := self._decode(record)):
+                self._show.record(shown)
                 if self._left is not None:
                     self._left -= 1
         self._show.flush()

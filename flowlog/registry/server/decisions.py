@@ -50,7 +50,9 @@ def register(
     if state.mode(subject) == "IMPORT":
         schema = _importable(state, subject, schema, schema_id, version)
     elif schema_id is not None or version not in (None, following):
-        raise _not_permitted(f"an id or a version can be chosen only in the mode IMPORT of {subject!r}")
+        raise _not_permitted(
+            f"an id or a version can be chosen only in the mode IMPORT of {subject!r}"
+        )
     else:
         check_compatible(state, subject, schema)
     new = Version(

@@ -6,7 +6,6 @@ import logging
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
@@ -37,7 +36,15 @@ log: Final = logging.getLogger("flowlog.registry")
 
 BODY_BYTES_MAX: Final = 900_000
 """A schema must fit into one record."""
-PREFIXES: Final = "schemas", "subjects", "compatibility", "config", "mode", "contexts", "associations"
+PREFIXES: Final = (
+    "schemas",
+    "subjects",
+    "compatibility",
+    "config",
+    "mode",
+    "contexts",
+    "associations",
+)
 
 
 class _Submitted(msgspec.Struct, rename="camel"):
@@ -70,7 +77,9 @@ class _Call:
         try:
             return msgspec.json.decode(self.body, type=kind)
         except msgspec.ValidationError as error:
-            raise RefusedError(Refusal.INVALID_SCHEMA, f"the request is not valid: {error}") from None
+            raise RefusedError(
+                Refusal.INVALID_SCHEMA, f"the request is not valid: {error}"
+            ) from None
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             raise RefusedError(Refusal.BAD_REQUEST, f"the request is not JSON: {error}") from None
 
@@ -140,7 +149,9 @@ class _Call:
     def subjects(self) -> Any:
         def look(state: State) -> Any:
             names = dict.fromkeys(one.subject for one in self.visible(state))
-            return self.page([n for n in names if not (self.flag("deletedOnly") and state.versions(n))])
+            return self.page(
+                [n for n in names if not (self.flag("deletedOnly") and state.versions(n))]
+            )
 
         return self.store.read(look)
 
@@ -151,7 +162,9 @@ class _Call:
 
     def version(self, subject: str, version: str) -> Any:
         number, deleted = _version(version), self.flag("deleted")
-        return self.store.read(lambda s: self.document(s, s.version(subject, number, deleted=deleted)))
+        return self.store.read(
+            lambda s: self.document(s, s.version(subject, number, deleted=deleted))
+        )
 
     def version_text(self, subject: str, version: str) -> Response:
         return Response(self.version(subject, version)["schema"], media_type=MEDIA_TYPE)
@@ -167,7 +180,9 @@ class _Call:
         def look(state: State) -> Any:
             found = find_equal(state, schema, state.existing(subject, deleted=self.flag("deleted")))
             if found is None:
-                raise RefusedError(Refusal.SCHEMA_NOT_FOUND, f"{subject!r} does not have the schema")
+                raise RefusedError(
+                    Refusal.SCHEMA_NOT_FOUND, f"{subject!r} does not have the schema"
+                )
             return self.document(state, found)
 
         return self.store.read(look)
@@ -179,13 +194,17 @@ class _Call:
         if max(schema_id or 0, version or 0) > ID_MAX:
             raise RefusedError(Refusal.INVALID_SCHEMA, f"ids and versions end at {ID_MAX}")
         one = self.store.change(
-            lambda state: decisions.register(state, subject, schema, schema_id=schema_id, version=version)
+            lambda state: decisions.register(
+                state, subject, schema, schema_id=schema_id, version=version
+            )
         )
         return {"id": one.id, "version": one.version, **msgspec.to_builtins(one.schema)}
 
     def delete_subject(self, subject: str) -> Any:
         permanent = self.flag("permanent")
-        return self.store.change(lambda s: decisions.delete_subject(s, subject, permanent=permanent))
+        return self.store.change(
+            lambda s: decisions.delete_subject(s, subject, permanent=permanent)
+        )
 
     def delete_version(self, subject: str, version: str) -> Any:
         number, permanent = _version(version), self.flag("permanent")
@@ -215,10 +234,14 @@ class _Call:
 
     def set_level(self, subject: str | None = None) -> Any:
         level = self.setting("compatibility", Refusal.INVALID_LEVEL)
-        return {"compatibility": self.store.change(lambda s: decisions.set_level(s, subject, level))}
+        return {
+            "compatibility": self.store.change(lambda s: decisions.set_level(s, subject, level))
+        }
 
     def delete_level(self, subject: str | None = None) -> Any:
-        return {"compatibilityLevel": self.store.change(lambda s: decisions.set_level(s, subject, None))}
+        return {
+            "compatibilityLevel": self.store.change(lambda s: decisions.set_level(s, subject, None))
+        }
 
     def mode(self, subject: str | None = None) -> Any:
         own, mode = self.store.read(lambda state: (subject in state.modes, state.mode(subject)))
@@ -228,7 +251,9 @@ class _Call:
 
     def set_mode(self, subject: str | None = None) -> Any:
         mode, force = self.setting("mode", Refusal.INVALID_MODE), self.flag("force")
-        return {"mode": self.store.change(lambda s: decisions.set_mode(s, subject, mode, force=force))}
+        return {
+            "mode": self.store.change(lambda s: decisions.set_mode(s, subject, mode, force=force))
+        }
 
     def delete_mode(self, subject: str | None = None) -> Any:
         return {"mode": self.store.change(lambda state: decisions.set_mode(state, subject, None))}
@@ -270,7 +295,9 @@ class RegistryApp:
 
     def routes(self) -> list[BaseRoute]:
         """For a port that has other routes too."""
-        return [Route(f"/{prefix}{rest}", self) for prefix in PREFIXES for rest in ("", "/{_:path}")]
+        return [
+            Route(f"/{prefix}{rest}", self) for prefix in PREFIXES for rest in ("", "/{_:path}")
+        ]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)

@@ -1,12 +1,12 @@
 """What the registry knows, and the records that say so. Keys and values are JSON, as Confluent writes them.
 
-    keytype          the key also has    the value; null removes it
-    SCHEMA           subject, version    subject, version, id, schema, schemaType, references, deleted
-    CONFIG           subject or null     compatibilityLevel
-    MODE             subject or null     mode
-    DELETE_SUBJECT   subject             version: all up to it are soft-deleted. Only read.
-    CLEAR_SUBJECT    subject             soft-deleted versions are gone. Only read.
-    NOOP                                 nothing. With the subject flowlog.last-id: the highest id so far
+keytype          the key also has    the value; null removes it
+SCHEMA           subject, version    subject, version, id, schema, schemaType, references, deleted
+CONFIG           subject or null     compatibilityLevel
+MODE             subject or null     mode
+DELETE_SUBJECT   subject             version: all up to it are soft-deleted. Only read.
+CLEAR_SUBJECT    subject             soft-deleted versions are gone. Only read.
+NOOP                                 nothing. With the subject flowlog.last-id: the highest id so far
 """
 
 from __future__ import annotations
@@ -162,7 +162,9 @@ class State:
     def referring_to(self, target: Version, *, deleted: bool = False) -> list[Version]:
         place = target.subject, target.version
         found = self.all_versions(deleted=deleted)
-        return [one for one in found if any((r.subject, r.version) == place for r in one.references)]
+        return [
+            one for one in found if any((r.subject, r.version) == place for r in one.references)
+        ]
 
     def level(self, scope: Scope) -> str:
         """The compatibility level that applies."""

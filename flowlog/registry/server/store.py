@@ -103,7 +103,9 @@ class Store:
                     refusal = client_error(error.args[0], f"write to {TOPIC}")
                     if time.monotonic() > deadline_s or _is_final(error.args[0].name()):
                         raise refusal from None
-                time.sleep(random.uniform(0, pause_s))  # Two servers would fence each other in turn.
+                time.sleep(
+                    random.uniform(0, pause_s)
+                )  # Two servers would fence each other in turn.
                 pause_s = min(2 * pause_s, 3.0)
 
     @contextmanager
@@ -125,12 +127,12 @@ class Store:
 
     def _catch_up(self) -> None:
         topic = describe_topics(self._cluster, [TOPIC]).get(TOPIC)
-        if topic is None or topic.id != self._topic_id:
+        if topic is None or topic.topic_id != self._topic_id:
             self._forget()
         if topic is not None:
             if topic.partition_count != 1:
                 raise RegistryError(f"topic {TOPIC} has {topic.partition_count} partitions, not 1")
-            self._topic_id = topic.id
+            self._topic_id = topic.topic_id
             self._read_to(end_offsets(self._cluster, [_PARTITION])[_PARTITION])
 
     def _read_to(self, end_offset: int) -> None:
@@ -156,7 +158,9 @@ class Store:
             try:
                 self.state.apply(Record(item.key or b"", item.value))
             except ValueError as error:
-                log.error("%s has a record at %d that is no registry's: %s", TOPIC, item.offset, error)
+                log.error(
+                    "%s has a record at %d that is no registry's: %s", TOPIC, item.offset, error
+                )
 
     # Writing
 
@@ -206,7 +210,9 @@ class Store:
         if not describe_topics(self._cluster, [TOPIC]):
             replicas = REPLICAS if len(self._cluster.metadata().brokers) >= REPLICAS else -1
             try:
-                create_topic(self._cluster, NewTopic(TOPIC, 1, replicas, {"cleanup.policy": "compact"}))
+                create_topic(
+                    self._cluster, NewTopic(TOPIC, 1, replicas, {"cleanup.policy": "compact"})
+                )
             except ClientError as error:
                 if error.code != "TOPIC_ALREADY_EXISTS":
                     raise

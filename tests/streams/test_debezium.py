@@ -1,0 +1,172 @@
+"""Debezium's records, in the shapes that its PostgreSQL connector 3.7 writes."""
+
+import asyncio
+import json
+from dataclasses import dataclass, make_dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+
+import pytest
+
+import flowlog as fl
+from flowlog.streams.errors import ProcessingError
+from tests.streams.test_topic_formats import written
+
+
+@dataclass
+class Order:
+    id: int
+    total: Decimal | None
+    created: datetime | None
+    paid_at: datetime | None
+    due: date | None
+
+
+ROW = {"id": 7, "total": "2PU=", "created": 1772600767891011, "due": 20543, "note": None}
+ROW["paid_at"] = "2026-03-04T03:06:07.891011Z"
+CREATED = datetime(2026, 3, 4, 5, 6, 7, 891011)
+ORDER = Order(7, Decimal("-99.95"), CREATED, CREATED.replace(hour=3, tzinfo=UTC), date(2026, 3, 31))
+CENTS = {"name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}
+COLUMNS = {
+    "id": {"type": "int32"},
+    "total": CENTS,
+    "created": {"name": "io.debezium.time.MicroTimestamp"},
+    "paid_at": {"name": "io.debezium.time.ZonedTimestamp"},
+    "due": {"name": "io.debezium.time.Date"},
+}
+
+
+def struct(fields):
+    return {"type": "struct", "fields": [{"field": name, **one} for name, one in fields.items()]}
+
+
+def event(op, row, columns=None):
+    payload = {"before": None, "after": row, "source": {"connector": "postgresql"}, "op": op}
+    wrapped = {"schema": struct({"after": struct(columns or {})}), "payload": payload}
+    return json.dumps(wrapped if columns else payload).encode()
+
+
+def key(number, has_schema):
+    wrapped = {"schema": struct({"id": {"type": "int32"}}), "payload": {"id": number}}
+    return json.dumps(wrapped if has_schema else {"id": number}).encode()
+
+
+@pytest.mark.parametrize("has_schemas", [True, False])
+def test_a_table_has_plain_keys_and_typed_rows_and_applies_deletes(has_schemas):
+    rows, columns = fl.debezium(Order, scale=None if has_schemas else 2), has_schemas and COLUMNS
+    app = fl.App("shop")
+    orders = app.table("orders", key=fl.debezium_key("id", int), value=rows)
+    copies = app.global_table("copies", key=fl.debezium_key("id", int), value=rows)
+    by_text = app.table("by-text", value=rows)
+    asked = app.topic("asked", key=int, value=str)
+
+    @app.join(asked, orders, to="totals")
+    def total(_: str, order: Order) -> str:
+        return f"{order.total} {copies[order.id].due}"
+
+    with app.test(partitions=3) as t:
+        for topic in "orders", "copies", "by-text":
+            for number in range(50):
+                data = event("r", ROW | {"id": number}, columns)
+                t.send_raw(topic, data, key=key(number, has_schemas))
+            t.send_raw(topic, event("d", None, columns), key=key(8, has_schemas))
+        for number in range(50):
+            t.send(asked, "?", key=number)
+        assert [record.value for record in t.read("totals")] == ["-99.95 2026-03-31"] * 49
+        assert (asyncio.run(orders.get(7)), asyncio.run(orders.get(8))) == (ORDER, None)
+        found = [asyncio.run(by_text.get(key(n, has_schemas).decode())) for n in (7, 8)]
+        assert found == [ORDER, None]
+        t.send(orders, ORDER, key=8)
+        assert asyncio.run(orders.get(8)) == ORDER
+
+
+def column(kind, value, schema=None, **options):
+    app = fl.App("shop")
+    topic = app.topic("rows", value=fl.debezium(make_dataclass("Row", [("a", kind)]), **options))
+    return topic.value_serde.decode(event("c", {"a": value}, schema and {"a": schema})).a
+
+
+def named(name):
+    return {"name": f"io.debezium.time.{name}"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "schema", "options", "expected"),
+    [
+        (Decimal, {"scale": 3, "value": "fQ=="}, None, {}, Decimal("0.125")),
+        (Decimal, "1234", None, {"decimal_mode": "string"}, Decimal(1234)),
+        (Decimal, "1234", {"type": "string"}, {}, Decimal(1234)),
+        (Decimal, 0.1, None, {}, Decimal("0.1")),
+        (list[Decimal], ["fQ=="], {"items": CENTS}, {}, [Decimal("1.25")]),
+        (float, "fQ==", CENTS, {}, 1.25),
+        (float, 0.1, None, {}, 0.1),
+        (datetime, 1772600767891, None, {}, CREATED.replace(microsecond=891000)),
+        (datetime, -400 * 86400 * 10**6, None, {}, datetime(1968, 11, 27)),
+        (datetime, 5, named("Timestamp"), {}, datetime(1970, 1, 1, microsecond=5000)),
+        (time, 5, None, {"time_unit": {"a": "us"}}, time(microsecond=5)),
+        (timedelta, 5, named("MicroDuration"), {}, timedelta(microseconds=5)),
+        (int, 5, named("NanoTimestamp"), {}, 5),
+        (bytes, "fQ==", None, {}, b"}"),
+        (dict[str, int], '{"b": 1}', None, {}, {"b": 1}),
+    ],
+)
+def test_columns_are_exact(kind, value, schema, options, expected):
+    assert column(kind, value, schema, **options) == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "schema", "reason"),
+    [
+        (Decimal, "fQ==", None, 'add scale={"a"'),
+        (datetime, 5, None, 'add time_unit={"a"'),
+        (time, 5, None, "add time_unit"),
+        (datetime, 5, named("NanoTimestamp"), "no nanoseconds"),
+        (datetime, 5, named("Date"), "a Date, not a datetime"),
+        (str, "__debezium_unavailable_value", None, "REPLICA IDENTITY"),
+    ],
+)
+def test_a_column_that_cannot_be_read_exactly_is_an_error(kind, value, schema, reason):
+    with pytest.raises(ValueError, match=reason):
+        column(kind, value, schema)
+
+
+@pytest.mark.parametrize(
+    ("own_key", "value", "reason"),
+    [
+        (None, event("t", None), "truncated"),
+        (key(7, False), json.dumps(ROW).encode(), "not a change event"),
+        (b'{"id": 7, "shop": 1}', event("c", ROW), "has the columns"),
+    ],
+)
+def test_a_record_that_a_table_cannot_follow_is_an_error(own_key, value, reason):
+    app = fl.App("shop")
+    app.table("orders", key=fl.debezium_key("id", int), value=fl.debezium(Order, scale=2))
+    with app.test() as t, pytest.raises(ProcessingError, match=reason):
+        t.send_raw("orders", value, key=own_key)
+
+
+def test_events_in_avro_with_a_key_of_two_columns():
+    def record(name, **fields):
+        return {
+            "type": "record",
+            "name": name,
+            "fields": [{"name": n, "type": t} for n, t in fields.items()],
+        }
+
+    row = record(
+        "Value",
+        id="int",
+        total={"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2},
+        created=["null", {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}],
+        paid_at={"type": "string", "connect.name": "io.debezium.time.ZonedTimestamp"},
+        due={"type": "int", "connect.name": "io.debezium.time.Date"},
+    )
+    envelope = record("Envelope", before=["null", row], after=["null", "Value"], op="string")
+    app = fl.App("shop")
+    keys = fl.debezium_key(["shop", "id"], tuple[str, int])
+    orders = app.table("orders", key=keys, value=fl.debezium(Order))
+    with app.test() as t:
+        own_key = written(app, record("Key", id="int", shop="string"), {"id": 7, "shop": "a"})
+        after = ROW | {"total": ORDER.total}
+        t.send_raw("orders", written(app, envelope, {"after": after, "op": "c"}), key=own_key)
+        assert asyncio.run(orders.get(("a", 7))) == ORDER

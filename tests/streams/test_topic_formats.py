@@ -1,0 +1,285 @@
+"""Formats in `app.test()`, which needs no registry."""
+
+import asyncio
+import enum
+import json
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from typing import Literal
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+
+import flowlog as fl
+from flowlog.errors import ConfigError
+from flowlog.registry.schemas import Schema, head_of
+from flowlog.registry.types import parse
+from flowlog.streams.errors import ProcessingError
+from flowlog.streams.runtime.queries.texts import value_field
+from flowlog.streams.runtime.shipping import pack_app, unpack_app
+from flowlog.streams.topology.definition import compare, define
+from tests.registry.serving import generated
+
+
+class Color(enum.Enum):
+    RED = "red"
+    BLUE = "blue"
+
+
+@dataclass
+class Line:
+    count: int = 1
+    parts: "list[Line]" = field(default_factory=list)
+
+
+@dataclass
+class Order:
+    customer: int
+    total: Decimal = Decimal("0.5")
+    at: datetime = datetime(2026, 1, 2, 3, 4, 5, 6, UTC)
+    due: date | None = None
+    hour: time = time(1, 2, 3, 4)
+    id: UUID = field(default_factory=uuid4)
+    color: Color = Color.RED
+    line: Line = field(default_factory=Line)
+    tags: dict[str, float] = field(default_factory=dict)
+    blob: bytes = b"\xff"
+    note: str | None = "none"
+
+
+class Paid(msgspec.Struct, tag=True, rename="camel"):
+    paid_total: Decimal
+
+
+class Refunded(msgspec.Struct, tag=True, rename="camel"):
+    paid_total: Decimal
+
+
+class Event(msgspec.Struct):
+    what: Paid | Refunded
+    sizes: frozenset[int] = frozenset()
+
+
+class Model(pydantic.BaseModel):
+    total_due: Decimal = pydantic.Field(alias="totalDue")
+    at: pydantic.AwareDatetime
+    color: Color
+    kind: Literal["a", "b c"] = "a"
+    line: Line | None = None
+
+
+VALUES = [
+    Order(7, Decimal("-12345678901234567890.123456789"), due=date(1960, 2, 29), tags={"a": 0.1}),
+    Order(7, line=Line(2, [Line(3)]), note=None),
+    Event(Refunded(Decimal("1.10")), frozenset([1, 2])),
+    Model(totalDue="1.25", at=datetime(2026, 1, 1, tzinfo=UTC), color="blue", line=Line()),
+    "\0text",
+    5,
+]
+FORMATS = [fl.avro, fl.json_schema, fl.msgpack]
+
+
+@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
+def test_values_pass_exactly_through_topics_tables_and_worker_processes(form, value):
+    app = fl.App("shop")
+    app.table("in", value=form(type(value))).filter(lambda _: True, name="all").to(
+        app.topic("out", value=form(type(value)))
+    )
+    with app.test() as t:
+        t.send("in", value, key="k")
+        assert [record.value for record in t.read("out")] == [value]
+    with unpack_app(pack_app(app)).test() as t:
+        t.send("in", value, key="k")
+        assert [record.value for record in t.read("out")] == [value]
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_a_formatted_key_is_joined_queried_and_deleted_by_its_plain_value(form):
+    app = fl.App("shop")
+    names = app.table("names", key=form(int), value=form(str))
+    everywhere = app.global_table("colors", key=form(int), value=form(str))
+    orders = app.topic("orders", value=form(Order), ts="at")
+    out = app.topic("out", key=form(int), value=form(str))
+
+    @app.join(orders.by(lambda order: order.customer, name="by-customer"), names, to=out)
+    def greet(order: Order, name: str) -> str:
+        return f"{name} {everywhere.get(order.customer)}"
+
+    with app.test(partitions=3) as t:
+        t.send(everywhere, "red", key=7)
+        for number in range(10):
+            t.send(names, f"n{number}", key=number, timestamp=1)
+        t.send(names, None, key=3, timestamp=2)
+        for number in range(10):
+            t.send(orders, Order(number))
+        expected = {n: f"n{n} {'red' if n == 7 else None}" for n in range(10) if n != 3}
+        assert {record.key: record.value for record in t.read(out)} == expected
+        assert asyncio.run(names.get(7)) == "n7"
+
+
+def test_steps_without_state_get_plain_keys_and_deletes():
+    app = fl.App("shop")
+    source = app.topic("in", key=fl.avro(int), value=fl.avro(str))
+    source.to(app.topic("copy", key=fl.msgpack(int), value=str))
+    counts = source.count(name="counts")
+
+    @app.stream(source, to="seen")
+    async def see(value: str | None, ctx: fl.Ctx) -> str:
+        return f"{ctx.key!r} {value}"
+
+    with app.test() as t:
+        t.send(source, "a", key=7)
+        t.send(source, None, key=7)
+        assert [(r.key, r.value) for r in t.read_raw("copy")] == [(b"\7", b"a"), (b"\7", None)]
+        assert [(r.key, r.value) for r in t.read_raw("seen")] == [(b"7", b"7 a"), (b"7", b"7 None")]
+        assert asyncio.run(counts.get(7)) == 1
+
+
+def written(app, schema, datum):
+    """A record of another producer."""
+    registry = app._registry.get()
+    schema_id = registry.register("any", Schema(json.dumps(schema)))
+    return head_of(schema_id) + parse(registry.schema(schema_id)).write(datum)
+
+
+@dataclass
+class Visit:
+    at: int
+    price: float
+    page: str = "/"
+
+
+def test_a_writers_avro_schema_is_fitted_to_the_class():
+    millis = {"type": "long", "logicalType": "timestamp-millis"}
+    fields = {"more": "string", "price": "int", "at": ["null", millis]}
+    schema = {
+        "type": "record",
+        "name": "a.Other",
+        "fields": [{"name": n, "type": t} for n, t in fields.items()],
+    }
+    app = fl.App("shop", on_error="skip")
+    visits = app.topic("visits", value=fl.avro(Visit))
+    visits.to("json")
+    with app.test() as t:
+        good = written(app, schema, {"more": "x", "price": 3, "at": 17})
+        for data in b"{}", head_of(99) + good[5:], good[:-1], good + b"\0", good:
+            t.send_raw("visits", data)
+        assert [r.value for r in t.read_raw("json")] == [b'{"at":17,"price":3.0,"page":"/"}']
+
+
+@pytest.mark.parametrize(
+    ("order", "reason"),
+    [
+        (Order(1, at=datetime(2026, 1, 1)), "give it a time zone"),
+        (Order(1, Decimal("0.001")), "[Ss]cale"),
+        (Order(1, hour=time(1, tzinfo=UTC)), "would be read back"),
+        (Order(1.5), "integer|read back"),
+        (Order(2**64), "large|range"),
+    ],
+)
+def test_a_value_that_avro_would_change_is_refused(order, reason):
+    app = fl.App("shop")
+    app.topic("in", value=int).map(lambda _: order, value=Order).to(
+        app.topic("out", value=fl.avro(Order, scale={"total": 2}))
+    )
+    with app.test() as t, pytest.raises(ProcessingError, match=reason):
+        t.send("in", 1)
+
+
+def test_a_time_in_a_repeated_hour_keeps_its_instant():
+    app = fl.App("shop")
+    topic = app.topic("times", value=fl.avro(datetime))
+    with app.test():
+        second = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+        back = topic.value_serde.decode(topic.value_serde.encode(second))
+    assert back == datetime(2026, 10, 25, 1, 30, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("kind", [Order, Event, Model])
+def test_derived_avro_schemas_are_valid_for_apaches_library(kind):
+    app = fl.App("shop")
+    topic = app.topic("in", value=fl.avro(kind))
+    with app.test():
+        topic.value_serde.encode(next(value for value in VALUES if type(value) is kind))
+        assert (
+            json.loads(parse(app._registry.get().schema(1)).stored_text())["name"] == kind.__name__
+        )
+
+
+@pytest.mark.parametrize(
+    "declare",
+    [
+        lambda: fl.avro(dict),
+        lambda: fl.avro(Order, scale={"totl": 2}),
+        lambda: fl.avro(Order, schema='{"type": "nothing"}'),
+        lambda: fl.json_schema(Order, schema={"type": 5}),
+        lambda: fl.protobuf(Order),
+        lambda: fl.debezium(int),
+        lambda: fl.debezium_key(["a", "b"], int),
+        lambda: fl.App("shop", registry="registry:8081"),
+    ],
+)
+def test_a_mistake_is_reported_when_it_is_declared(declare):
+    with pytest.raises(ConfigError):
+        declare()
+
+
+def test_a_new_field_or_another_format_does_not_change_the_stored_definition():
+    def definition(form, kind):
+        app = fl.App("shop")
+        app.table("visits", key=form(int), value=form(kind))
+        return define(app.topology(), {})
+
+    older = msgspec.defstruct("Visit", [("at", int), ("price", float)])
+    assert list(compare(definition(fl.avro, older), definition(fl.json_schema, Visit))) == []
+
+
+class Point:
+    def __init__(self, x):
+        self.x = x
+
+
+def test_own_functions_serve_a_class_that_json_cannot_hold():
+    own = fl.serde(Point, encode=lambda p: b"%d" % p.x, decode=lambda data: Point(int(data)))
+    other = fl.serde(Point, encode=lambda p: b"%x" % p.x, decode=lambda data: Point(int(data, 16)))
+    app = fl.App("shop")
+    points = app.topic("points", value=own)
+    points.to(app.topic("hex", value=other))
+    latest = points.by(lambda point: "all", name="all").to_table(name="latest")
+    with app.test() as t:
+        t.send(points, Point(255))
+        assert [record.value for record in t.read_raw("hex")] == [b"ff"]
+        assert asyncio.run(latest.get("all")).x == 255
+
+
+def test_protobuf_messages_are_stored_shown_and_told_apart(tmp_path):
+    _, module = generated(
+        tmp_path,
+        formats_item='syntax = "proto3"; message Item { string name = 1; }',
+        formats_cart='syntax = "proto3"; package cart; import "formats_item.proto";'
+        " message Empty {} message Cart { int32 size = 1; Item item = 2; }",
+    )
+    app = fl.App("shop")
+    carts = app.table("carts", value=fl.protobuf(module.Cart))
+    other = app.topic("other", value=fl.protobuf(module.Empty))
+    latest = (
+        app.topic("in", value=fl.protobuf(module.Cart))
+        .by(lambda c: "k", name="k")
+        .to_table(name="last")
+    )
+    cart = module.Cart(item={"name": "pen"})
+    with app.test() as t:
+        t.send(carts, cart, key="k")
+        t.send("in", cart), t.send("in", module.Cart())
+        assert asyncio.run(carts.get("k")) == cart
+        assert asyncio.run(latest.get("k")) == module.Cart()
+        data = app.topics["carts"].value_serde.encode(cart)
+        shown = value_field("value", carts._as_node().result_serde, data)
+        assert msgspec.json.encode(shown) == b'{"value":{"item":{"name":"pen"},"size":0}}'
+        with pytest.raises(ProcessingError, match="a message Empty, not Cart"):
+            t.send_raw("in", other.value_serde.encode(module.Empty()))
