@@ -3,6 +3,7 @@
 GET /metrics    the broker's metrics, for Prometheus
 GET /livez      200 while the broker starts or its event loop answers, else 503
 GET /readyz     200 once it serves clients and its replicas have caught up, else 503 with the reason
+/subjects, /schemas …    the schema registry
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import accumulate
 from typing import Final
 
@@ -29,7 +30,11 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
+from flowlog.client.cluster import Cluster
+from flowlog.client.resolving import resolve_settings
 from flowlog.logs import configure_logging
+from flowlog.registry.server.routes import RegistryApp
+from flowlog.registry.server.store import Store
 from flowlog.web.metrics import metrics_route
 from flowlog.web.server import WebServer
 
@@ -49,7 +54,8 @@ def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[Ba
     Called once, when the broker serves. The first route that matches wins, so an app at
     `Mount("", app)` goes last. `stack` is closed before the server stops.
     """
-    return [Route("/", lambda _: RedirectResponse("metrics"))]
+    store = stack.enter_context(closing(Store(Cluster(resolve_settings(bootstrap)))))
+    return [*RegistryApp(store).routes(), Route("/", lambda _: RedirectResponse("metrics"))]
 
 
 class BrokerRoutes(Collector):

@@ -7,7 +7,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +28,8 @@ from flowlog.client.settings import Address, parse_property
 from flowlog.config.sections import DEFAULT_HTTP
 from flowlog.errors import FlowlogError
 from flowlog.logs import relay, say
-from flowlog.web.server import listen, parse_http
+from flowlog.ports import free_port
+from flowlog.web.server import WebServer, listen, parse_http
 
 from . import options
 from .apps import AppTarget, parse_target
@@ -36,6 +37,7 @@ from .commands import ProcessCommand
 from .exits import ExitCode
 from .http_options import allow_host_option
 
+REGISTRY_PORT: Final = 8081
 RESCAN_MS: Final = 1_000
 
 
@@ -142,7 +144,7 @@ def command(
     http: str | None,
     no_reload: bool,
 ) -> int:
-    """Run a broker, and a worker for APP (module:attr or file.py), until Ctrl-C.
+    """Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.
 
     Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
@@ -172,6 +174,7 @@ def _run(session: DevSession, app: str | None, target: AppTarget | None, *, relo
             stack.enter_context(session)
         except KeyboardInterrupt:
             return ExitCode.INTERRUPTED
+        session.registry = _serve_registry(session.bootstrap, stack)
         source = target.source() if target is not None and reload else None
         if app is not None:
             session.start_worker(app)
@@ -184,6 +187,24 @@ def _run(session: DevSession, app: str | None, target: AppTarget | None, *, relo
             _second_stop_kills(session)
         _say("stopping")
     return exit_code
+
+
+def _serve_registry(bootstrap: str, stack: ExitStack) -> str:
+    """Serve the schema registry from this process, and name it to the app. Returns its URL."""
+    from flowlog.client.cluster import Cluster
+    from flowlog.client.settings import ClientSettings
+    from flowlog.config.sections import HttpSettings
+    from flowlog.registry.client import VARIABLE
+    from flowlog.registry.server.routes import RegistryApp
+    from flowlog.registry.server.store import Store
+
+    store = stack.enter_context(closing(Store(Cluster(ClientSettings(bootstrap=bootstrap)))))
+    # It has no login, like the broker that it stores its schemas in.
+    server = WebServer(f"127.0.0.1:{free_port(REGISTRY_PORT)}", access=HttpSettings())
+    stack.callback(server.stop)
+    server.start(RegistryApp(store))
+    os.environ[VARIABLE] = server.url
+    return server.url
 
 
 class DevLoop:
@@ -240,6 +261,8 @@ def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> 
     """What runs where, and three commands to try."""
     kept = "temporary, deleted at the end" if session.is_temporary else "kept"
     rows = [("kafka", session.bootstrap), ("data", f"{session.data_dir} ({kept})")]
+    if session.registry:
+        rows.append(("registry", session.registry))
     if app is not None:
         folder = watched if watched is None or watched.is_dir() else watched.parent
         rows.append(("app", app))

@@ -22,11 +22,13 @@ class ReceivedRecord:
     headers: Headers = ()
     has_append_time: bool = False
     """The broker set the timestamp (LogAppendTime)."""
+    stored_bytes: int | None = None
+    """Its size in the log, if its key or value has been decoded."""
 
     @property
     def size_bytes(self) -> int:
         """Key and value together."""
-        return len(self.key or b"") + len(self.value or b"")
+        return self.stored_bytes or len(self.key or b"") + len(self.value or b"")
 
     @classmethod
     def of(cls, message: Any) -> ReceivedRecord:

@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
+from flowlog.streams.app import App
 from flowlog.streams.connection.attached import attach, detach
 from flowlog.streams.connection.client import Client
 from flowlog.streams.connection.commands import HistoryEntry, Outcome
@@ -28,8 +29,8 @@ from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runtime.memory.letters import MemoryLetters
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.queries.texts import Time
-from flowlog.streams.runtime.runnable import RunnableApp
 from flowlog.streams.runtime.tasks.outputs import BY_KEY, OutRow
+from flowlog.streams.serdes.formats.link import MemoryRegistry
 from flowlog.streams.table import GlobalTable, Table, WindowedTable
 from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
 from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
@@ -55,7 +56,7 @@ class TopologyTestDriver:
 
     def __init__(
         self,
-        app: RunnableApp,
+        app: App,
         *,
         partitions: int = 1,
         now_ms: int = START_MS,
@@ -68,11 +69,12 @@ class TopologyTestDriver:
         self._read: dict[str, list[int]] = {}
         self._last: tuple[str, OutRow, int] | None = None
         self._stack = ExitStack()
+        self._schemas = MemoryRegistry()
         self._holds = False
         self._waits = False
 
     def __enter__(self) -> Self:
-        self._stack.enter_context(self._app._registry.in_memory())
+        self._stack.enter_context(self._app._registry.in_memory(self._schemas))
         self._worker.start()
         self._attach()
         has_cron = any(isinstance(node, CronNode) for _, node in self._worker.topology.stores())
@@ -353,7 +355,7 @@ class TopologyTestDriver:
             self._worker.commit()
         self._work()
 
-    def deploy(self, app: RunnableApp, *, resources: Fakes | None = None) -> None:
+    def deploy(self, app: App, *, resources: Fakes | None = None) -> None:
         """Go on with changed code, on the same topics and state. Its backfills run before it returns.
 
         From then on, use the topics and tables of the new app.
@@ -371,6 +373,7 @@ class TopologyTestDriver:
                 f"{topology.app} does not have the state of {self._worker.topology.app}",
                 hint="keep the app's name and version",
             )
+        self._stack.enter_context(app._registry.in_memory(self._schemas))
         self._worker.deploy(topology)
         self._detach()
         self._app = app

@@ -6,12 +6,16 @@ import sys
 from contextlib import ExitStack, closing, contextmanager
 
 import httpx
+import pytest
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.ports import free_ports
+from flowlog.registry.client import Registry
 from flowlog.registry.server.routes import RegistryApp
 from flowlog.registry.server.state import State
 from flowlog.registry.server.store import Store
+from flowlog.testing.broker_process import BrokerProcess
 from flowlog.web.server import WebServer
 
 
@@ -48,6 +52,18 @@ def serving(bootstrap=None, *, wrap=lambda app: app):
         client = stack.enter_context(httpx.Client(base_url=server.url, timeout=60, trust_env=False))
         client.url, client.store = server.url, store
         yield client
+
+
+@contextmanager
+def broker_with_registry(folder):
+    """Yields a broker's process; `.registry` is the URL of its HTTP port."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    settings = {"auto.create.topics.enable": "true", "group.initial.rebalance.delay.ms": "0"}
+    with BrokerProcess(folder, settings, arguments=["--http", address]) as broker:
+        broker.registry = f"http://{address}"
+        with pytest.raises(ValueError, match="no schema"):  # The client waits until it serves.
+            Registry(broker.registry, timeout_s=120).schema(1)
+        yield broker
 
 
 class Gate:

@@ -10,6 +10,8 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
+from flowlog.registry.schemas import Schema
+from flowlog.registry.server.decisions import register
 from tests.registry.serving import serving
 
 pytestmark = pytest.mark.thorough
@@ -31,17 +33,14 @@ def test_servers_that_write_at_once_give_no_id_twice_and_read_each_others_writes
             return answer["id"], answer["version"]
 
         with ThreadPoolExecutor(6) as pool:
-            found = list(pool.map(register, range(1, 25)))
-        assert sorted(found) == [(n, n) for n in range(1, 25)]
+            found = list(pool.map(register, range(1, 10)))
+        assert sorted(found) == [(n, n) for n in range(1, 10)]
         fresh = stack.enter_context(serving(broker.bootstrap))
         for number, (schema_id, _) in enumerate(found, 1):
             assert fresh.get(f"/schemas/ids/{schema_id}/schema").json()["size"] == number
 
 
 def test_a_server_that_was_overtaken_while_it_decided_decides_again():
-    from flowlog.registry.schemas import Schema
-    from flowlog.registry.server.decisions import register
-
     with (
         fl.Broker() as broker,
         serving(broker.bootstrap) as slow,

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from flowlog.registry.errors import InvalidSchemaError
 from flowlog.registry.schemas import Resolved
 from flowlog.registry.types import parse
+from flowlog.registry.types.json_schema_changes import Part, problems
 from flowlog.registry.types.protobuf import indexes_of, read_indexes
 from tests.registry.serving import Gate, serving
 
@@ -96,11 +97,12 @@ SCHEMAS = schemas(
 )
 
 
+@pytest.mark.thorough
 @settings(deadline=None)
 @given(SCHEMAS, SCHEMAS, SCHEMAS)
 def test_a_json_schema_that_is_called_compatible_accepts_what_the_writer_does(both, read, written):
     reader, writer = both | read, both | written
-    if not why("JSON", reader, writer):
+    if not any(problems(Part(reader, None), Part(writer, None))):
         takes, gives = (jsonschema.Draft7Validator(one).is_valid for one in (reader, writer))
         assert [value for value in VALUES if gives(value) and not takes(value)] == []
 

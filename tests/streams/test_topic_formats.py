@@ -6,6 +6,7 @@ import json
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from functools import partial
 from typing import Literal
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -21,7 +22,6 @@ from flowlog.registry.types import parse
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime.queries.texts import value_field
 from flowlog.streams.runtime.shipping import pack_app, unpack_app
-from flowlog.streams.topology.definition import compare, define
 from tests.registry.serving import generated
 
 
@@ -169,7 +169,24 @@ def test_a_writers_avro_schema_is_fitted_to_the_class():
         good = written(app, schema, {"more": "x", "price": 3, "at": 17})
         for data in b"{}", head_of(99) + good[5:], good[:-1], good + b"\0", good:
             t.send_raw("visits", data)
-        assert [r.value for r in t.read_raw("json")] == [b'{"at":17,"price":3.0,"page":"/"}']
+        assert [record.value for record in t.read("json")] == [Visit(17, 3.0, "/")]
+
+
+PAGE = {"name": "page", "type": "string", "default": "other"}
+VISIT = {
+    "type": "record",
+    "name": "Visit",
+    "fields": [{"name": "at", "type": "int"}, {"name": "price", "type": "float"}, PAGE],
+}
+
+
+@pytest.mark.parametrize("form", [fl.msgpack, fl.json_schema, partial(fl.avro, schema=VISIT)])
+def test_a_default_that_was_filled_in_is_written(form):
+    app = fl.App("shop")
+    app.topic("in", value=Visit).to(app.topic("out", value=form(Visit)))
+    with app.test() as t:
+        t.send_raw("in", b'{"at": 1, "price": 0.1}')
+        assert b"/" in t.read_raw("out")[0].value
 
 
 @pytest.mark.parametrize(
@@ -229,14 +246,30 @@ def test_a_mistake_is_reported_when_it_is_declared(declare):
         declare()
 
 
-def test_a_new_field_or_another_format_does_not_change_the_stored_definition():
-    def definition(form, kind):
+@pytest.mark.parametrize("key", [int, fl.avro(int)])
+def test_a_table_goes_on_through_a_schema_change(key):
+    def shop(kind):
         app = fl.App("shop")
-        app.table("visits", key=form(int), value=form(kind))
-        return define(app.topology(), {})
+        return app, app.table("visits", key=key, value=fl.avro(kind))
 
     older = msgspec.defstruct("Visit", [("at", int), ("price", float)])
-    assert list(compare(definition(fl.avro, older), definition(fl.json_schema, Visit))) == []
+    (before, _), (after, visits) = shop(older), shop(Visit)
+    with before.test() as t:
+        t.send("visits", older(1, 2.0), key=7)
+        t.deploy(after)
+        t.send("visits", Visit(3, 4.0, "/b"), key=8)
+        assert [asyncio.run(visits.get(n)) for n in (7, 8)] == [Visit(1, 2.0), Visit(3, 4.0, "/b")]
+
+
+@pytest.mark.thorough
+def test_tables_of_formatted_keys_have_the_same_results_through_faults():
+    app = fl.App("shop")
+    visits = app.topic("visits", key=fl.avro(int), value=fl.avro(Visit))
+    visits.count(name="counts")
+    app.table("names", key=fl.avro(int), value=fl.avro(str))
+    inputs = {"visits": [fl.rec(Visit(n, 1.0), key=n % 5) for n in range(30)]}
+    inputs["names"] = [fl.rec(None if n % 4 == 0 else f"n{n}", key=n % 5) for n in range(30)]
+    fl.testing.check(app, inputs, runs=3)
 
 
 class Point:

@@ -60,6 +60,7 @@ class DevSession:
         self.is_temporary = data_dir is None
         self.bootstrap = ""
         self.http = ""
+        self.registry = ""
         self.worker: Child | None = None
         self._port = port
         self._settings = {**DEV_SETTINGS, **(settings or {})}

@@ -198,7 +198,8 @@ class _Call:
                 state, subject, schema, schema_id=schema_id, version=version
             )
         )
-        return {"id": one.id, "version": one.version, **msgspec.to_builtins(one.schema)}
+        # No text: Confluent's Python client would keep it, and later take it for a serialized descriptor.
+        return {"id": one.id, "version": one.version}
 
     def delete_subject(self, subject: str) -> Any:
         permanent = self.flag("permanent")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Protocol
 
 from flowlog.streams.runtime.queries.local import QueryService
-from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.topology.topology import Topology
 
 
@@ -30,11 +29,6 @@ class RunnableApp(Protocol):
     @property
     def replication_factor(self) -> int | None:
         """The replication factor of the topics that it creates."""
-        ...
-
-    @property
-    def _registry(self) -> RegistryLink:
-        """Where its formats find their schemas."""
         ...
 
     def topology(self) -> Topology:

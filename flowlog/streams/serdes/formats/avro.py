@@ -15,7 +15,7 @@ from flowlog.streams.serdes.exact import proof_for
 
 from .avro_schema import schema_of
 from .binding import Codec, Place, Registration
-from .classes import Scale, dumper, loader
+from .classes import Scale, dumper, loader, with_defaults
 from .link import AnyRegistry, Cached
 
 
@@ -46,6 +46,8 @@ class Avro:
     def _write(self) -> Callable[[Any], bytes]:
         """Each value is read back, unless its types show that nothing can be lost."""
         own, dump = self._own, dumper(self._kind)
+        if not self._is_derived:  # Its defaults may not be those of the class.
+            dump = with_defaults(self._kind, dump)
         if not self._is_derived or "logicalType" in self._text:
             return lambda value: own.write_exactly(dump(value))
         is_exact = proof_for(self._kind)

@@ -9,20 +9,24 @@ from collections.abc import Callable, Mapping
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
 
 from flowlog.errors import ConfigError
 from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.losses import parts_of
 from flowlog.streams.serdes.numbers import plain_number
 from flowlog.streams.serdes.typed_json import models_in, type_name, types_in, writes_aliases
+
+T = TypeVar("T")
 
 Scale = int | Mapping[str, int]
 """The digits after the point: of all decimals, or by the name of their field."""
 
 _ATOMS: Final = (bytes, bytearray, datetime, date, time, Decimal, UUID)
+_SCALARS: Final = frozenset((*_ATOMS, str, int, float, bool, types.NoneType))
 
 
 class Field(NamedTuple):
@@ -92,6 +96,28 @@ def dumper(kind: Any) -> Callable[[Any], Any]:
     computed = {name for model in models for name in getattr(model, "model_computed_fields", ())}
     options = {"by_alias": by_alias, "round_trip": bool(computed), "warnings": "error"}
     return lambda value: to_builtins(adapter.dump_python(value, **options))
+
+
+def with_defaults(kind: Any, write: Callable[[Any], T]) -> Callable[[Any], T]:
+    """Have a function of msgspec write every field of a dataclass.
+
+    msgspec leaves a default in the class when it reads, and then omits the field when it writes.
+    """
+    classes = [one for one in types_in(kind) if dataclasses.is_dataclass(one)]
+    if all(field.default is UNSET for one in classes for field in fields_of(one) or ()):
+        return write
+    return lambda value: write(_filled(value))
+
+
+def _filled(value: Any) -> Any:
+    if hasattr(value, "__dataclass_fields__") and hasattr(value, "__dict__"):
+        own = vars(value)
+        if len(own) < len(value.__dataclass_fields__):
+            own.update({one.name: getattr(value, one.name) for one in dataclasses.fields(value)})
+    for part in (parts_of(value) or {}).values():
+        if type(part) not in _SCALARS:
+            _filled(part)
+    return value
 
 
 def loader(kind: Any) -> Callable[[Any], Any]:

@@ -15,6 +15,7 @@ from flowlog.streams.serdes.exact import proof_for
 from flowlog.streams.serdes.typed_json import json_serde, models_in, writes_aliases
 
 from .binding import Codec, Place, Registration
+from .classes import with_defaults
 from .link import Cached
 
 _DRAFT_7: Final = "http://json-schema.org/draft-07/schema#"
@@ -38,8 +39,10 @@ def codec(
     plain, head = json_serde(kind), registration.head(place, lambda _: Schema(text, "JSON"))
     own = Cached(place.link, lambda *_: (Parsed(Resolved(text, "JSON")), proof_for(kind)))
 
+    write = with_defaults(kind, plain.encode)
+
     def encode(value: Any) -> bytes:
-        (schema, is_exact), encoded = own(), plain.encode(value)
+        (schema, is_exact), encoded = own(), write(value)
         may_be_wrong = (
             not (is_derived and is_exact(value)) or b"NaN" in encoded or b"Inf" in encoded
         )

@@ -45,7 +45,6 @@ class RegistryLink:
         if not isinstance(given, str | Registry | None):
             raise ConfigError(f"registry={given!r}", hint="a URL, or fl.Registry(...)")
         self.current: AnyRegistry | None = Registry(given) if isinstance(given, str) else given
-        self._memory = MemoryRegistry()
 
     def get(self) -> AnyRegistry:
         """Raises RegistryError if none is named."""
@@ -62,9 +61,9 @@ class RegistryLink:
         return self.current
 
     @contextmanager
-    def in_memory(self) -> Iterator[None]:
+    def in_memory(self, memory: MemoryRegistry | None = None) -> Iterator[None]:
         """Leave the real registry alone."""
-        before, self.current = self.current, self._memory
+        before, self.current = self.current, memory or MemoryRegistry()
         try:
             yield
         finally:

@@ -21,7 +21,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import is_dict, json_serde, models_in, type_name
 
 from .binding import Codec, Registration, topic_format
-from .classes import Scale, check_scale, dumper, fields_of, loader
+from .classes import Scale, check_scale, dumper, fields_of, loader, with_defaults
 from .debezium import key_codec, row_codec
 from .debezium_columns import NANOSECONDS, Columns, Unit
 
@@ -60,7 +60,7 @@ def msgpack(kind: type[T]) -> Serde[T]:
         dump, load, unpack = dumper(kind), loader(kind), Decoder().decode
         codec = Codec(lambda value: pack(dump(value)), lambda data: load(unpack(data)))
     else:
-        codec = Codec(pack, Decoder(kind).decode)
+        codec = Codec(with_defaults(kind, pack), Decoder(kind).decode)
     return topic_format("msgpack", kind, lambda _: codec)
 
 
