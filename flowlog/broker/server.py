@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -35,6 +35,7 @@ from flowlog.broker.controller.records import (
     PartitionChangeRecord,
     PartitionRecord,
     RemoveTopicRecord,
+    UserScramCredentialRecord,
 )
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
@@ -53,6 +54,7 @@ from flowlog.broker.storage.files.file_system import FileSystem
 from flowlog.clock import Clock, SystemClock
 from flowlog.logs import RARELY
 
+from .acls.authorizer import Authorizer
 from .apis import load_apis
 
 if TYPE_CHECKING:
@@ -146,10 +148,16 @@ class BrokerServer:
     def is_stopping(self) -> bool:
         return self._stopping
 
+    @property
+    def scram_credentials(self) -> Mapping[tuple[str, int], UserScramCredentialRecord]:
+        return self._node.controller.image.scram_credentials
+
+    @property
+    def has_current_metadata(self) -> bool:
+        return self._cluster is None or not self._cluster.is_outdated
+
     async def _start(self, stack: AsyncExitStack) -> None:
-        self._listeners = OpenListeners(
-            self.config, lambda: self._node.controller.image.scram_credentials, self._clock
-        )
+        self._listeners = OpenListeners(self.config, self, self._clock)
         self._initial_users = read_initial_users(self.config)
         self.config = await find_cluster(self.config, self._files)
         self._node = node = await Node.open(self.config, self._clock, files=self._files)
@@ -239,6 +247,9 @@ class BrokerServer:
 
     def _all_services(self, node: Node, topics: TopicAdmin, coordinators: Coordinators) -> Services:
         config = self.config
+        authorizer = Authorizer.if_configured(
+            config, node.controller.image, self._clock, lambda: self._coordinators is not None
+        )
         return Services(
             config=config,
             clock=self._clock,
@@ -260,7 +271,8 @@ class BrokerServer:
             markers=coordinators.markers,
             share_states=coordinators.share_states,
             shares=coordinators.shares,
-            apis=load_apis(for_nodes=self._cluster is not None),
+            apis=load_apis(for_nodes=self._cluster is not None, is_guarded=authorizer is not None),
+            authorizer=authorizer,
             cluster=self._cluster,
             accept_join=self._accept_join,
             fetch_sessions=FetchSessions(

@@ -6,6 +6,7 @@ topics exactly; without it, they are recognised by their names.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -16,7 +17,7 @@ from flowlog.text_files import data_path
 
 from . import options
 from .app_rebuild import rebuild_command, warn_of_deleted_records
-from .apps import load_app
+from .apps import is_code, load_app
 from .commands import Group, confirm
 from .deleting import position_in_words, records_in
 from .output import Column, emit, emit_document, table_section
@@ -86,7 +87,7 @@ def describe_command(app: str) -> None:
         }
         for member in members
     ]
-    inputs = input_rows(cluster, name, topology)
+    inputs = input_rows(cluster, name, topology, chosen.note)
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,
@@ -157,7 +158,7 @@ def reset_command(
     begin = parse_position(position, now_ms=now_ms)
     if begin.anchor not in (Anchor.START, Anchor.END, Anchor.TIME):
         raise ConfigError(f"--to {position}: an app begins at start, end or @TIME")
-    if not _is_code(app) and begin.anchor is not Anchor.START:
+    if not is_code(app) and begin.anchor is not Anchor.START:
         raise ConfigError(
             f"--to {position} needs the app's code to find its input topics",
             hint="give APP as module:attr or file.py",
@@ -230,10 +231,6 @@ def _skipped_input(cluster: Any, plan: ResetPlan) -> str:
     return f", and skips up to {plural(count, 'input record')}" if count else ""
 
 
-def _is_code(app: str) -> bool:
-    return ":" in app or app.endswith(".py")
-
-
 def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
     """The application id, and the topology if the app's code is given.
 
@@ -243,7 +240,7 @@ def resolve_app(cluster: Any, app: str) -> tuple[str, Topology | None]:
     from flowlog.streams.runtime.kafka.version_log import VersionLog
     from flowlog.streams.topology.names import application_id
 
-    if not _is_code(app):
+    if not is_code(app):
         return application_id(app, VersionLog(cluster, app).refresh().live), None
     topology = with_current_matches(cluster, load_app(app).topology())
     return topology.app, topology
@@ -285,8 +282,10 @@ def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> No
     )
 
 
-def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[str, Any]]:
-    """A row for each topic that the app reads."""
+def input_rows(
+    cluster: Any, name: str, topology: Topology | None, on_note: Callable[[str], None]
+) -> list[dict[str, Any]]:
+    """A row for each topic that the app reads. `on_note` gets the limits of their lag in seconds."""
     from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
     from flowlog.client.group_offsets import group_lag, lag_notes, partition_lags
     from flowlog.client.offsets import partitions_of
@@ -307,7 +306,7 @@ def input_rows(cluster: Any, name: str, topology: Topology | None) -> list[dict[
     never_read = dict.fromkeys(p for topic in unread for p in partitions_of(cluster, topic))
     lags += partition_lags(cluster, never_read, {}, now_ms=SystemClock().now_ms())
     for note in lag_notes(lags):
-        options.current().note(note)
+        on_note(note)
     by_topic: dict[str, list[Any]] = {}
     for lag in lags:
         by_topic.setdefault(lag.partition.topic, []).append(lag)

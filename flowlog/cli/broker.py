@@ -29,7 +29,7 @@ from flowlog.text_files import EncodingError, read_text
 
 from . import options
 from .commands import ProcessCommand
-from .http_options import allow_host_option
+from .http_options import allow_host_option, console_option
 from .java_properties import parse_properties
 
 log: Final = logging.getLogger("flowlog.cli")
@@ -167,9 +167,10 @@ def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
     metavar="HOST:PORT",
     envvar="FLOWLOG_BROKER_HTTP",
     show_envvar=True,
-    help="Serve /metrics, /livez and /readyz here; PORT+ is that port or the next free one.",
+    help="Serve the console, /metrics, /livez and /readyz here; PORT+ is that port or the next free one.",
 )
 @allow_host_option
+@console_option
 @click.option(
     "--processes",
     type=click.IntRange(min=1),
@@ -298,12 +299,13 @@ def refuse_open_listener(settings: Mapping[str, str]) -> None:
     Raises:
         ConfigError: a listener that other machines reach.
     """
-    from flowlog.broker.config.listeners import read_listeners
+    from flowlog.broker.config.listeners import LISTENERS, ListenerSettings, endpoints
 
-    for listener in read_listeners(settings).values():
-        if (weakness := listener.security.weakness) and not is_loopback(listener.bound.host):
+    for name, endpoint in endpoints(settings, LISTENERS, host="").items():
+        weakness = ListenerSettings.of(name, settings).weakness
+        if weakness and not is_loopback(endpoint.host):
             raise ConfigError(
-                f"{listener.bound} accepts remote connections {weakness}",
+                f"{endpoint} accepts remote connections {weakness}",
                 hint="listen on 127.0.0.1, use SASL_SSL or SSL with ssl.client.auth=required,"
                 " or add --insecure if the network is trusted",
             )

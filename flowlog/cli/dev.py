@@ -35,7 +35,7 @@ from . import options
 from .apps import AppTarget, parse_target
 from .commands import ProcessCommand
 from .exits import ExitCode
-from .http_options import allow_host_option
+from .http_options import allow_host_option, console_option
 
 REGISTRY_PORT: Final = 8081
 RESCAN_MS: Final = 1_000
@@ -134,6 +134,7 @@ class Watcher:
     help=f"Where the app answers queries; PORT+ is that port or the next free one (default {DEFAULT_HTTP}).",
 )
 @allow_host_option
+@console_option
 @click.option("--no-reload", is_flag=True, help="Do not restart the app when its files change.")
 def command(
     app: str | None,

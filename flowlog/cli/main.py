@@ -32,6 +32,10 @@ COMMANDS: Final = {
         "flowlog.cli.worker",
         "Run APP (module:attr or file.py[:attr]) until SIGTERM or Ctrl-C.",
     ),
+    "console": (
+        "flowlog.cli.console",
+        "Serve the web console for a cluster until SIGTERM or Ctrl-C.",
+    ),
     "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
     "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
     "doctor": (
@@ -53,6 +57,8 @@ COMMANDS: Final = {
     ),
     "groups": ("flowlog.cli.groups", "Inspect consumer groups and their lag, and reset offsets."),
     "txn": ("flowlog.cli.txn", "Inspect transactions; find and abort hanging ones."),
+    "users": ("flowlog.cli.users", "List, add and remove SCRAM users, and change their passwords."),
+    "acl": ("flowlog.cli.acl", "List, add, remove and check ACLs; grant an app what it needs."),
     "state": ("flowlog.cli.state", "Query a running app's tables."),
     "bench": ("flowlog.cli.bench.command", "Measure a cluster's throughput and latency."),
     "log": ("flowlog.cli.log.command", "Inspect and verify log files without a broker."),
