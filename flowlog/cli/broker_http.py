@@ -35,6 +35,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import resolve_settings
 from flowlog.console.mount import MountedConsole, chosen_mode
 from flowlog.logs import configure_logging
+from flowlog.ports import is_loopback
 from flowlog.registry.server.routes import RegistryApp
 from flowlog.registry.server.store import Store
 from flowlog.web.metrics import metrics_route
@@ -56,9 +57,12 @@ def mounted_apps(bootstrap: str, server: WebServer, stack: ExitStack) -> list[Ba
     Called once, when the broker serves. The first route that matches wins, so an app at
     `Mount("", app)` goes last. `stack` is closed before the server stops.
     """
-    settings = resolve_settings(bootstrap)
-    registry = RegistryApp(stack.enter_context(closing(Store(Cluster(settings))))).routes()
-    if (mode := chosen_mode()) == "off":
+    settings, mode = resolve_settings(bootstrap), chosen_mode()
+    store = stack.enter_context(closing(Store(Cluster(settings))))
+    # A console that anyone may write with can write the registry's topic too.
+    may_change = server.access.has_token or is_loopback(server.host) or mode == "read-write"
+    registry = RegistryApp(store, may_change=may_change).routes()
+    if mode == "off":
         return [*registry, Route("/", lambda _: RedirectResponse("metrics"))]
     console = MountedConsole(settings, mode=mode, host=server.host)
     stack.callback(console.close)

@@ -135,13 +135,13 @@ def _part_encoder(topic: str, part: str, given: dict[str, Any]) -> Callable[[byt
     if file is None and form in (None, "raw"):
         return None
     from flowlog.registry import display
-    from flowlog.registry.client import VARIABLE, Registry, registry_from_environment
+    from flowlog.registry.client import VARIABLE, named_registry
     from flowlog.registry.schemas import Schema
     from flowlog.registry.types import require_library
 
     if form == "msgpack":
         return display.json_to_msgpack
-    registry = Registry(given["registry"]) if given["registry"] else registry_from_environment()
+    registry = named_registry(given["registry"])
     if registry is None:
         raise ConfigError(
             "no schema registry is named", hint=f"pass --registry URL, or set {VARIABLE}"

@@ -5,9 +5,11 @@ from __future__ import annotations
 import shlex
 import threading
 from collections.abc import Sequence
+from contextlib import ExitStack
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from flowlog.registry.display import open_decoder
 
 from .activities import Activities
 from .catalog import CatalogCache
@@ -28,7 +30,9 @@ class Context:
         self.catalog = CatalogCache(self.cluster)
         self.sampler = Sampler(self.cluster, self.catalog, closing)
         self.activities = Activities(self.cluster, workers)
-        self.decoder = Decoder()
+        self.stack = ExitStack()
+        """What is closed with the console."""
+        self.decoder = Decoder(open_decoder(self.cluster, self.stack))
 
     def refresh(self) -> None:
         """Call it after a change, so that the next page shows it."""

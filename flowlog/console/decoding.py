@@ -2,21 +2,42 @@
 
 from __future__ import annotations
 
+import logging
+import time
 from base64 import b64encode
 from typing import Any, Final
 
 from flowlog.client.records import ReceivedRecord
+from flowlog.errors import FlowlogError
+from flowlog.logs import RARELY
+from flowlog.registry import display
+from flowlog.registry.schemas import is_framed
+
+log: Final = logging.getLogger("flowlog.console")
 
 PREVIEW_LENGTH: Final = 2000
 """Of a key, value or header in a list, in characters or bytes."""
 PREVIEW_HEADERS: Final = 50
+RETRY_S: Final = 10.0
+"""After a failure of the schema registry, so that a page does not wait for it with each record."""
 
 
 class Decoder:
     """Text stays text, so that the browser rounds no number in it."""
 
+    def __init__(self, formats: display.Decoder) -> None:
+        self._formats = formats
+        self._retry_s = 0.0
+
     def text(self, data: bytes) -> tuple[str, str | None]:
         """The name of the format, and the bytes as text; None if they are not text."""
+        if is_framed(data) and time.monotonic() >= self._retry_s:
+            try:
+                if (decoded := self._formats.decode(data)).format != "raw":
+                    return decoded.format, decoded.data.decode()
+            except FlowlogError as error:
+                log.warning("the console shows records undecoded: %s", error, extra=RARELY)
+                self._retry_s = time.monotonic() + RETRY_S
         try:
             return "text", data.decode()
         except UnicodeDecodeError:

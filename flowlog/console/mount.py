@@ -67,6 +67,7 @@ class MountedConsole:
         self._closing.set()
         if self._console is not None:
             self._console.context.sampler.wait_closed()
+            self._console.context.stack.close()
 
     def _load(self) -> Console:
         from .app import Console

@@ -27,6 +27,7 @@ log: Final = logging.getLogger("flowlog.registry")
 
 VARIABLE: Final = "FLOWLOG_REGISTRY"
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
+TIMEOUT_S: Final = 30.0
 REQUEST_TIMEOUT_S: Final = 15.0
 PAUSES_S: Final = 0.05, 1.0
 """The first and the longest pause between attempts."""
@@ -66,7 +67,7 @@ class Registry:
         ca: str | None = None,
         certificate: str | None = None,
         key: str | None = None,
-        timeout_s: float = 30.0,
+        timeout_s: float = TIMEOUT_S,
     ) -> None:
         self._urls = [_parse_url(one.strip()) for one in url.split(",")]
         self._token = token or os.environ.get(f"{VARIABLE}_TOKEN")
@@ -169,10 +170,9 @@ class Registry:
             try:
                 return _read_answer(url, path, *self._exchange(url, path, body), answer)
             except RegistryError as error:
+                is_answer = isinstance(error, RefusedError) and error.number in _NOT_FOUND
                 on_failure = this_thread.on_failure
-                if on_failure is not None and not (
-                    isinstance(error, RefusedError) and error.number in _NOT_FOUND
-                ):
+                if on_failure is not None and not is_answer:
                     on_failure(error)
                 is_late = on_failure is None and time.monotonic() + pause_s > deadline_s
                 if is_late or not error.may_pass:
@@ -239,10 +239,10 @@ class Registry:
         return context
 
 
-def registry_from_environment() -> Registry | None:
-    """The registry that `FLOWLOG_REGISTRY` names."""
-    url = os.environ.get(VARIABLE)
-    return Registry(url) if url else None
+def named_registry(url: str | None = None, *, timeout_s: float = TIMEOUT_S) -> Registry | None:
+    """The registry at `url`, or the one that `FLOWLOG_REGISTRY` names."""
+    url = url or os.environ.get(VARIABLE)
+    return Registry(url, timeout_s=timeout_s) if url else None
 
 
 def _read_answer(url: SplitResult, path: str, status: int, body: bytes, answer: type[T]) -> T:

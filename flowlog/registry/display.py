@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 
-from .client import VARIABLE, Registry, registry_from_environment
+from .client import VARIABLE, named_registry
 from .json_text import as_json
 from .schemas import HEAD_BYTES, Resolved, head_of, id_in, is_framed
 from .types import Parsed, parse
@@ -23,6 +24,8 @@ FindSchema = Callable[[int], Resolved]
 """As `Registry.schema`."""
 
 UNKNOWN_IDS_MAX: Final = 10_000
+UNKNOWN_S: Final = 60.0
+"""For this long, "auto" does not ask again for an id that the registry did not have."""
 
 _NAMES: Final = {"AVRO": "avro", "PROTOBUF": "protobuf", "JSON": "json-schema"}
 
@@ -46,7 +49,7 @@ class Decoder:
     def __init__(self, find_schema: FindSchema) -> None:
         self._find_schema = find_schema
         self._schemas: dict[int, tuple[str, Parsed]] = {}
-        self._unknown_ids: set[int] = set()
+        self._unknown_until_s: dict[int, float] = {}
 
     def decode(self, data: bytes, encoding: Encoding = "auto") -> Decoded:
         """With "auto", what names a schema and fits it is decoded, and all else stays raw.
@@ -57,7 +60,7 @@ class Decoder:
         """
         if encoding == "auto" and is_framed(data):
             with suppress(ValueError):  # A binary number begins with zeros too.
-                if id_in(data) not in self._unknown_ids:
+                if self._unknown_until_s.get(id_in(data), 0.0) <= time.monotonic():
                     return self.decode(data, "registry")
         if encoding in ("auto", "raw"):
             return Decoded("raw", data)
@@ -77,9 +80,9 @@ class Decoder:
                 source = self._find_schema(schema_id)
                 self._schemas[schema_id] = _NAMES[source.type], parse(source)
             except ValueError:
-                if len(self._unknown_ids) >= UNKNOWN_IDS_MAX:
-                    self._unknown_ids.clear()
-                self._unknown_ids.add(schema_id)
+                if len(self._unknown_until_s) >= UNKNOWN_IDS_MAX:
+                    self._unknown_until_s.clear()
+                self._unknown_until_s[schema_id] = time.monotonic() + UNKNOWN_S
                 raise
         return self._schemas[schema_id]
 
@@ -89,7 +92,7 @@ def open_decoder(cluster: Cluster, stack: ExitStack, url: str | None = None) -> 
 
     It connects when it meets a schema id. `stack` closes it.
     """
-    if registry := Registry(url) if url else registry_from_environment():
+    if registry := named_registry(url, timeout_s=cluster.timeout_s):
         return Decoder(registry.schema)
     from .server.store import Store
 

@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
-from typing import Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, Self, TypeVar, cast, get_args, overload
 
 from flowlog.errors import ConfigError
-from flowlog.streams.app import App
 from flowlog.streams.connection.attached import attach, detach
 from flowlog.streams.connection.client import Client
 from flowlog.streams.connection.commands import HistoryEntry, Outcome
@@ -37,6 +36,9 @@ from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
 from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topics import Topic
+
+if TYPE_CHECKING:
+    from flowlog.streams.app import App
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -86,6 +88,7 @@ class TopologyTestDriver:
     def __exit__(self, *_: object) -> None:
         self._detach()
         self._worker.crash()
+        self._stack.close()
 
     # Records
 
@@ -389,7 +392,6 @@ class TopologyTestDriver:
         self._connection.close()
         detach(self._app, self._connection)
         self._app.set_query_service(None)
-        self._stack.close()
 
     def _named(self, name: str) -> Topic[Any, Any]:
         topics = {topic.name: topic for topic in self._app.topology().external_topics}

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import islice
 
+import httpx
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.schema_registry import SchemaRegistryClient
@@ -98,6 +99,8 @@ def test_confluents_avro(broker, theirs):
     assert theirs.get_versions("avro-value") == [1, 2]
     shown = run(broker, "consume", "avro", "-e").splitlines()
     assert shown[0] == '{"total":"-1.25","at":"2026-01-02T03:04:05.006000Z"}'
+    url, place = f"{broker.registry}/api/v1/record", {"topic": "avro", "partition": 0, "offset": 0}
+    assert json.dumps(shown[0]) in httpx.get(url, params=place, timeout=60, trust_env=False).text
 
 
 @dataclass

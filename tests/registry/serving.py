@@ -38,7 +38,7 @@ class MemoryStore:
 
 
 @contextmanager
-def serving(bootstrap=None, *, wrap=lambda app: app):
+def serving(bootstrap=None, *, wrap=lambda app: app, access=None):
     """Yields an HTTP client with `.url` and `.store`. Without a cluster, the store is in memory."""
     with ExitStack() as stack:
         store = MemoryStore()
@@ -46,7 +46,7 @@ def serving(bootstrap=None, *, wrap=lambda app: app):
             store = stack.enter_context(
                 closing(Store(Cluster(ClientSettings(bootstrap=bootstrap))))
             )
-        server = WebServer("127.0.0.1:0")
+        server = WebServer("127.0.0.1:0", access=access)
         server.start(wrap(RegistryApp(store)))
         stack.callback(server.stop)
         client = stack.enter_context(httpx.Client(base_url=server.url, timeout=60, trust_env=False))

@@ -7,9 +7,11 @@ import pytest
 from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse
 
 import flowlog as fl
+from flowlog.config.sections import HttpSettings
 from flowlog.ports import free_ports
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.schemas import Schema
+from flowlog.security.authority import Authority
 from flowlog.streams.connection.waiting import when_registry_answers
 from tests.registry.serving import Gate, serving
 
@@ -60,6 +62,19 @@ def test_it_logs_in_and_shows_no_password(gate, url, monkeypatch):
     with pytest.raises(RegistryError) as raised:
         with_login.schema(2)
     assert "ada" not in f"{raised.value} {with_login}"
+
+
+def test_it_passes_the_tls_and_the_login_of_flowlogs_port(tmp_path):
+    authority, token = Authority.create(), "t" * 32
+    (certificate := tmp_path / "http.pem").write_text(authority.issue("http", ["127.0.0.1"]))
+    (ca := tmp_path / "ca.pem").write_text(authority.pem)
+    with serving(access=HttpSettings(token=token, certificate=str(certificate))) as http:
+        assert fl.Registry(http.url, token=token, ca=str(ca)).register("a", INT) == 1
+        assert fl.Registry(http.url.replace("//", f"//app:{token}@"), ca=str(ca)).schema(1)
+        with pytest.raises(RegistryError, match="not trusted"):
+            fl.Registry(http.url, token=token).schema(1)
+        with pytest.raises(RegistryError, match="status 401"):
+            fl.Registry(http.url, ca=str(ca)).schema(1)
 
 
 def test_it_tries_the_next_address(gate, url):

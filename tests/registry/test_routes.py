@@ -1,9 +1,15 @@
 """The REST API, on a store in memory."""
 
 import json
+from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
+from starlette.routing import Router
 
+from flowlog.cli.broker_http import mounted_apps
+from flowlog.config.sections import HttpSettings
+from flowlog.ports import free_ports
 from flowlog.registry.server.state import Record, State
 from tests.registry.serving import MemoryStore, serving
 
@@ -127,6 +133,15 @@ def test_a_schema_that_another_refers_to_stays(http):
     assert add(http, "order", order) == 409
     http.delete("/subjects/order"), http.delete("/subjects/item")
     assert code(http.delete("/subjects/item?permanent=true")) == 42206
+
+
+def test_an_open_port_without_a_token_takes_no_changes():
+    server = SimpleNamespace(host="0.0.0.0", access=HttpSettings())
+    with ExitStack() as stack:
+        routes = Router(mounted_apps(f"127.0.0.1:{free_ports(1)[0]}", server, stack))
+        http = stack.enter_context(serving(wrap=lambda _: routes))
+        assert http.get("/schemas/types").status_code == 200
+        assert add(http, "a", FIRST) == code(http.delete("/subjects/a")) == 403
 
 
 def test_modes(http):

@@ -306,3 +306,16 @@ def daily_report(ctx: fl.Ctx) -> fl.Rec[int, str]:
 
 assert_type(hourly_report.filter(bool), fl.Stream[str, int])
 assert_type(daily_report.filter(bool), fl.Stream[int, str])
+
+
+assert_type(app.topic("in-avro", value=fl.avro(Click)), fl.Topic[str, Click])
+assert_type(app.topic("packed", key=fl.msgpack(int), value=Click), fl.Topic[int, Click])
+assert_type(
+    app.table("rows", key=fl.debezium_key("id", int), value=fl.debezium(Click)),
+    fl.Table[int, Click],
+)
+assert_type(app.global_table("js", value=fl.json_schema(Click)), fl.GlobalTable[str, Click])
+assert_type(
+    app.topic("own", value=fl.serde(str, encode=str.encode, decode=bytes.decode)),
+    fl.Topic[str, str],
+)

@@ -291,8 +291,9 @@ _PATTERNS: Final = {re.compile(f"/{path.replace('*', '([^/]+)')}/?"): path for p
 class RegistryApp:
     """The ASGI app. It matches the raw path, because a subject may hold an encoded slash."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, *, may_change: bool = True) -> None:
         self._store = store
+        self._may_change = may_change
 
     def routes(self) -> list[BaseRoute]:
         """For a port that has other routes too."""
@@ -304,6 +305,10 @@ class RegistryApp:
         request = Request(scope, receive)
         try:
             handle, arguments = _handler(request.method, scope["raw_path"].decode(errors="replace"))
+            is_change = request.method in ("PUT", "DELETE") or handle is _Call.register
+            if is_change and not self._may_change:
+                reason = "this port is open to the network, and takes changes only with FLOWLOG_HTTP_TOKEN set"
+                raise RefusedError(403, reason)
             call = _Call(self._store, request.query_params, await _body(request))
             answer = await run_in_threadpool(handle, call, *arguments)
             response = answer if isinstance(answer, Response) else _json(answer)

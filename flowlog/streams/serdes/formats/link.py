@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from flowlog.errors import ConfigError
-from flowlog.registry.client import VARIABLE, Registry, registry_from_environment
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.schemas import Resolved, Schema, resolve
+
+if TYPE_CHECKING:
+    from flowlog.registry.client import Registry
 
 T = TypeVar("T")
 
@@ -34,7 +36,7 @@ class MemoryRegistry:
         return self.register(subject, schema)
 
 
-AnyRegistry = Registry | MemoryRegistry
+AnyRegistry: TypeAlias = "Registry | MemoryRegistry"
 
 
 class RegistryLink:
@@ -42,14 +44,20 @@ class RegistryLink:
 
     def __init__(self, given: str | Registry | None) -> None:
         """Raises ConfigError for anything but a URL or a registry."""
-        if not isinstance(given, str | Registry | None):
-            raise ConfigError(f"registry={given!r}", hint="a URL, or fl.Registry(...)")
-        self.current: AnyRegistry | None = Registry(given) if isinstance(given, str) else given
+        self.current: AnyRegistry | None = None
+        if given is not None:
+            from flowlog.registry.client import Registry
+
+            if not isinstance(given, str | Registry):
+                raise ConfigError(f"registry={given!r}", hint="a URL, or fl.Registry(...)")
+            self.current = Registry(given) if isinstance(given, str) else given
 
     def get(self) -> AnyRegistry:
         """Raises RegistryError if none is named."""
+        from flowlog.registry.client import VARIABLE, named_registry
+
         try:
-            self.current = self.current or registry_from_environment()
+            self.current = self.current or named_registry()
         except ConfigError as error:
             raise RegistryError(str(error), code="REGISTRY_MISSING", hint=error.hint) from None
         if self.current is None:
