@@ -200,6 +200,14 @@ def test_a_header_that_cannot_be_read_starts_a_new_trace(traces, value):
     assert ids_in(out.headers) == (span.context.trace_id, span.context.span_id)
 
 
+def test_a_trace_that_is_not_kept_still_reaches_the_outputs(traces):
+    app, lines = word_count()
+    with app.test() as test:
+        test.send(lines, "a", headers=[("traceparent", parent(7)[0][1][:-2] + b"00")])
+        [out] = test.read("app-totals")
+    assert (ids_in(out.headers)[0], traces.exporter.get_finished_spans()) == (7, ())
+
+
 def test_the_time_of_a_late_record_stays_its_last_header(traces):
     app, lines = word_count(window=fl.tumbling("1s"))
     with app.test(partitions=2) as test:

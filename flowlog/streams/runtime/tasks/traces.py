@@ -143,7 +143,13 @@ class TaskTraces:
         if not isinstance(step, MapNode):
             return function
         is_generator = step.function.form is Form.GENERATOR
-        return partial(self._generate if is_generator else self._call, step.name, function)
+        traced = partial(self._generate if is_generator else self._call, step.name, function)
+
+        def call(*arguments: Any) -> Any:
+            """Spans cost far more than a small step, even in a trace that is not kept."""
+            return (traced if trace.get_current_span().is_recording() else function)(*arguments)
+
+        return call
 
     def _call(self, name: str, function: Callable[..., Any], *arguments: Any) -> Any:
         with self._tracer.start_as_current_span(name):
