@@ -54,6 +54,7 @@ class FlowlogServer:
         *,
         module: str = "flowlog",
         processes: int = 1,
+        arguments: Sequence[str] = (),
         properties: Mapping[str, str] | None = None,
     ) -> None:
         """`module`: what to run in place of `python -m flowlog`."""
@@ -63,7 +64,10 @@ class FlowlogServer:
         self._processes = processes
         more = ("--processes", str(processes)) if processes > 1 else ()
         self._broker = BrokerProcess(
-            self.data_dir, {**_PROPERTIES, **(properties or {})}, module=module, arguments=more
+            self.data_dir,
+            {**_PROPERTIES, **(properties or {})},
+            module=module,
+            arguments=(*more, *arguments),
         )
 
     @property

@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import islice
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -23,6 +24,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from starlette.responses import PlainTextResponse
 
 import flowlog as fl
+from flowlog.ports import free_ports
 from flowlog.registry.errors import RegistryError
 from tests.e2e.waiting import wait_until
 from tests.registry.serving import Gate, broker_with_registry, generated, serving
@@ -212,3 +214,28 @@ def test_a_worker_that_skips_bad_records_loses_none_while_the_registry_is_away(b
             gate.response = None
             client.caught_up()
             assert [client.get(table, n).count for n in range(20)] == list(range(20))
+
+
+DEV_APP = """
+import flowlog as fl
+
+app = fl.App("words")
+app.topic("words", value=str).to(app.topic("framed", value=fl.avro(str)))
+"""
+
+
+def test_dev_names_its_registry_to_the_app(tmp_path):
+    (tmp_path / "words.py").write_text(DEV_APP)
+    broker = SimpleNamespace(bootstrap=f"127.0.0.1:{free_ports(1)[0]}")
+    options = "--port", broker.bootstrap.partition(":")[2], "--http", "127.0.0.1:0", "--no-reload"
+    with subprocess.Popen(
+        [sys.executable, "-m", "flowlog", "dev", "words.py", *options], cwd=tmp_path
+    ) as dev:
+        try:
+            produce(broker, "words", b"hi")
+            wait_until(
+                lambda: "framed" in run(broker, "topics", "list"), what="created", deadline_s=90
+            )
+            assert run(broker, "consume", "framed", "--from", "start", "-n", "1") == '"hi"\n'
+        finally:
+            dev.terminate()

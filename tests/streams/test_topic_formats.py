@@ -17,6 +17,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.registry.errors import RegistryError
 from flowlog.registry.schemas import Schema, head_of
 from flowlog.registry.types import parse
 from flowlog.streams.errors import ProcessingError
@@ -170,6 +171,15 @@ def test_a_writers_avro_schema_is_fitted_to_the_class():
         for data in b"{}", head_of(99) + good[5:], good[:-1], good + b"\0", good:
             t.send_raw("visits", data)
         assert [record.value for record in t.read("json")] == [Visit(17, 3.0, "/")]
+
+
+def test_a_schema_that_cannot_be_read_is_not_the_records_fault():
+    app = fl.App("shop", on_error="skip")
+    app.topic("visits", value=fl.avro(Visit)).to("json")
+    with app.test() as t:
+        schema_id = app._registry.get().register("any", Schema('"a.type.of.tomorrow"'))
+        with pytest.raises(RegistryError, match="cannot be read"):
+            t.send_raw("visits", head_of(schema_id))
 
 
 PAGE = {"name": "page", "type": "string", "default": "other"}

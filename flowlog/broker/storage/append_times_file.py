@@ -54,6 +54,8 @@ class AppendTimesFile:
         self._files = files
         self._path = f"{directory}/{APPEND_TIMES}"
         self._written: list[_Row] = []
+        self._captured: dict[str, tuple[tuple[str, int, int], _Row]] = {}
+        """By the log's folder: the row of an idle log is not made again."""
         self._writing = threading.Lock()
 
     def restore(self, logs: Iterable[PartitionLog]) -> None:
@@ -73,7 +75,15 @@ class AppendTimesFile:
 
     def begin_write(self, logs: Iterable[PartitionLog]) -> Callable[[], None]:
         """Capture the samples. Return a function that writes them, on any thread."""
-        return partial(self._write, [_row(log) for log in logs if log.append_times.offsets])
+        before, self._captured = self._captured, {}
+        for log in logs:
+            if log.append_times.offsets:
+                state = log.log_id, log.log_end_offset, log.append_times.tick
+                known = before.get(log.directory)
+                if known is None or known[0] != state:
+                    known = state, _row(log)
+                self._captured[log.directory] = known
+        return partial(self._write, [row for _, row in self._captured.values()])
 
     def _write(self, rows: list[_Row]) -> None:
         with self._writing:

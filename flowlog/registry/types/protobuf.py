@@ -23,7 +23,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 from google.protobuf.message import DecodeError
 
 from flowlog.extras import require
-from flowlog.registry.errors import InvalidSchemaError
+from flowlog.registry.errors import InvalidSchemaError, RegistryError
 from flowlog.registry.json_text import as_json
 from flowlog.registry.schemas import Resolved
 
@@ -209,12 +209,15 @@ def _compile(text: str, imports: dict[str, Any]) -> Any:
         (folder / "text" / _OWN_NAME).write_bytes(text.encode(errors="replace"))
         (folder / "in").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
         options = "-Itext", "--descriptor_set_in=in", "--descriptor_set_out=out", _OWN_NAME
-        done = subprocess.run(
-            [sys.executable, "-P", "-m", "grpc_tools.protoc", *options],
-            cwd=folder,
-            capture_output=True,
-            timeout=COMPILE_TIMEOUT_S,
-        )
+        try:
+            done = subprocess.run(
+                [sys.executable, "-P", "-m", "grpc_tools.protoc", *options],
+                cwd=folder,
+                capture_output=True,
+                timeout=COMPILE_TIMEOUT_S,
+            )
+        except subprocess.TimeoutExpired:
+            raise RegistryError("protoc takes too long", code="REGISTRY_UNAVAILABLE") from None
         if done.returncode:
             said = done.stderr.decode(errors="replace").replace(f"{_OWN_NAME}:", "line ")
             raise InvalidSchemaError(" ".join(said.split())[:1000])

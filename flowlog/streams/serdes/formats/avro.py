@@ -16,7 +16,7 @@ from flowlog.streams.serdes.exact import proof_for
 from .avro_schema import schema_of
 from .binding import Codec, Place, Registration
 from .classes import Scale, dumper, loader, with_defaults
-from .link import AnyRegistry, Cached
+from .link import AnyRegistry, Cached, writer_schema
 
 
 class Avro:
@@ -64,10 +64,7 @@ class Avro:
 
     def _reader(self, registry: AnyRegistry, schema_id: int) -> Callable[[bytes], Any]:
         """A class needs no Avro resolution: it matches fields by name, whatever the record's is."""
-        source, load = registry.schema(schema_id), loader(self._kind)
-        if source.type != "AVRO":
-            raise ValueError(f"schema {schema_id} is of type {source.type}, not Avro")
-        writer = Parsed(source)
+        writer, load = writer_schema(registry, schema_id, "AVRO"), loader(self._kind)
         _keep_raw(writer, writer.schema, self._own, self._own.schema, set())
         reader = None if self._is_derived or writer.identity == self._own.identity else self._own
         return lambda data: load(writer.read(data, HEAD_BYTES, reader))

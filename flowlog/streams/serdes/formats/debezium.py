@@ -12,17 +12,14 @@ from typing import Any, Final
 
 import msgspec
 
-from flowlog.extras import MissingExtraError
-from flowlog.registry.errors import RegistryError
 from flowlog.registry.json_text import exact_json
 from flowlog.registry.schemas import HEAD_BYTES, id_in, is_framed
-from flowlog.registry.types import require_library
 from flowlog.streams.serdes.typed_json import json_serde
 
 from .binding import Codec, Place
 from .classes import fields_of, loader
 from .debezium_columns import Column, Columns, field_kind
-from .link import AnyRegistry, Cached
+from .link import AnyRegistry, Cached, writer_schema
 
 Schemas = Mapping[str, Column]
 """The columns' schemas, by name."""
@@ -117,15 +114,7 @@ def _connect_fields(schema: Any) -> Schemas:
 def _avro_reader(
     row: str | None, registry: AnyRegistry, schema_id: int
 ) -> Callable[[bytes], tuple[Any, Schemas]]:
-    try:
-        require_library("AVRO", "a Debezium topic in Avro")
-    except MissingExtraError as error:  # The record is not to blame.
-        raise RegistryError(str(error), code="REGISTRY_MISSING", hint=error.hint) from None
-    from flowlog.registry.types.avro import Parsed
-
-    if (source := registry.schema(schema_id)).type != "AVRO":
-        raise ValueError(f"schema {schema_id} is of type {source.type}, not Avro")
-    parsed = Parsed(source)
+    parsed = writer_schema(registry, schema_id, "AVRO")
 
     def column(schema: Any) -> dict[str, Any]:
         branches = schema if isinstance(schema, list) else [schema]

@@ -7,8 +7,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from flowlog.errors import ConfigError
-from flowlog.registry.errors import RegistryError
-from flowlog.registry.schemas import Resolved, Schema, resolve
+from flowlog.extras import MissingExtraError
+from flowlog.registry.errors import InvalidSchemaError, RegistryError
+from flowlog.registry.schemas import Resolved, Schema, SchemaType, resolve
+from flowlog.registry.types import parse
 
 if TYPE_CHECKING:
     from flowlog.registry.client import Registry
@@ -76,6 +78,25 @@ class RegistryLink:
             yield
         finally:
             self.current = before
+
+
+def writer_schema(registry: AnyRegistry, schema_id: int, kind: SchemaType) -> Any:
+    """The `Parsed` schema that a record names.
+
+    Raises:
+        ValueError: the record is bad: there is no such schema of that type.
+        RegistryError: the schema cannot be had, or cannot be read here.
+    """
+    if (source := registry.schema(schema_id)).type != kind:
+        raise ValueError(f"schema {schema_id} is of type {source.type}, not {kind}")
+    try:
+        return parse(source)
+    except (InvalidSchemaError, MissingExtraError, OSError) as error:
+        raise RegistryError(
+            f"schema {schema_id} of the registry cannot be read: {error}",
+            code="REGISTRY_MISSING",
+            hint=getattr(error, "hint", ""),
+        ) from None
 
 
 class Cached(Generic[T]):

@@ -8,7 +8,6 @@ from typing import Any
 from flowlog.registry.schemas import HEAD_BYTES, Reference, Schema, id_in
 from flowlog.registry.types.protobuf import (
     BUILT_IN,
-    Parsed,
     indexes_of,
     local_name,
     read_indexes,
@@ -16,7 +15,7 @@ from flowlog.registry.types.protobuf import (
 from flowlog.streams.serdes.messages import message_serde
 
 from .binding import Codec, Place, Registration
-from .link import AnyRegistry, Cached
+from .link import AnyRegistry, Cached, writer_schema
 
 
 def codec(kind: Any, registration: Registration, place: Place) -> Codec:
@@ -27,10 +26,7 @@ def codec(kind: Any, registration: Registration, place: Place) -> Codec:
         return _schema_of(kind.DESCRIPTOR.file, registry, may_add=registration.may_add)
 
     def written_name(registry: AnyRegistry, key: tuple[int, tuple[int, ...]]) -> str:
-        source = registry.schema(key[0])
-        if source.type != "PROTOBUF":
-            raise ValueError(f"schema {key[0]} is of type {source.type}, not Protobuf")
-        return local_name(Parsed(source).message_at(key[1]))
+        return local_name(writer_schema(registry, key[0], "PROTOBUF").message_at(key[1]))
 
     head, name_of = registration.head(place, own_schema), Cached(place.link, written_name)
     own_name = local_name(kind.DESCRIPTOR)
