@@ -202,12 +202,14 @@ def health_command(watch: bool, exit_when_healthy: bool, limit_s: float | None) 
 def _watched_problems(chosen: Options) -> list[Problem]:
     """With --watch, an unreachable cluster is reported as a problem instead of an error."""
     from flowlog.client.cluster_admin import Problem
-    from flowlog.client.errors import ClientError
+    from flowlog.client.errors import ACCESS_ERRORS, ClientError
 
     try:
         with _admin(chosen) as admin:
             return admin.problems(SystemClock().now_ms())
     except ClientError as error:
+        if error.code in ACCESS_ERRORS:  # Waiting does not help.
+            raise
         return [Problem("no-answer", chosen.settings().bootstrap, str(error))]
 
 

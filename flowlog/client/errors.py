@@ -28,6 +28,7 @@ TOPIC_NOT_FOUND: Final = "TOPIC_NOT_FOUND"
 GROUP_NOT_FOUND: Final = "GROUP_NOT_FOUND"
 GROUP_NOT_EMPTY: Final = "GROUP_NOT_EMPTY"
 NO_COORDINATOR: Final = "COORDINATOR_NOT_AVAILABLE"
+ACCESS_ERRORS: Final = (AUTH_FAILED, NOT_ALLOWED, PROTOCOL_MISMATCH, TLS_FAILED)
 _NO_LEADER: Final = "NOENT"  # librdkafka's code for it in offset lookups
 
 # librdkafka's own names begin with an underscore; the others are the protocol's.

@@ -63,7 +63,7 @@ def test_the_printed_commands_start_a_secured_cluster_and_an_app(tmp_path):
         *brokers, health, add_user, grant, worker = deployment.init_secure()
         for number, line in enumerate(brokers):
             deployment.start(f"broker-{number}", shlex.split(line)[1:])
-        deployment.wait_until(lambda: deployment.run(health, code=None), "a healthy cluster")
+        deployment.wait_for_success(health)
         deployment.run(f"{add_user} --password-file secrets/shop.password")
         assert "needs a user" in deployment.run("flowlog topics list", code=2)
         assert "no password for user 'shop'" in deployment.run(worker, code=2)

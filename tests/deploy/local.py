@@ -67,6 +67,9 @@ class Deployment(ExitStack):
         assert done.returncode == code, f"{line}: {done.stderr}\n{self.logs()}"
         return done.stderr if code else done.stdout
 
+    def wait_for_success(self, line, *, stdin=""):
+        self.wait_until(lambda: self.run(line, stdin=stdin, code=None) is not None, line)
+
     def start(self, name, arguments, variables=(), *, cwd=None):
         log = self.folder / f"{name}.log"
         with log.open("ab") as output:
@@ -112,18 +115,14 @@ class Deployment(ExitStack):
 
     def add_shop(self):
         """Once the cluster is up, give the app its user and its ACLs."""
-        health = "flowlog cluster health --profile admin"
-        self.wait_until(lambda: self.run(health, code=None), "a healthy cluster")
+        self.wait_for_success("flowlog cluster health --profile admin")
         self.run("flowlog users add shop --password-file secrets/shop.password --profile admin")
         self.run("flowlog acl grant-app shop.py --user shop --profile admin")
 
     def check_shop(self, workers):
         """Each of the workers answers for the keys of both partitions."""
         orders = "flowlog produce orders -K = --profile admin"
-        self.wait_until(
-            lambda: self.run("flowlog topics describe orders --profile admin", code=None),
-            "the app's topic",
-        )
+        self.wait_for_success("flowlog topics describe orders --profile admin")
         self.run(orders, stdin="".join(f"{key}=tea\n" for key in "abcdef"))
         for worker in workers:
 

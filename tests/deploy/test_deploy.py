@@ -80,14 +80,11 @@ def test_the_compose_file_serves_containers_and_the_host(deployment):
 
     broker = start("broker")
     health = local(shlex.join(services["broker"]["healthcheck"]["test"][1:]))
-    deployment.wait_until(lambda: deployment.run(health, code=None), "the health check")
+    deployment.wait_for_success(health)
     worker, outside = start("worker"), f"-b {published('broker')}"
     assert published("broker") in deployment.run(f"flowlog cluster info {outside}")
     assert local("broker:19092") in deployment.run(local("flowlog cluster info -b broker:19092"))
-    produce = f"flowlog produce lines {outside}"
-    deployment.wait_until(
-        lambda: deployment.run(produce, stdin="to be or not to be", code=None) is not None, "a line"
-    )
+    deployment.wait_for_success(f"flowlog produce lines {outside}", stdin="to be or not to be")
     query = f"flowlog state get word-counts be --http {published('worker')}"
     deployment.wait_until(
         lambda: json.loads(deployment.run(query, code=None) or "{}").get("value") == 2, "the count"
