@@ -54,7 +54,12 @@ spec:
       containers:
         - name: broker
           image: flowlog:local # Push the image of deploy/Dockerfile to your registry, and name it here.
-          args: [broker, --profile, node$(NODE_ID), --data-dir, /var/lib/flowlog/data, --http, "0.0.0.0:8080"]
+          args:
+            - broker
+            - --profile=node$(NODE_ID)
+            - --data-dir=/var/lib/flowlog/data
+            - --http=0.0.0.0:8080
+            - --console=off # It would need a login of its own.
           env:
             - {name: FLOWLOG_CONFIG, value: /etc/flowlog/flowlog.toml}
             - name: NODE_ID

@@ -57,11 +57,12 @@ def command(seconds: float | None, speed: float | None, port: int) -> int:
         _Guard(session) as guard,
     ):
         session.start_worker(APP)
-        options.current().note(
-            f"broker on {session.bootstrap}, queries on http://{session.http}/v1/tables"
-        )
+        access = options.current().http()
+        url = f"{access.scheme}://{session.http}"
+        options.current().note(f"broker on {session.bootstrap}, queries on {url}/v1/tables")
+        queries = view.Queries(url, access)
         try:
-            return int(view.run(session.bootstrap, session.http, seconds=seconds, speed=speed))
+            return int(view.run(session.bootstrap, queries, seconds=seconds, speed=speed))
         except KeyboardInterrupt:
             if guard.ended is None:
                 return ExitCode.OK

@@ -185,7 +185,7 @@ def _run(session: DevSession, app: str | None, target: AppTarget | None, *, relo
         source = target.source() if target is not None and reload else None
         if app is not None:
             session.start_worker(app)
-        _say(start_box(session, app=app, watched=source))
+        _say(start_box(session, app=app, watched=source, scheme=options.current().http().scheme))
         if source is not None:
             stack.enter_context(Watcher(source, session.events))
         try:
@@ -246,7 +246,9 @@ class DevLoop:
         return None
 
 
-def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> str:
+def start_box(
+    session: DevSession, *, app: str | None, watched: Path | None, scheme: str = "http"
+) -> str:
     """What runs where, and three commands to try."""
     kept = "temporary, deleted at the end" if session.is_temporary else "kept"
     rows = [("kafka", session.bootstrap), ("data", f"{session.data_dir} ({kept})")]
@@ -254,7 +256,7 @@ def start_box(session: DevSession, *, app: str | None, watched: Path | None) -> 
     if app is not None:
         folder = watched if watched is None or watched.is_dir() else watched.parent
         rows.append(("app", app))
-        rows.append(("queries", f"http://{session.http}/v1/tables"))
+        rows.append(("queries", f"{scheme}://{session.http}/v1/tables"))
         rows.append(("reload", f"on, watching {folder}" if folder is not None else "off"))
     else:
         rows.append(("app", "none; flowlog dev APP runs one beside the broker"))

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import closing
-from typing import Any
+from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import client_error
+from .errors import NOT_ALLOWED, client_error, code_of
 from .permissions import Permission
 from .settings import new_client
+
+_FIRST_WAIT_S: Final = 0.5
 
 
 def committed_entries(cluster: Cluster, group_id: str) -> list[Any]:
@@ -63,7 +65,7 @@ class OffsetReader:
         needs = [Permission("Describe", "group", self._group_id)]
         wanted = [TopicPartition(*partition) for partition in partitions]
         try:
-            found: list[Any] = self._consumer.committed(wanted, timeout=self._cluster.timeout_s)
+            found: list[Any] = self._committed(wanted)
         except KafkaException as error:
             raise client_error(error.args[0], action, needs=needs) from None
         for entry in found:
@@ -74,3 +76,20 @@ class OffsetReader:
                     needs=[*needs, Permission("Describe", "topic", entry.topic)],
                 )
         return found
+
+    def _committed(self, wanted: list[Any]) -> list[Any]:
+        """A denied group shows only in `poll`, while the call times out. So short waits come first."""
+        from confluent_kafka import KafkaException
+
+        left_s, wait_s = self._cluster.timeout_s, _FIRST_WAIT_S
+        while True:
+            is_last = left_s - wait_s < self._cluster.timeout_s / 2
+            try:
+                return list(self._consumer.committed(wanted, timeout=left_s if is_last else wait_s))
+            except KafkaException as error:
+                while (event := self._consumer.poll(0)) is not None:
+                    if code_of(event.error()) == NOT_ALLOWED:
+                        raise KafkaException(event.error()) from None
+                if is_last or error.args[0].name() != "_TIMED_OUT":
+                    raise
+            left_s, wait_s = left_s - wait_s, 2 * wait_s

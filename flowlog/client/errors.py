@@ -160,7 +160,23 @@ def reading_error(
 
 def writing_error(error: KafkaError, topic: str) -> ClientError:
     """The error for a record that was not written."""
-    return client_error(error, f"write to {topic!r}", needs=[Permission("Write", "topic", topic)])
+    action, needs = f"write to {topic!r}", [Permission("Write", "topic", topic)]
+    # A user who may write to no topic gets no producer id, and is told that the cluster denies it.
+    name = error.name().replace("CLUSTER_AUTHORIZATION", "TOPIC_AUTHORIZATION")
+    return denial(name, action, needs) or client_error(error, action)
+
+
+def fatal_error(raised: BaseException) -> KafkaError:
+    """The error that ended a producer. Callbacks that ran after it wrap it in `SystemError`s."""
+    from confluent_kafka import KafkaException
+
+    cause: BaseException | None = raised
+    while cause is not None and not isinstance(cause, KafkaException):
+        cause = cause.__cause__ or cause.__context__
+    if cause is None:
+        raise raised
+    error: KafkaError = cause.args[0]
+    return error
 
 
 def client_error(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from .cluster import Cluster
-from .errors import ClientError, writing_error
+from .errors import ClientError, fatal_error, writing_error
 from .records import OutgoingRecord
 from .settings import new_client
 
@@ -72,23 +72,32 @@ class RecordWriter:
                     **_placement(record),
                 )
             except BufferError:
-                self._producer.poll(_QUEUE_POLL_S)
+                self._serve(self._producer.poll, _QUEUE_POLL_S)
                 continue
             except KafkaException as error:
                 self._failed(writing_error(error.args[0], self._topic), record)
             break
-        self._producer.poll(0)
+        self._serve(self._producer.poll, 0)
 
     def flush(self) -> None:
         """Wait for all deliveries; those still pending after the timeout count as failed."""
-        left = self._producer.flush(self._timeout_s)
+        left = self._serve(self._producer.flush, self._timeout_s)
         if left:
             self._producer.purge()
-            self._producer.flush(self._timeout_s)
+            self._serve(self._producer.flush, self._timeout_s)
 
     def wait(self, seconds: float) -> None:
         """Poll for delivery reports for that long; used for pacing."""
-        self._producer.poll(seconds)
+        self._serve(self._producer.poll, seconds)
+
+    def _serve(self, call: Callable[[float], int], timeout_s: float) -> int:
+        """Call `poll` or `flush`. Raises `ClientError` if the producer has failed for good."""
+        from confluent_kafka import KafkaException
+
+        try:
+            return call(timeout_s)
+        except (KafkaException, SystemError) as error:
+            raise writing_error(fatal_error(error), self._topic) from None
 
     def _delivered(self, error: Any, message: Any) -> None:
         if error is not None:

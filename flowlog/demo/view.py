@@ -9,10 +9,9 @@ import json
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from http.client import HTTPException
 from typing import Any, Final, Self
-from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode
-from urllib.request import ProxyHandler, build_opener
 
 import msgspec
 from rich.console import Console
@@ -23,9 +22,11 @@ from flowlog.client.offsets import partitions_of
 from flowlog.client.producing import RecordWriter
 from flowlog.client.records import ReceivedRecord
 from flowlog.client.settings import ClientSettings
+from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.serdes.windowed import windowed_serde
+from flowlog.web.client import open_request
 
 from .answers import Board, Check, Hour, answer, compare
 from .flight_data import january, report
@@ -90,10 +91,10 @@ TIMEOUT_S: Final = 5.0
 class Queries:
     """Queries a worker's tables. Methods return None while it is unavailable (503, restart)."""
 
-    def __init__(self, http: str) -> None:
-        """`http` is HOST:PORT, with or without `http://`."""
-        self._base = f"http://{http.removeprefix('http://').rstrip('/')}/v1/tables"
-        self._opener = build_opener(ProxyHandler({}))  # bypass any proxy
+    def __init__(self, http: str, access: HttpSettings | None = None) -> None:
+        """`http` is HOST:PORT, with or without a scheme."""
+        self._access = access or HttpSettings()
+        self._address = http
 
     def airport_departures(self, airports: Iterable[str]) -> dict[str, int] | None:
         """Departures by airport; airports without any are left out."""
@@ -130,21 +131,17 @@ class Queries:
     def _ask(
         self, table: str, key: str, query: Mapping[str, str] | None = None
     ) -> dict[str, Any] | None:
-        url = f"{self._base}/{table}/{quote(key, safe='')}"
+        url = f"/v1/tables/{table}/{quote(key, safe='')}{'?' + urlencode(query) if query else ''}"
         try:
-            with self._opener.open(
-                f"{url}?{urlencode(query)}" if query else url, timeout=TIMEOUT_S
-            ) as response:
-                answer = json.loads(response.read())
-        except HTTPError as error:
-            error.close()
-            if error.code == 404:  # no such key yet
-                return {}
-            if error.code == 503:
-                return None
-            raise
-        except (URLError, TimeoutError, ConnectionError):
+            with open_request(self._access, self._address, "GET", url, timeout_s=TIMEOUT_S) as got:
+                status, body = got.status, got.read()
+        except (OSError, HTTPException):
             return None
+        if status in (404, 503):  # no such key yet, or not ready
+            return {} if status == 404 else None
+        if status != 200:
+            raise FlowlogError(f"{url} returned HTTP {status}", code=f"HTTP_{status}")
+        answer = json.loads(body)
         assert isinstance(answer, dict), f"{url} answered {answer!r}"
         return answer
 
@@ -198,7 +195,7 @@ TURN_S: Final = 0.05
 REFRESH_INTERVAL_S: Final = 0.25
 
 
-def run(bootstrap: str, http: str, *, seconds: float | None, speed: float | None) -> int:
+def run(bootstrap: str, queries: Queries, *, seconds: float | None, speed: float | None) -> int:
     """Replay the month, then compare the results with the batch results and print the outcome.
 
     Args:
@@ -217,7 +214,7 @@ def run(bootstrap: str, http: str, *, seconds: float | None, speed: float | None
     wait_for(lambda: not missing_topics(cluster), "the worker to create its topics", display.say)
     replay = Replay(january(), speed=speed or DEFAULT_SPEED)
     with RecordWriter(cluster, flights.name) as writer, ClosedRecords(cluster) as closed:
-        viewer = Viewer(replay, writer, closed, Queries(http))
+        viewer = Viewer(replay, writer, closed, queries)
         with display:
             viewer.replay(display, seconds)
         checks = viewer.check(display.say)

@@ -115,7 +115,7 @@ class Deployment(ExitStack):
 
     def add_shop(self):
         """Once the cluster is up, give the app its user and its ACLs."""
-        self.wait_for_success("flowlog cluster health --profile admin")
+        self.wait_for_success("flowlog cluster health --watch --exit-when-healthy --profile admin")
         self.run("flowlog users add shop --password-file secrets/shop.password --profile admin")
         self.run("flowlog acl grant-app shop.py --user shop --profile admin")
 
