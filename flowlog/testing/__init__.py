@@ -8,8 +8,17 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from flowlog.testing.checking.check import check as check
     from flowlog.testing.checking.inputs import Inputs as Inputs
+    from flowlog.testing.connectors.checks import Numbered as Numbered
+    from flowlog.testing.connectors.checks import check_sink as check_sink
+    from flowlog.testing.connectors.checks import check_source as check_source
 
-_HOMES = {"check": "checking.check", "Inputs": "checking.inputs"}
+_HOMES = {
+    "check": "checking.check",
+    "Inputs": "checking.inputs",
+    "check_sink": "connectors.checks",
+    "check_source": "connectors.checks",
+    "Numbered": "connectors.checks",
+}
 
 
 def __getattr__(name: str) -> Any:

@@ -1,0 +1,244 @@
+"""Feeds numbered records through a connector, with a fault in each portion, and counts what arrives."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+
+from flowlog import io
+from flowlog.client.cluster import Cluster
+from flowlog.client.consuming import RecordReader
+from flowlog.client.offsets import Partition
+from flowlog.client.settings import ClientSettings, new_client
+from flowlog.errors import ConfigError
+from flowlog.streams.app import App
+from flowlog.streams.connection.waiting import in_background
+from flowlog.streams.connectors.function_source import FunctionSource
+from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.runtime.admin.creating import create
+
+from .faults import Rig, Target, plan
+from .traps import TrappedSink, TrappedSource
+
+PARTITIONS: Final = 2
+_TOPIC: Final = "numbers"
+_DELETES_EVERY: Final = 7
+_READ_PAUSE_S: Final = 0.25
+_SHOWN: Final = 5
+
+
+class Numbered(msgspec.Struct, frozen=True):
+    """The records that `check_sink` writes. A source under `check_source` may read them too."""
+
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectorReport:
+    """A check that has passed. `repeated`: how many records came more than once."""
+
+    seed: int
+    faults: Sequence[str]
+    repeated: int
+
+
+def check_source(
+    source: io.Source[Any, Any] | Callable[[Any], Any],
+    *,
+    feed: Callable[[range], object],
+    number: Callable[[Any], int] = attrgetter("number"),
+    target: Target | None = None,
+    on_http: Callable[[str], object] | None = None,
+    records: int = 10_000,
+    kills: int = 6,
+    seed: int | None = None,
+    timeout: Duration = "1m",
+) -> ConnectorReport:
+    """Check that a source keeps the guarantee that it states, while processes are killed.
+
+    Args:
+        source: a source, or a generator function as for `@app.source`. It is pickled for the workers.
+        feed: adds a record for each of these numbers to what the source reads. It runs in a thread.
+        number: the number of a value that the source has read.
+        on_http: gives each worker an HTTP port, and is called with its URL.
+        target, records, kills, seed, timeout: as in `check_sink`.
+
+    Raises:
+        AssertionError: records are lost or repeated, or the worker fails. The message has the seed.
+    """
+    __tracebackhide__ = True  # for pytest
+    source = source if isinstance(source, io.Source) else FunctionSource(source, {})
+    app = App("check", partitions=PARTITIONS)
+    decode = app.source(_TOPIC, TrappedSource(source)).value_serde.decode
+    run, found = _Run(records, kills, seed, timeout), []
+    with run.rig(app, target, on_http) as (rig, stack):
+        run.suffer(rig, feed, has_target=target is not None)
+        cluster = Cluster(ClientSettings(rig.broker.bootstrap))
+        reader = stack.enter_context(RecordReader(cluster, group=None, committed_only=True))
+        reader.assign({Partition(_TOPIC, one): 0 for one in range(PARTITIONS)})
+
+        def read() -> list[int]:
+            while items := list(reader.poll(_READ_PAUSE_S)):
+                values = (one.value for one in items if not isinstance(one, Partition))
+                found.extend(number(decode(value)) for value in values if value is not None)
+            return found
+
+        return run.verdict(rig, read, range(records), source.info.guarantee)
+
+
+def check_sink(
+    sink: io.Sink,
+    *,
+    read: Callable[[], Iterable[int]],
+    table: bool = False,
+    target: Target | None = None,
+    records: int = 10_000,
+    kills: int = 6,
+    seed: int | None = None,
+    timeout: Duration = "1m",
+) -> ConnectorReport:
+    """Check that a sink keeps the guarantee that it states, while processes are killed.
+
+    It starts a broker and workers, and writes `Numbered` values with text keys. Workers are killed
+    before, during and after a write, or paused until another has taken over.
+
+    Args:
+        sink: it is pickled for the workers. Its target must be empty, and its batches quick.
+        read: the `number` of every row in the target, repeats included. It is called many times.
+        table: write a table, whose rows are replaced and deleted.
+        target: the server, if it is to be killed too: an object with `kill()` and `start()`.
+        records: how many in all.
+        kills: how many faults.
+        seed: chooses the faults; random unless given. It is printed.
+        timeout: how long to wait without progress.
+
+    Raises:
+        AssertionError: records are lost or repeated, or the worker fails. The message has the seed.
+    """
+    __tracebackhide__ = True  # for pytest
+    from confluent_kafka import Producer
+
+    app = App("check", partitions=PARTITIONS)
+    topic = app.topic(_TOPIC, value=Numbered)
+    (app.table(topic) if table else topic).to(TrappedSink(sink), name="checked")
+    run = _Run(records, kills, seed, timeout, is_counted=not table)
+    rows = _table_rows(run) if table else [(str(one), one) for one in range(records)]
+    with run.rig(app, target, None) as (rig, _):
+        settings = ClientSettings(rig.broker.bootstrap)
+        producer = new_client(Producer, settings.librdkafka({"enable.idempotence": True}))
+
+        def feed(numbers: range) -> None:
+            for key, value in rows[numbers.start : numbers.stop]:
+                encoded = None if value is None else topic.value_serde.encode(Numbered(value))
+                while len(producer) > 50_000:
+                    producer.poll(0.01)
+                producer.produce(_TOPIC, encoded, key)
+            assert producer.flush(rig.timeout_s) == 0, "the broker takes no records"
+
+        run.suffer(rig, feed, has_target=target is not None)
+        expected = {value for value in dict(rows).values() if value is not None}
+        return run.verdict(rig, read, expected, "exactly_once" if table else sink.info.guarantee)
+
+
+def _table_rows(run: _Run) -> list[tuple[str, int | None]]:
+    """Keys recur within about two portions, so that what a zombie overwrites stays wrong."""
+    reach = 2 * run.records // (run.kills + 1)
+    return [
+        (str((one + run.rng.randrange(reach)) // 2), one if (one + 1) % _DELETES_EVERY else None)
+        for one in range(run.records)
+    ]
+
+
+class _Run:
+    def __init__(
+        self,
+        records: int,
+        kills: int,
+        seed: int | None,
+        timeout: Duration,
+        *,
+        is_counted: bool = True,
+    ) -> None:
+        """`is_counted`: each record reaches the connector. A table's updates are merged."""
+        if not 0 <= kills < records:
+            raise ConfigError(f"kills={kills}, records={records}", hint="more records than kills")
+        self.records, self.kills = records, kills
+        self._seed = random.randrange(1 << 32) if seed is None else seed
+        self.rng = random.Random(self._seed)
+        self._timeout_s = to_ms(timeout) / 1000
+        self._is_counted = is_counted
+        self._faults: list[str] = []
+
+    @contextmanager
+    def rig(
+        self, app: App, target: Target | None, on_http: Callable[[str], object] | None
+    ) -> Iterator[tuple[Rig, ExitStack]]:
+        """A failed assertion in the block gets the seed, the faults and the worker's log."""
+        print(f"checking a connector with seed={self._seed}")
+        with ExitStack() as stack:
+            rig = Rig(stack, app, target=target, on_http=on_http, timeout_s=self._timeout_s)
+            create(Cluster(ClientSettings(rig.broker.bootstrap)), _TOPIC, PARTITIONS, {})
+            try:
+                rig.start_worker()
+                yield rig, stack
+            except AssertionError as error:
+                lines = [str(error), f"seed={self._seed}; faults: {', '.join(self._faults)}"]
+                lines += ["the worker's log:", *rig.worker.lines.copy()]
+                raise AssertionError("\n".join(lines)) from error.__cause__
+
+    def suffer(self, rig: Rig, feed: Callable[[range], object], *, has_target: bool) -> None:
+        """Feed all records. The last portion has no fault, so it shows that the connector goes on."""
+        count, rng = self.kills + 1, self.rng
+        portions = [
+            range(self.records * at // count, self.records * (at + 1) // count)
+            for at in range(count)
+        ]
+
+        def begin(numbers: range) -> None:
+            rig.feeding = in_background(partial(feed, numbers), "flowlog-feed")
+
+        faults = plan(rng, self.kills, has_target=has_target)
+        for (fault, moment), numbers in zip(faults, portions, strict=False):
+            passing = rng.randrange(len(numbers)) if self._is_counted else 0
+            rig.freeze(moment, passing, rng.random(), partial(begin, numbers))
+            self._faults.append(f"{fault} {moment} a write")
+            rig.inflict(fault)
+            rig.wait(rig.feeding.done, "the feed")
+        begin(portions[-1])
+        rig.wait(rig.feeding.done, "the feed")
+
+    def verdict(
+        self, rig: Rig, read: Callable[[], Iterable[int]], expected: Collection[int], guarantee: str
+    ) -> ConnectorReport:
+        """Wait until all has arrived or nothing changes, stop the worker, and compare."""
+        wanted, found, changed_s = set(expected), Counter[int](), time.monotonic()
+        while found.keys() != wanted and time.monotonic() - changed_s < rig.timeout_s:
+            rig.check()
+            time.sleep(_READ_PAUSE_S)
+            before, found = found, Counter(read())
+            if found.keys() != before.keys():
+                changed_s = time.monotonic()
+        rig.stop(rig.worker)
+        found = Counter(read())
+        repeated = {number for number, count in found.items() if count > 1}
+        wrong = {
+            "lost": wanted - found.keys(),
+            "not expected": found.keys() - wanted,
+            "repeated": repeated if guarantee == "exactly_once" else set(),
+        }
+        if problems := [
+            f"{len(numbers)} {what}, such as {sorted(numbers)[:_SHOWN]}"
+            for what, numbers in wrong.items()
+            if numbers
+        ]:
+            raise AssertionError(f"not {guarantee.replace('_', ' ')}: {'; '.join(problems)}")
+        return ConnectorReport(self._seed, self._faults, len(repeated))

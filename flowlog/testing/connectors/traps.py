@@ -1,0 +1,112 @@
+"""Connectors that freeze their process at a chosen moment. A random one would mostly find them idle."""
+
+from __future__ import annotations
+
+import dataclasses
+import signal
+import threading
+import time
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Any, Final, Literal
+
+from flowlog import io
+
+Moment = Literal["before", "during", "after"]
+"""Of a sink's write, or of the commit of a source's chunk."""
+MOMENTS: Final[tuple[Moment, ...]] = "before", "during", "after"
+FROZEN: Final = "frozen"
+WROTE: Final = "wrote"
+
+
+class Trap:
+    """Goes off once for each `arm`. `tell` sends a word to the parent process."""
+
+    def __init__(self) -> None:
+        self.tell: Callable[[str], object] = print
+        self._armed: tuple[Moment, float] | None = None
+        self._records_left = 0
+        self._write_s = 0.01
+        """How long the last write took."""
+
+    def arm(self, moment: Moment, records: int, share: float) -> None:
+        """Freeze at the write that takes more than so many records. `share`: how far into it."""
+        self._records_left, self._armed = records, (moment, share)
+
+    def begin(self, record_count: int) -> Callable[[], None]:
+        """A write begins. Returns what to call when it has succeeded."""
+        moment = None
+        self._records_left -= record_count
+        if self._armed is not None and self._records_left < 0:
+            (moment, share), self._armed = self._armed, None
+            if moment == "before":
+                self._freeze()
+            elif moment == "during":
+                threading.Timer(share * self._write_s, self._freeze).start()
+        return partial(self._end, moment, time.monotonic())
+
+    def _end(self, moment: Moment | None, began_s: float) -> None:
+        if moment is None:
+            self._write_s = min(1.0, time.monotonic() - began_s)
+        elif moment == "after":
+            self._freeze()
+        self.tell(WROTE)
+
+    def _freeze(self) -> None:
+        self.tell(FROZEN)
+        signal.raise_signal(signal.SIGSTOP)
+
+
+TRAP: Final = Trap()
+"""A worker has one connector."""
+
+
+@dataclasses.dataclass(frozen=True)
+class TrappedSource:
+    source: io.Source[Any, Any]
+
+    @property
+    def info(self) -> io.SourceInfo:
+        return self.source.info
+
+    def read(self, run: io.SourceRun) -> Generator[io.Chunk[Any, Any], None, None]:
+        with closing(self.source.read(run)) as chunks:
+            for chunk in chunks:
+                if chunk.records:
+                    both = partial(_call_both, TRAP.begin(len(chunk.records)), chunk.on_commit)
+                    chunk = dataclasses.replace(chunk, on_commit=both)
+                yield chunk
+
+
+def _call_both(first: Callable[[], None], second: Callable[[], None] | None) -> None:
+    first()
+    if second is not None:
+        second()
+
+
+@dataclasses.dataclass(frozen=True)
+class TrappedSink:
+    sink: io.Sink
+
+    @property
+    def info(self) -> io.SinkInfo:
+        return self.sink.info
+
+    @contextmanager
+    def open(self, run: io.SinkRun) -> Iterator[io.SinkWriter]:
+        with self.sink.open(run) as writer:
+            yield _TrappedWriter(writer)
+
+
+@dataclasses.dataclass(frozen=True)
+class _TrappedWriter:
+    writer: io.SinkWriter
+
+    def stored_offsets(self) -> Mapping[int, int] | None:
+        return self.writer.stored_offsets()
+
+    def write(self, batch: io.SinkBatch) -> None:
+        end = TRAP.begin(len(batch.rows))
+        self.writer.write(batch)
+        end()

@@ -1,0 +1,146 @@
+"""A worker in a process of its own, which loads its app and then waits to be started.
+
+The two sides exchange lines over the child's standard input and output. The child commits and
+exits when its input ends.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections import Counter, deque
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from flowlog.config.sections import HttpSettings
+from flowlog.logs import configure_logging
+from flowlog.streams.runtime.shipping import unpack_with_properties
+from flowlog.streams.runtime.worker import Worker
+
+from .traps import FROZEN, TRAP, Moment
+
+_CHILD: Final = "from flowlog.testing.connectors.worker import work; work()"
+_ARMED: Final = "armed"
+_START: Final = "start"
+_LINES_KEPT: Final = 30
+
+
+class WorkerProcess:
+    """The parent's side. `heard` counts the words that the child has said."""
+
+    def __init__(self, app_file: Path, bootstrap: str, state_dir: Path, *, http: bool) -> None:
+        self.heard = Counter[str]()
+        self.address = ""
+        self.lines: deque[str] = deque(maxlen=_LINES_KEPT)
+        self._process = subprocess.Popen(
+            [sys.executable, "-c", _CHILD, app_file, bootstrap, state_dir, "1" * http],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            errors="replace",
+        )
+        self._readers = [
+            threading.Thread(target=self._hear, args=(self._process.stdout,), daemon=True),
+            threading.Thread(target=self._keep, args=(self._process.stderr,), daemon=True),
+        ]
+        for reader in self._readers:
+            reader.start()
+
+    @property
+    def exit_code(self) -> int | None:
+        return self._process.poll()
+
+    @property
+    def is_armed(self) -> bool:
+        return self.heard[_ARMED] > self.heard[FROZEN]
+
+    def start(self) -> None:
+        self._say(_START)
+
+    def arm(self, moment: Moment, records: int, share: float) -> None:
+        """See `Trap.arm`."""
+        self._say(f"{moment} {records} {share}")
+
+    def wait_until_stopped(self) -> None:
+        """After it has said that it freezes. A signal to go on must not come before that."""
+        os.waitpid(self._process.pid, os.WUNTRACED)
+
+    def resume(self) -> None:
+        self._process.send_signal(signal.SIGCONT)
+
+    def request_stop(self) -> None:
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError):
+            self._process.stdin.close()
+
+    def kill(self) -> None:
+        """Safe to call twice. Afterwards `lines` is complete."""
+        self._process.kill()
+        self._process.wait()
+        self.request_stop()
+        for reader in self._readers:
+            reader.join(1.0)  # A child of the connector may hold the pipes.
+
+    def _say(self, line: str) -> None:
+        with suppress(BrokenPipeError):  # The next wait finds that it has ended.
+            print(line, file=self._process.stdin, flush=True)
+
+    def _hear(self, output: Any) -> None:
+        with output:
+            for word in map(str.strip, output):
+                if ":" in word:
+                    self.address = word
+                self.heard[word] += 1
+
+    def _keep(self, errors: Any) -> None:
+        with errors:
+            for line in errors:
+                self.lines.append(line.rstrip())
+
+
+def work() -> None:
+    """The child's side."""
+    app_file, bootstrap, state_dir, http = sys.argv[1:]
+    output = os.dup(1)
+    os.dup2(2, 1)  # What the connector prints is part of the log.
+    TRAP.tell = lambda word: os.write(output, f"{word}\n".encode())
+    configure_logging(logging.INFO, form="%(levelname)s %(message)s")
+    app, properties = unpack_with_properties(Path(app_file).read_bytes())
+    worker = Worker(
+        app,
+        bootstrap=bootstrap,
+        state_dir=Path(state_dir),
+        http="127.0.0.1:0" if http else None,
+        client_config=properties,
+        access=HttpSettings(),
+    )
+    stop = threading.Event()
+    orders = open(0, closefd=False)  # noqa: SIM115 - `sys.stdin` would be locked at exit
+    if orders.readline():
+        threading.Thread(target=_obey, args=(orders, stop), daemon=True).start()
+        if http:
+            threading.Thread(target=_tell_address, args=(worker, stop), daemon=True).start()
+        worker.run(stop)
+
+
+def _obey(orders: Iterable[str], stop: threading.Event) -> None:
+    for order in orders:
+        moment: Any
+        moment, records, share = order.split()
+        TRAP.arm(moment, int(records), float(share))
+        TRAP.tell(_ARMED)
+    stop.set()
+
+
+def _tell_address(worker: Worker, stop: threading.Event) -> None:
+    while not stop.wait(0.02):
+        if worker.own_address:
+            TRAP.tell(worker.own_address)
+            return
