@@ -100,3 +100,9 @@ def test_the_streams_benchmark_gets_the_right_answers_and_prints_its_table() -> 
 
     for job in ("map to a topic", "count per key", "tumbling sum, on close", "restore of a store"):
         assert f"| {job}" in table
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
+def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
+    assert "\n| 10 | " in _run("benchmarks.acl_change")

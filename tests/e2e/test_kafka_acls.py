@@ -1,4 +1,4 @@
-"""The ACLs of docs/operating/workers.md are enough on Apache Kafka, with a login."""
+"""The ACLs of docs/operating/workers.md are enough, on Apache Kafka and on flowlog, with a login."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ from types import SimpleNamespace
 import pytest
 from confluent_kafka import admin
 
+from flowlog.acls import Acl, Operation, Pattern, Permission, Resource
+from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.ports import free_ports
+from flowlog.streams.runtime.admin.app_acls import app_acls
 from flowlog.streams.runtime.kafka.small_log import append_to_log
 from flowlog.streams.runtime.kafka.upgrade_transaction import transaction
 from flowlog.streams.runtime.upgrading.key_spelling import spelling_topic
+from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
-
-pytestmark = pytest.mark.kafka
 
 LOGIN = {
     "security.protocol": "sasl_plaintext",
@@ -87,8 +89,13 @@ def tick() -> int:
 """
 
 
-@pytest.fixture
-def kafka(tmp_path):
+@pytest.fixture(
+    params=[
+        pytest.param("apache", marks=pytest.mark.kafka),
+        pytest.param("flowlog", marks=pytest.mark.thorough),
+    ]
+)
+def kafka(request, tmp_path):
     """One node. Its plaintext listener is for the administrator; `.login_address` is the app's."""
     port, login_port, controller_port = free_ports(3)
     listeners = (
@@ -114,18 +121,30 @@ def kafka(tmp_path):
         "transaction.state.log.replication.factor": "1",
         "transaction.state.log.min.isr": "1",
     }
-    node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
+    if request.param == "apache":
+        node = KafkaNode(tmp_path / "kafka", properties, fetched_distribution())
+    else:
+        own = {"controller.listener.names": "CONTROLLER"}
+        node = BrokerProcess(tmp_path / "flowlog", properties | own)
     node.port, node.login_address = port, f"127.0.0.1:{login_port}"
     with node:
         client = Cluster(ClientSettings(node.bootstrap, timeout_s=60)).admin
         topics = [admin.NewTopic(name, 1, 1) for name in ("orders", "copies", "secrets")]
-        for futures in (client.create_acls(list(bindings())), client.create_topics(topics)):
-            for future in futures.values():
-                future.result()
+        for future in client.create_topics(topics).values():
+            future.result()
+        granted = app_acls(
+            "shop",
+            principal="User:shop",
+            host="*",
+            topics=NAMED_TOPICS,
+            existing_topics=("orders", "copies"),
+        )
+        with closing(AclAdmin(ClientSettings(node.bootstrap, timeout_s=60))) as acls:
+            acls.add([*granted, *(acl for acl in documented() if acl.principal != "User:shop")])
         yield node
 
 
-def bindings():
+def documented():
     """The rows of the page's tables. Those without a call are the app's."""
     rows = re.findall(
         r"^(\| `.* )?\| (topic|group|transactional id) \| (.*) \| (.*) \|$", PAGE.read_text(), re.M
@@ -136,9 +155,16 @@ def bindings():
         names = [*re.findall("`(.*?)`", names), *(NAMED_TOPICS if "app names" in names else ())]
         operations = re.findall(r"[A-Z]\w+", operations.replace("Configs", "_Configs"))
         for user, name, operation in product(users, names, operations):
-            pattern = "PREFIXED" if name.endswith(("-", ".")) else "LITERAL"
-            resource = kind.upper().replace(" ", "_"), name, pattern
-            yield admin.AclBinding(*resource, f"User:{user}", "*", operation.upper(), "ALLOW")
+            pattern = Pattern.PREFIXED if name.endswith(("-", ".")) else Pattern.LITERAL
+            resource = Resource[kind.upper().replace(" ", "_")], name, pattern
+            yield Acl(
+                *resource, f"User:{user}", "*", Operation[operation.upper()], Permission.ALLOW
+            )
+
+
+def test_the_page_lists_what_grant_app_grants():
+    granted = app_acls("shop", principal="User:shop", host="*", topics=NAMED_TOPICS)
+    assert {acl for acl in documented() if acl.principal == "User:shop"} == set(granted)
 
 
 def test_the_documented_acls_are_enough_for_each_call(kafka, tmp_path):
@@ -262,5 +288,10 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
         writes.commit({Partition("orders", 0): (0, "")})
     append_to_log(cluster, spelling_topic("shop"), b"{}")
 
-    denied = set(re.findall(r"is Denied .* on resource = (\S+)", kafka.log.read_text()))
-    assert {name for name in denied if name.startswith("Group")} == {"Group:LITERAL:flowlog-cli"}
+    if isinstance(kafka, KafkaNode):
+        denied = re.findall(
+            r"is Denied .* on resource = Group:LITERAL:(\S+)", kafka.log.read_text()
+        )
+    else:
+        denied = re.findall(r'denied .* resource=Group:"(.*)"', "\n".join(kafka.lines))
+    assert set(denied) == {"flowlog-cli"}

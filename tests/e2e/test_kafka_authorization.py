@@ -9,14 +9,16 @@ import os
 
 import anyio
 import pytest
+from kio.schema.errors import ErrorCode
 
+from flowlog.acls import CLUSTER_NAME, Operation, Resource
 from flowlog.ports import free_ports
 from tests.broker.gate import comparison
-from tests.broker.gate.users import GUARDED, User
+from tests.broker.gate.users import EVERY_ACL, GUARDED, User, allow
 from tests.cli.conftest import _as_if_alone as _as_if_alone
 from tests.cli.conftest import run as run
 from tests.cli.test_acl import add_check_list_and_remove, commands
-from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
+from tests.e2e.kafka_broker import KafkaNode, MixedCluster, fetched_distribution
 from tests.e2e.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
@@ -73,3 +75,43 @@ def test_apache_kafka_takes_the_acl_commands_and_gives_the_recorded_answers(tmp_
     if REWRITES:
         comparison.record(found)
     assert found == comparison.recorded()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kafka_controls", [False, True])
+def test_a_mixed_cluster_shares_acls_and_forwards_principals(tmp_path, kafka_controls):
+    cluster = MixedCluster(
+        tmp_path, fetched_distribution(), GUARDED, flowlog_count=1, kafka_controls=kafka_controls
+    )
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
+    for node, address in zip(cluster.brokers.values(), addresses, strict=True):
+        node.properties |= {
+            "listeners": f"PLAINTEXT://127.0.0.1:{node.port},USERS://{address}",
+            "inter.broker.listener.name": "PLAINTEXT",
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,"
+            "USERS:SASL_PLAINTEXT",
+            "sasl.enabled.mechanisms": "PLAIN",
+            "listener.name.users.plain.sasl.jaas.config": JAAS,
+        }
+    right = allow("writer", Operation.ALTER, Resource.CLUSTER, CLUSTER_NAME, host="127.0.0.1")
+
+    async def until_described(user, error):
+        with anyio.fail_after(60):
+            while (await user.ask("describe_acls", **EVERY_ACL)).error_code != error:
+                await anyio.lowlevel.checkpoint()
+
+    async def story():
+        for node, address in zip(cluster.brokers.values(), addresses, strict=True):
+            async with (
+                await User.connect(node.bootstrap) as admin,
+                await User.connect(address) as user,
+            ):
+                await user.log_in("writer")
+                assert await user.grant(right) == [ErrorCode.cluster_authorization_failed]
+                assert await admin.grant(right) == [ErrorCode.none]
+                await until_described(user, ErrorCode.none)
+                assert len((await user.revoke("writer")).matching_acls) == 1
+                await until_described(user, ErrorCode.cluster_authorization_failed)
+
+    with cluster:
+        anyio.run(story)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
+from operator import attrgetter
 from typing import Any, Final
 from uuid import UUID, uuid4
 
@@ -36,18 +37,22 @@ DELETED_MAX: Final = 10_000
 """Entries that one request may delete: they are written as one batch."""
 TEXT_BYTES_MAX: Final = 2**15 - 1
 """Longer text does not fit in the responses of older versions."""
+_FIELDS: Final = attrgetter(*Acl._fields)
 
 
 def acl_of(row: Any) -> Acl:
     """The entry in a metadata record or in a row of a DeleteAcls response."""
-    return Acl._make(getattr(row, name) for name in Acl._fields)
+    return Acl._make(_FIELDS(row))
 
 
 def find(image: MetadataImage, wanted: AclFilter) -> dict[UUID, Acl]:
     """The matching entries by id. Raises KafkaError for an invalid filter."""
     _check_numbers(wanted, also=(ANY,), also_pattern=(ANY, MATCH))
-    acls = ((acl_id, acl_of(record)) for acl_id, record in image.access_control.items())
-    return {acl_id: acl for acl_id, acl in acls if wanted.matches(acl)}
+    records: Iterable[AccessControlEntryRecord] = image.access_control.values()
+    if wanted.resource_name is not None and wanted.pattern_type != MATCH:
+        # A request may have hundreds of such filters, so they skip the others cheaply.
+        records = [record for record in records if record.resource_name == wanted.resource_name]
+    return {record.id: acl for record in records if wanted.matches(acl := acl_of(record))}
 
 
 async def create(controller: Controller, acls: Sequence[Acl]) -> list[KafkaError | None]:
@@ -77,7 +82,7 @@ async def delete(
         for wanted in filters:
             try:
                 found = find(image, wanted)
-                if len(deleted.keys() | found.keys()) > DELETED_MAX:
+                if len(deleted) + sum(one not in deleted for one in found) > DELETED_MAX:
                     raise _invalid(f"one request can delete at most {DELETED_MAX} ACLs")
             except KafkaError as error:
                 outcomes.append(error)

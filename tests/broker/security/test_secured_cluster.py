@@ -5,10 +5,15 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from flowlog.acls import Operation, Resource
+from flowlog.client.acls import AclAdmin
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.runtime.admin.app_acls import app_acls
 from flowlog.testing.cluster_process import ClusterProcess
+from tests.broker.gate.users import allow
 from tests.broker.security.secured import secured_cluster
 
 pytestmark = pytest.mark.thorough
@@ -54,3 +59,32 @@ def test_one_secured_port_can_carry_everything(tmp_path, keys) -> None:
         settings = {"bootstrap.servers": cluster.bootstrap, **keys.client("PLAIN")}
         create(AdminClient(settings), "orders")
         assert commit_and_read(settings, "orders", [b"a", b"b", b"c"]) == [b"a", b"b", b"c"]
+
+
+def test_acls_hold_on_every_broker_through_a_full_restart(tmp_path, keys) -> None:
+    guarded = {
+        "authorizer.class.name": "StandardAuthorizer",
+        "super.users": "User:broker;User:admin",
+    }
+    values = [b"a", b"b", b"c"]
+    with secured_cluster(tmp_path, keys, guarded) as cluster:
+        alice, bob, admin = (
+            {"bootstrap.servers": cluster.bootstrap, **keys.client(user=user)}
+            for user in ("alice", "bob", "admin")
+        )
+        own = ClientSettings(cluster.bootstrap, keys.client(user="admin"), timeout_s=60)
+        with closing(AclAdmin(own)) as acls:
+            acls.add(app_acls("shop", principal="User:alice", host="127.0.0.1"))
+            acls.add([allow("alice", Operation.READ, Resource.GROUP, "shop-")])
+        create(AdminClient(admin), "secrets")
+        create(AdminClient(alice), "shop-orders")
+        cluster.kill()
+        cluster.start()
+        assert commit_and_read(alice, "shop-orders", values) == values
+        for broker in cluster.brokers.values():
+            for user, visible in (alice, {"shop-orders"}), (bob, set()):
+                client = AdminClient(user | {"bootstrap.servers": broker.bootstrap})
+                assert client.list_topics(timeout=60).topics.keys() == visible
+            assert not [line for line in broker.lines if 'denied principal="User:broker"' in line]
+        with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+            create(AdminClient(bob), "shop-more")
