@@ -48,7 +48,7 @@ Resources = Sequence[tuple[Resource, str]]
 Decorator = Callable[[Callable[..., None]], Callable[..., None]]
 
 
-class Principal(click.ParamType):
+class Principal(click.types.StringParamType):
     """`alice` stands for `User:alice`."""
 
     name = "name"
@@ -59,7 +59,7 @@ class Principal(click.ParamType):
         return value if value.startswith(("User:", "Group:")) else f"User:{value}"
 
 
-class Host(click.ParamType):
+class Host(click.types.StringParamType):
     """Brokers compare addresses as text, so an IPv6 address is written as Apache Kafka does."""
 
     name = "address"
@@ -203,11 +203,8 @@ def remove_command(
             and (not users or acl.principal in users)
             and (not operations or acl.operation in operations)
             and (not hosts or canonical_host(acl.host) in map(canonical_host, hosts))
-            and (
-                acl[:3] in patterns
-                if patterns
-                else not prefix or acl.pattern_type == Pattern.PREFIXED
-            )
+            and (not patterns or acl[:3] in patterns)
+            and (patterns or not prefix or acl.pattern_type == Pattern.PREFIXED)
         ]
         if not acls:
             raise FlowlogError(
@@ -225,10 +222,7 @@ def remove_command(
 @_operations(required=True)
 @_resource_options
 @click.option("--host", type=Host(), default=WILDCARD, help="The user's IP address.")
-@click.pass_context
-def check_command(
-    ctx: click.Context, user: str, operations: Sequence[Operation], host: str, **named: Any
-) -> None:
+def check_command(user: str, operations: Sequence[Operation], host: str, **named: Any) -> None:
     """Tell whether a user may do something, and which entry decides. Exits with 1 if not."""
     chosen, resources = options.current(), _resources(**named)
     _check_operations(resources, operations)
@@ -258,7 +252,7 @@ def check_command(
     if host == WILDCARD and any(a.principal in (user, EVERY_USER) and a.host != host for a in acls):
         chosen.note("entries for single addresses were left out; give --host to include them")
     if not all(row["allowed"] for row in rows):
-        ctx.exit(ExitCode.FAILED)
+        click.get_current_context().exit(ExitCode.FAILED)
 
 
 def _explained(verdict: Verdict, user: str, settings: AuthorizerSettings) -> tuple[bool, str]:

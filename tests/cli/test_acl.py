@@ -6,6 +6,7 @@ import json
 import re
 
 import pytest
+from confluent_kafka import admin
 
 import flowlog as fl
 from flowlog.streams.runtime.admin.app_acls import covering_prefix
@@ -79,6 +80,17 @@ def add_check_list_and_remove(acl, settle=lambda count: None):
 
 def test_add_check_list_and_remove(acl):
     add_check_list_and_remove(acl)
+
+
+def test_librdkafkas_admin_client_manages_the_same_entries(acl, guarded):
+    client = admin.AdminClient({"bootstrap.servers": guarded.bootstrap})
+    binding = admin.AclBinding("TOPIC", "logs-", "PREFIXED", "User:carol", "*", "READ", "ALLOW")
+    wanted = admin.AclBindingFilter("ANY", "logs-eu", "MATCH", None, None, "ANY", "ANY")
+    client.create_acls([binding])[binding].result(60)
+    assert acl("list -u carol") == ["Allow User:carol * Read Topic Prefixed logs-"]
+    assert client.describe_acls(wanted).result(60) == [binding]
+    assert client.delete_acls([wanted])[wanted].result(60) == [binding]
+    assert acl("list -u carol") == []
 
 
 def test_check_knows_the_super_users(acl):
