@@ -319,9 +319,24 @@ class _Generator:
         """Reads results by their columns' types: in JSON, a Decimal or a datetime is text."""
         fields = {name: self._type_of(column) for name, column in self._aggregation.columns.items()}
         typed = typing.TypedDict("typed", fields, total=False)  # type: ignore[misc]  # made at run time
-        return replace(serde_for(dict[str, Any]), decode=json_decoder(typed))
+        fields = {name: self._row_type_of(one) for name, one in self._aggregation.columns.items()}
+        row = typing.TypedDict("row", fields)  # type: ignore[misc]  # made at run time
+        return replace(serde_for(dict[str, Any]), decode=json_decoder(typed), row_type=row)
 
     # Columns
+
+    def _row_type_of(self, column: Column) -> Any:
+        """Like `_type_of`, but it names the types of numbers too."""
+        if column.of is None or column.kind in ("count", "distinct", "count_distinct"):
+            return int
+        kind, known = self._reads[column.of][1], self._type_of(column)
+        if known is not Any:
+            return known
+        if column.kind in ("mean", "quantile"):
+            return float | None
+        if column.kind == "collect" or kind is Any:
+            return Any
+        return (int if kind is bool else kind) if column.kind == "sum" else kind | None
 
     def _type_of(self, column: Column) -> Any:
         """The column's result type; Any if JSON preserves the type."""

@@ -144,6 +144,7 @@ class SinkRun:
     partitions: those that this worker writes.
     key_type, value_type: of the rows. A windowed table has `fl.Windowed` keys.
     is_table: a row replaces the one with its key. Otherwise rows are appended.
+    has_sessions: the windows are sessions, so a key's `end` is part of what identifies its row.
     """
 
     id: str
@@ -152,6 +153,7 @@ class SinkRun:
     key_type: Any
     value_type: Any
     is_table: bool
+    has_sessions: bool = False
 
 
 class SinkRow(NamedTuple):

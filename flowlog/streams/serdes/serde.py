@@ -39,6 +39,8 @@ class Serde(Generic[T]):
     """Whether values are immutable, and so can be shared with a function without copying."""
     encode_in_flight: Callable[[T], bytes] | None = None
     """For values that only the app reads back, if `encode` loses something that a step could see."""
+    row_type: Any = None
+    """A TypedDict of the fields, where `type` is a plain dict. Sinks make their columns from it."""
     to_json: Callable[[T], bytes] | None = None
     """For queries, if the type is one that msgspec cannot write."""
 

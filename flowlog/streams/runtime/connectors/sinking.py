@@ -51,8 +51,9 @@ def run_sink(sink: DeclaredSink, turn: Turn, status: ConnectorStatus) -> None:
         topic=topic.name,
         partitions=member.partitions,
         key_type=topic.key_serde_or_text.type,
-        value_type=topic.value_serde.type,
+        value_type=topic.value_serde.row_type or topic.value_serde.type,
         is_table=sink.is_table,
+        has_sessions=topic.key_serde_or_text.format == "session",
     )
     with ExitStack() as stack:
         writer = stack.enter_context(sink.sink.open(run))

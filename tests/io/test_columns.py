@@ -1,0 +1,157 @@
+"""Columns from types, and tuples from rows."""
+
+import enum
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+import flowlog as fl
+from flowlog.io.columns import layout_of
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+@dataclass
+class Sale:
+    id: int
+    price: Decimal
+    weight: float
+    note: str | None
+
+
+class SaleStruct(msgspec.Struct, rename="upper"):
+    id: int
+    note: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class SaleModel(pydantic.BaseModel):
+    id: int = pydantic.Field(alias="ID")
+    note: str | None = None
+
+
+class SaleDict(TypedDict):
+    id: int
+    note: NotRequired[str]
+
+
+class SaleTuple(NamedTuple):
+    id: int
+    note: str | None = None
+
+
+def layout(key_type, value_type, *, is_table=True, has_sessions=False, **options):
+    run = fl.io.SinkRun(
+        id="a",
+        topic="t",
+        partitions=[0],
+        key_type=key_type,
+        value_type=value_type,
+        is_table=is_table,
+        has_sessions=has_sessions,
+    )
+    return layout_of(run, **options)
+
+
+def row(key, value):
+    return fl.io.SinkRow(key, value, 1_000, 0, ())
+
+
+def described(made):
+    return [f"{one.name} {one.kind}{'?' * one.is_nullable}" for one in made.columns]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [SaleStruct(1), SaleModel(ID=1), SaleTuple(1), {"id": 1}],
+    ids=lambda v: type(v).__name__,
+)
+def test_a_class_gives_a_column_for_each_field(value):
+    made = layout(str, SaleDict if type(value) is dict else type(value))
+    assert described(made) == ["key text", "id int", "note text?"]
+    assert made.tuple_of(row("a", value)) == ("a", 1, None)
+    assert made.tuple_of(row("a", None)) == ("a", None, None)
+
+
+@pytest.mark.parametrize(
+    ("declared", "value", "kind", "stored"),
+    [
+        (bool, True, "bool", True),
+        (bytes, b"\0", "bytes", b"\0"),
+        (date, NOON.date(), "date", NOON.date()),
+        (datetime, NOON.replace(tzinfo=None), "datetime", NOON),
+        (pydantic.AwareDatetime, NOON.astimezone(timezone(timedelta(hours=2))), "datetime", NOON),
+        (UUID, UUID(int=1), "uuid", UUID(int=1)),
+        (Colour, Colour.RED, "text", "red"),
+        (Literal["a", "b"], "a", "text", "a"),
+        (Annotated[NewType("Id", int), "x"], 1, "int", 1),
+        (list[SaleModel], [SaleModel(ID=1)], "json", '[{"ID":1,"note":null}]'),
+        (int | str, "a", "json", '"a"'),
+        (Any, {"a": 1}, "json?", '{"a":1}'),
+    ],
+)
+def test_any_other_value_is_one_column(declared, value, kind, stored):
+    made = layout(int, declared)
+    assert described(made) == ["key int", f"value {kind}"]
+    assert repr(made.tuple_of(row(1, value))) == repr((1, stored))
+
+
+@pytest.mark.parametrize("has_sessions", [False, True])
+def test_only_the_end_of_a_session_is_part_of_the_key(has_sessions):
+    made = layout(fl.Windowed[tuple[str, int]], int, has_sessions=has_sessions)
+    names = [one.name for one in made.columns]
+    assert names == ["key_0", "key_1", "window_start", "window_end", "value"]
+    assert made.key_count == 3 + has_sessions
+    at_ms = int(NOON.timestamp() * 1000)
+    assert made.tuple_of(row(fl.Windowed(("a", 1), at_ms, at_ms), 5)) == ("a", 1, NOON, NOON, 5)
+
+
+def test_a_named_key_shares_the_column_of_its_field_and_must_agree():
+    made = layout(int, SaleTuple, key="id")
+    assert described(made) == ["id int", "note text?"]
+    assert made.tuple_of(row(1, SaleTuple(1, "a"))) == (1, "a")
+    with pytest.raises(fl.io.BadRowError, match="id differs"):
+        made.tuple_of(row(2, SaleTuple(1)))
+    with pytest.raises(fl.io.BadRowError, match="needs a key"):
+        made.tuple_of(row(None, SaleTuple(1)))
+
+
+def test_a_stream_may_lack_keys_and_have_times():
+    made = layout(int, SaleTuple, is_table=False, key="id", timestamp="at")
+    assert described(made) == ["id int?", "note text?", "at datetime?"]
+    assert made.tuple_of(row(None, SaleTuple(1))) == (1, None, datetime.fromtimestamp(1, UTC))
+    assert described(layout(str, int, is_table=False, key=())) == ["value int?"]
+
+
+@pytest.mark.parametrize(
+    ("value_type", "options", "problem"),
+    [
+        (TypedDict("T", {"Key": str}), {}, "two columns would be named 'Key'"),
+        (Sale, {"timestamp": "note"}, "two columns would be named 'note'"),
+        (Sale, {"key": "id"}, "'id' is text in the key, but int in the value"),
+        (Sale, {"key": ("a", "b")}, "names 2 columns"),
+        (Sale, {"key": ()}, "need their key"),
+    ],
+)
+def test_names_that_do_not_fit_are_refused(value_type, options, problem):
+    with pytest.raises(fl.io.ConnectorError, match=problem):
+        layout(str, value_type, **options)
+
+
+def test_the_results_of_an_aggregation_have_typed_columns():
+    app = fl.App("shop")
+    results = fl.agg(
+        n=fl.count(), total=fl.sum("price"), mean=fl.mean("id"), heaviest=fl.max("weight")
+    )
+    table = app.table(app.topic("sales", value=Sale), agg=results, name="totals")
+    made = layout(str, table._as_node().value_serde.row_type)
+    assert described(made)[1:] == ["n int", "total decimal?", "mean float?", "heaviest float?"]
