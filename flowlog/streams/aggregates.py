@@ -329,13 +329,11 @@ class _Generator:
         """Like `_type_of`, but it names the types of numbers too."""
         if column.of is None or column.kind in ("count", "distinct", "count_distinct"):
             return int
-        kind, known = self._reads[column.of][1], self._type_of(column)
-        if known is not Any:
-            return known
-        if column.kind in ("mean", "quantile"):
+        kind = self._reads[column.of][1]
+        if column.kind == "quantile" or (column.kind == "mean" and kind in (Any, bool, int)):
             return float | None
-        if column.kind == "collect" or kind is Any:
-            return Any
+        if column.kind in ("top", "collect") or kind is Any:
+            return self._type_of(column)
         return (int if kind is bool else kind) if column.kind == "sum" else kind | None
 
     def _type_of(self, column: Column) -> Any:

@@ -154,4 +154,4 @@ def test_the_results_of_an_aggregation_have_typed_columns():
     )
     table = app.table(app.topic("sales", value=Sale), agg=results, name="totals")
     made = layout(str, table._as_node().value_serde.row_type)
-    assert described(made)[1:] == ["n int", "total decimal?", "mean float?", "heaviest float?"]
+    assert described(made)[1:] == ["n int", "total decimal", "mean float?", "heaviest float?"]
